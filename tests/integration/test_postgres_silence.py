@@ -11,7 +11,7 @@ import pytest
 
 from everbell.domain.errors import StoreError, StoreUnknownOutcome
 from everbell.stores.postgres import PostgresStore
-from everbell.stores.postgres.presence import SURE_S
+from everbell.stores.postgres.presence import CONFIRM_S
 from support.contracts.making import NOW, SEC, node
 from support.proof.network import SilentProxy
 
@@ -105,7 +105,7 @@ async def test_the_system_watches_each_connection(way):
             assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) <= 10_000
         assert await con.fetchval("SHOW tcp_user_timeout") in {"10000", "10s", "0"}
     finally:
-        store._pool.give(con)
+        store._pool.release(con)
 
 
 async def test_a_silently_closed_session_is_reopened_before_other_nodes_notice(
@@ -117,7 +117,7 @@ async def test_a_silently_closed_session_is_reopened_before_other_nodes_notice(
         try:
             assert (await store.heartbeat(BEAT)).accepted
             await _until(lambda: store.presence.key(BEAT.id) is not None)
-            assert min([await _lost_for(store) for _ in range(3)]) < SURE_S
+            assert min([await _lost_for(store) for _ in range(3)]) < CONFIRM_S
         finally:
             await store.close()
 

@@ -275,7 +275,7 @@ class Definition(Record, frozen=True):
     run_on: Annotated[str, MACHINES] = ""
 
     @property
-    def active_most(self) -> int | None:
+    def active_limit(self) -> int | None:
         """How many runs may be active at the same time; None = no limit."""
         action = self.action
         if isinstance(action, NotifyAction) and action.has_several_channels and not self.schedule:

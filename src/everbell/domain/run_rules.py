@@ -106,7 +106,7 @@ def kill_scope(key: RunKey) -> str:
     return f"kill {key.id}"
 
 
-def surely_claimed(run: Run, held_since_us: int, polled: Moment, now: Moment) -> bool:
+def is_claim_certain(run: Run, held_since_us: int, polled: Moment, now: Moment) -> bool:
     """Return whether a claim can't have been withdrawn or cancelled since the poll ``polled``.
 
     ``held_since_us`` (monotonic): when the node learned of the claim. The wall clock may have been

@@ -90,7 +90,7 @@ class AttemptRunner:
             webhook_secret=derive_webhook_secret(self._secret_key, project.uuid),
             secrets=secrets,
             parent=attempt.received.parent,
-            holds=partial(self._holds, attempt),
+            holds=partial(self._has_lease, attempt),
             kill=attempt.kill,
         )
         runs_once = definition.delivery == "at_most_once"
@@ -139,7 +139,7 @@ class AttemptRunner:
             LOG_HIDES.set(filled.redaction.text)
         return filled
 
-    def _holds(self, attempt: Attempt) -> bool:
+    def _has_lease(self, attempt: Attempt) -> bool:
         return attempt.stop_reason != "fenced" and self._events.may_start()
 
     async def _may_continue(self, attempt: Attempt) -> bool:

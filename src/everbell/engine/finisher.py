@@ -147,7 +147,9 @@ class Finisher(Service):
         """Store the first results of a queue; those of locked runs move to a separate queue."""
         batch = [queue[index] for index in range(min(len(queue), BATCH_MAX))]
         now_us = self.clock.now_us()
-        answers = await self._store.finish([_not_after(it.finish, now_us) for it in batch], now_us)
+        answers = await self._store.finish(
+            [_clamp_times(it.finish, now_us) for it in batch], now_us
+        )
         if queue is self._ends:
             self._stored = (self._stored[0] + len(batch), self._stored[1])
         for end, answer in zip(batch, answers, strict=True):
@@ -162,16 +164,16 @@ class Finisher(Service):
         for end, answer in stored:
             end.on_stored(answer)
         if refused := [end.finish.run for end, answer in stored if answer.outcome == "stale"]:
-            await self._explain(refused)
+            await self._log_refused(refused)
 
-    async def _explain(self, refused: list[Run]) -> None:
+    async def _log_refused(self, refused: list[Run]) -> None:
         """Log why the database refused the results of these runs."""
         found = await self._store.get_jobs(sorted({run.key.job_id for run in refused}))
         known = {job.id for job in found}
         if taken := [run.id for run in refused if run.key.job_id in known]:
-            log.warning("refused late results: another node took over runs %s", _some(taken))
+            log.warning("refused late results: another node took over runs %s", _format_ids(taken))
         if deleted := [run.id for run in refused if run.key.job_id not in known]:
-            log.info("discarded results of runs whose jobs were deleted: %s", _some(deleted))
+            log.info("discarded results of runs whose jobs were deleted: %s", _format_ids(deleted))
 
     def _release_waiters(self) -> None:
         ends, chunks = self._stored
@@ -181,7 +183,7 @@ class Finisher(Service):
                 waiter.set_result(None)
 
 
-def _not_after(finish: Finish, now_us: int) -> Finish:
+def _clamp_times(finish: Finish, now_us: int) -> Finish:
     """Correct the times of a result if the clock was ahead when the attempt ended.
 
     The clock may have been corrected while the result waited for the database. Following runs and
@@ -199,6 +201,6 @@ def _not_after(finish: Finish, now_us: int) -> Finish:
     )
 
 
-def _some(ids: list[str]) -> str:
+def _format_ids(ids: list[str]) -> str:
     more = f" and {len(ids) - NAMED_MAX} more" if len(ids) > NAMED_MAX else ""
     return ", ".join(ids[:NAMED_MAX]) + more

@@ -142,7 +142,7 @@ class Heartbeat(Service):
         is_over = self.clock.monotonic() >= self._reliable_from_s
         return self.lease_holds() and is_over and self.clock.agrees_with_database()
 
-    def judged_us(self) -> int:
+    def lease_check_time_us(self) -> int:
         """Return the time (us) to compare the leases of other nodes with.
 
         A new node uses the earliest possible time: its clock may be ahead. After two leases,

@@ -70,14 +70,17 @@ class Recovery(Service):
         pause_s = min(DEAD_POLL_S, self.period_s) if self._store.sees_deaths else self.period_s
         if not self._heartbeat.lease_checks_reliable():
             return pause_s
-        judged_us = self._heartbeat.judged_us()
-        if dead := await self._store.declare_dead(judged_us):
+        lease_check_time_us = self._heartbeat.lease_check_time_us()
+        if dead := await self._store.declare_dead(lease_check_time_us):
             log.warning("lost %s: %s", _count(len(dead), "node"), ", ".join(dead))
             self._check_orphans_at_s = -math.inf
             self._on_death()
         if self.clock.monotonic() < self._check_orphans_at_s:
             return pause_s
-        orphans, now_us = await self._store.orphans(judged_us, ORPHANS_MAX), self.clock.now_us()
+        orphans, now_us = (
+            await self._store.orphans(lease_check_time_us, ORPHANS_MAX),
+            self.clock.now_us(),
+        )
         if orphans:
             ids = sorted({run.key.job_id for run in orphans})
             jobs: dict[int, Job] = {job.id: job for job in await self._store.get_jobs(ids)}

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US
 from everbell.domain.run import Run, RunKey
 from everbell.domain.run_input import NOTHING
-from everbell.domain.run_rules import Moment, surely_claimed
+from everbell.domain.run_rules import Moment, is_claim_certain
 from everbell.domain.sharing import Capacity, Lane
 from everbell.engine.redaction import Redaction
 from everbell.ports.clock import Clock
@@ -26,7 +26,7 @@ RECHECK_S = 1.0
 """The wall clock may jump while a timer runs, so it is read at least this often."""
 STUCK_US = 1_000_000
 LONG_US = 5_000_000
-AHEAD_PART = 4
+WORKERS_PER_PREFETCH = 4
 """One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
 
 Phase = Literal["waiting", "ready", "running", "ending", "returning", "gone"]
@@ -188,7 +188,7 @@ class InFlight:
             local = self._runs.get(key)
             if local is None or local.phase != "waiting" or local.run.token != token:
                 continue
-            if surely_claimed(local.run, since_us, self._polled, now):
+            if is_claim_certain(local.run, since_us, self._polled, now):
                 due.append(local)
             else:
                 self._unverified.append(entry)
@@ -300,7 +300,7 @@ class WorkerQueue:
         # May contain runs that were dropped since; they are ignored.
         self._lanes: OrderedDict[Lane, deque[LocalRun]] = OrderedDict()
         # The first run of each lane, and since when it has been the first.
-        self._firsts: dict[Lane, tuple[LocalRun, int]] = {}
+        self._lane_heads: dict[Lane, tuple[LocalRun, int]] = {}
 
     def add(self, local: LocalRun) -> None:
         """Queue a run in its lane."""
@@ -314,7 +314,7 @@ class WorkerQueue:
         """Forget all runs."""
         self.crowded.clear()
         self._lanes.clear()
-        self._firsts.clear()
+        self._lane_heads.clear()
 
     def forget_dropped(self) -> None:
         """Remove runs that are no longer ready, so that they don't count."""
@@ -350,8 +350,8 @@ class WorkerQueue:
         connections, workers = self.capacity.size
         left = self.capacity.copy(
             (
-                0 if False in full else connections // AHEAD_PART,
-                0 if True in full else workers // AHEAD_PART,
+                0 if False in full else connections // WORKERS_PER_PREFETCH,
+                0 if True in full else workers // WORKERS_PER_PREFETCH,
             )
         )
         for lane, line in self._lanes.items():
@@ -373,7 +373,7 @@ class WorkerQueue:
         for lane, line in self._lanes.items():
             if not line:
                 continue
-            first, since_us = self._firsts.get(lane, (None, now_us))
+            first, since_us = self._lane_heads.get(lane, (None, now_us))
             if first is not line[0]:
                 since_us = now_us
             firsts[lane] = (line[0], since_us)
@@ -381,14 +381,14 @@ class WorkerQueue:
             if late:
                 self.crowded.add(lane)
                 found += late
-        self._firsts = firsts
+        self._lane_heads = firsts
         return found
 
     def refusal(self, lane: Lane) -> Literal["", "worker", "project_limit"]:
         """Return why runs of a lane are left to other nodes; "" = they aren't."""
         return (self.capacity.refusal(lane) or "worker") if lane in self.crowded else ""
 
-    def relieve(self, room: Capacity, served: set[Lane]) -> None:
+    def clear_crowded(self, room: Capacity, served: set[Lane]) -> None:
         """Note that the database had no more runs for this ``room`` than those of ``served``."""
         self.crowded -= {lane for lane in self.crowded - served if not room.refusal(lane)}
 

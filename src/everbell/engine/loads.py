@@ -19,11 +19,11 @@ INACTIVE_S = 600.0
 """A job without decisions for this long, and for three of its periods, weighs nothing."""
 CHECKED_PER_CALL = 5000
 """How many jobs one call checks for inactivity."""
-TRUST_S = 7200.0
+INHERITED_ESTIMATE_S = 7200.0
 """The previous owner's estimate for a shard is used for this long, or until its jobs ran here."""
-NOTICEABLE = 0.25
+MIN_SHARD_CHANGE = 0.25
 """A shard's weight is reported when it changes by this fraction,"""
-SLIGHT = 0.005
+MIN_TOTAL_CHANGE = 0.005
 """unless the change is less than this fraction of the total weight."""
 
 
@@ -118,7 +118,7 @@ class Loads:
         self._forget_inactive(now)
         found = {shard: load for shard, load in enumerate(self._sums) if load > 0}
         for shard, (load, since) in list(self._reported_by_others.items()):
-            if now - since > TRUST_S or found.get(shard, 0.0) >= load:
+            if now - since > INHERITED_ESTIMATE_S or found.get(shard, 0.0) >= load:
                 del self._reported_by_others[shard]
             else:
                 found[shard] = load
@@ -127,11 +127,11 @@ class Loads:
     def changed(self, shards: Collection[int]) -> dict[int, float]:
         """Return the weights of these shards that changed noticeably since the last report."""
         weights = self.weights()
-        slight = SLIGHT * sum(weights.values())
+        slight = MIN_TOTAL_CHANGE * sum(weights.values())
         changed: dict[int, float] = {}
         for shard in shards:
             now, before = weights.get(shard, 0.0), self._reported.get(shard, 0.0)
-            if abs(now - before) > max(NOTICEABLE * max(now, before), slight):
+            if abs(now - before) > max(MIN_SHARD_CHANGE * max(now, before), slight):
                 changed[shard] = round(now, 3)
         return changed
 

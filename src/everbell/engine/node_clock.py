@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 
 STEP_S = 0.25
 """The machine's clock may jump by up to this many seconds without being questioned."""
-DOUBT_S = 3.0
+UNCONFIRMED_S = 3.0
 """A new time is accepted after this long if the time before it wasn't confirmed either."""
 CONFIRM_S = 600.0
 """A clock that ran this long without a step is trusted even if no other clock confirms it."""
@@ -155,7 +155,7 @@ class NodeClock:
             self._differs_since_s, self._differs_by_s = at_s, off_s
             if is_new:
                 log.warning("clock: %s", self.difference())
-        patience_s = CONFIRM_S if self._confirmed else DOUBT_S
+        patience_s = CONFIRM_S if self._confirmed else UNCONFIRMED_S
         if self.is_synchronized():
             self._accept(wall_us, confirmed=True)
         elif at_s - since_s >= patience_s:
@@ -175,7 +175,9 @@ class NodeClock:
         elif self._earliest.after(at_s) >= wall_us:
             self._earliest = None
         way = "forward" if step_s > 0 else "back"
-        log.warning("clock: the node follows the machine's clock %s by %s", way, _size(step_s))
+        log.warning(
+            "clock: the node follows the machine's clock %s by %s", way, _format_offset(step_s)
+        )
 
     def confirm(self) -> None:
         """Trust the node's time: another clock agrees, or it ran for long enough."""
@@ -187,7 +189,7 @@ class NodeClock:
             return ""
         way = "ahead of" if self._differs_by_s > 0 else "behind"
         return (
-            f"the machine's clock is {_size(self._differs_by_s)} {way} the time that the node runs"
+            f"the machine's clock is {_format_offset(self._differs_by_s)} {way} the time that the node runs"
             " by; the node follows it once NTP or the database's machine confirms it, or after 10"
             " minutes"
         )
@@ -247,7 +249,7 @@ class NodeClock:
         if was_right and jumped and self._database_off_since_s is None:
             # The node's clock didn't jump, so the database's clock was set.
             self._database_off_since_s = at_s
-            log.warning("clock: the database's clock was set by %s", _size(off_s))
+            log.warning("clock: the database's clock was set by %s", _format_offset(off_s))
         if at_s - (self._database_off_since_s or -CONFIRM_S) < CONFIRM_S:
             return
         self._bad_beats += 1
@@ -287,7 +289,7 @@ class DatabaseClock:
         await self._clock.sleep(seconds)
 
 
-def _size(seconds: float) -> str:
+def _format_offset(seconds: float) -> str:
     """Format the difference of two clocks: in seconds, with a tenth if it is small."""
     seconds = abs(seconds)
     return duration_text(round(seconds, 1) if seconds < 10 else round(seconds))

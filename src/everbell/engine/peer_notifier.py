@@ -18,7 +18,7 @@ GATHER_S = 0.02
 IDLE_S = 3600.0
 OFFERS_MAX = 20_000
 """Maximum keys that wait to be offered; workers find the others in the database."""
-LAST_S = 1.0
+SHUTDOWN_TIMEOUT_S = 1.0
 """Time limit for the last notification when a node stops."""
 
 
@@ -48,7 +48,7 @@ class PeerNotifier(Service):
         self._must_notify = False
 
     @property
-    def brings_offers(self) -> bool:
+    def receives_offers(self) -> bool:
         """Whether this node currently receives offers of queued runs from other nodes."""
         return self._queue is not None and self._queue.healthy
 
@@ -93,7 +93,7 @@ class PeerNotifier(Service):
         """Send the last notification, and remove the node from the registry."""
         if self._must_notify:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LAST_S):
+                async with asyncio.timeout(SHUTDOWN_TIMEOUT_S):
                     await self._notify_all()
         member = self._member()
         if self._registry is not None and member is not None:

@@ -122,7 +122,9 @@ class Placement(Service):
             self._reported_at = -REPORT_S
             await self._report()
         loads = await self._store.shard_loads() | self._own_loads()
-        owners = place(self._steadied(found), loads, self._assignment.owners, self._homes)
+        owners = place(
+            self._debounce_capacities(found), loads, self._assignment.owners, self._homes
+        )
         if not owners or owners == self._assignment.owners:
             return True
         new = ShardAssignment(epoch=self._assignment.epoch + 1, owners=owners)
@@ -142,7 +144,7 @@ class Placement(Service):
         weights = self._loads.weights()
         return {shard: weights[shard] for shard in _shards(self.share) if shard in weights}
 
-    def _steadied(self, found: Sequence[NodeCapacity]) -> list[NodeCapacity]:
+    def _debounce_capacities(self, found: Sequence[NodeCapacity]) -> list[NodeCapacity]:
         """Return the nodes, with changed capacities only if they have lasted for a while.
 
         A new node gets the capacity of similar nodes, such as others on its machine.

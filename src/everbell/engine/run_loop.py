@@ -49,7 +49,7 @@ SLOTS_PER_PASS = 20_000
 """How many slots to decide before other services get their turn; an outage leaves many."""
 PASSES_PER_LOOK_AHEAD = 5
 """Maximum passes per look-ahead while slots follow one another closely."""
-CROWD_PART = 10
+FAIR_SHARE_DIVISOR = 10
 """A project with more than a tenth of the due jobs must not delay the others."""
 OFFERS_MAX = 100
 """Offers taken at once while no worker is free: callbacks don't need one."""
@@ -187,7 +187,7 @@ class RunLoop(Service):
         if self._is_starting:
             # Claim queued runs later: slots that passed earlier didn't overlap with a run that is
             # taken over only now.
-            progress, _ = await self._decide(node_id, self._free())
+            progress, _ = await self._decide(node_id, self._queue_space())
             next_us = await self._store.next_due_us(self._share, queued=False, labels=self._labels)
             overdue = next_us is not None and next_us <= self.clock.now_us()
             self._is_starting = progress and overdue
@@ -197,7 +197,7 @@ class RunLoop(Service):
             taken = await self._take_queued(node_id)
             if not self._accept(node_id, taken):
                 return 0.0
-        progress, wait_us = await self._decide(node_id, self._free())
+        progress, wait_us = await self._decide(node_id, self._queue_space())
         if len(taken) == self._batch_size:
             return 0.0
         return await self._pause(wait_us, progress=progress)
@@ -244,7 +244,7 @@ class RunLoop(Service):
         # A project with very many due jobs fills the batch: put jobs of other projects first.
         self._others_at_s = now_s + self._planning.look_ahead_us / US / 2
         counts = Counter(job.project_id for job in due)
-        many = [it for it, count in counts.items() if count * CROWD_PART > len(due)]
+        many = [it for it, count in counts.items() if count * FAIR_SHARE_DIVISOR > len(due)]
         others = await self._store.due(until_us, size, self._share, without=many, labels=labels)
         known = {job.id for job in others}
         return others + [job for job in due if job.id not in known]
@@ -322,13 +322,13 @@ class RunLoop(Service):
 
     async def _take_queued(self, node_id: str) -> list[Run]:
         """Claim queued runs: all if a poll was requested, else those whose offer seems lost."""
-        most, room = min(self._free(), self._batch_size), self.inflight.ready.room()
+        most, room = min(self._queue_space(), self._batch_size), self.inflight.ready.room()
         if most <= 0 or max(room.free) <= 0:
             return []
         now_us = self.clock.now_us()
         take_all = self._poll_requested or self._expected_us <= now_us
         self._poll_requested = False
-        is_offered = not take_all and self._notifier.brings_offers
+        is_offered = not take_all and self._notifier.receives_offers
         until_us = now_us - (self._sweep_us if is_offered else 0)
         try:
             taken = await self._store.take_queued(
@@ -343,7 +343,7 @@ class RunLoop(Service):
         self._poll_requested = self._poll_requested or (take_all and len(taken) == most)
         await self._load_jobs(taken)
         if take_all and len(taken) < most and self.inflight.ready.crowded:
-            self.inflight.ready.relieve(room, {self.catalog.lane(run) for run in taken})
+            self.inflight.ready.clear_crowded(room, {self.catalog.lane(run) for run in taken})
         return taken
 
     async def claim_offered(self, keys: Sequence[RunKey]) -> None:
@@ -538,7 +538,7 @@ class RunLoop(Service):
         self.start_ready()
         return self._events.may_claim()
 
-    def _free(self) -> int:
+    def _queue_space(self) -> int:
         """Return how many more runs may wait on this node."""
         return self._max_queue - self.inflight.unstarted()
 
@@ -547,7 +547,7 @@ class RunLoop(Service):
         if not self.is_worker or not self._may_claim():
             return 0
         connections, workers = self.inflight.ready.room().free
-        return max(min(self._free(), max(workers, min(connections, OFFERS_MAX))), 0)
+        return max(min(self._queue_space(), max(workers, min(connections, OFFERS_MAX))), 0)
 
     async def _pause(self, wait_us: int | None, *, progress: bool) -> float:
         """Return the seconds until more can be decided; blocked slots can be at ``wait_us``."""

@@ -15,7 +15,7 @@ from everbell.domain.secrets import unseal
 from everbell.engine.redaction import Redaction
 from everbell.ports.store import Store
 
-_Wanted = tuple[int, frozenset[str]]
+_ReadKey = tuple[int, frozenset[str]]
 
 
 QUICK_BYTES = 4096
@@ -36,7 +36,7 @@ class SecretReader:
     def __init__(self, store: Store, keys: Sequence[bytes]) -> None:
         self._store = store
         self._keys = keys
-        self._reads: dict[_Wanted, asyncio.Task[list[Secret]]] = {}
+        self._reads: dict[_ReadKey, asyncio.Task[list[Secret]]] = {}
         self._is_ready = False
 
     async def fill(self, definition: Definition, project: Project) -> Filled:
@@ -72,7 +72,7 @@ class SecretReader:
             task.add_done_callback(partial(self._forget, key))
         return await asyncio.shield(task)
 
-    def _forget(self, key: _Wanted, task: asyncio.Task[list[Secret]]) -> None:
+    def _forget(self, key: _ReadKey, task: asyncio.Task[list[Secret]]) -> None:
         del self._reads[key]
         if not task.cancelled():
             task.exception()  # retrieved, even if all runs that waited for it were cancelled

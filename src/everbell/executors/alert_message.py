@@ -20,7 +20,7 @@ from everbell.domain.why import outcome_text
 LISTED = 20
 """How many events a summary lists; it counts the others."""
 _CONTROL = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
-_TOGETHER = {
+_PLURAL_VERBS = {
     "failure": "failed",
     "parked": "were parked",
     "recovered": "work again",
@@ -30,7 +30,7 @@ _TOGETHER = {
     "long": "take much longer than usual",
     "output": "succeeded with output",
 }
-_WORDS = {
+_SINGULAR_VERBS = {
     "failure": "failed",
     "parked": "was parked",
     "recovered": "works again",
@@ -168,7 +168,7 @@ def _title(event: AlertEvent, run: Run | None) -> str:
         return f"{event.job} missed {count} runs"
     if event.on == "late" and run is not None and run.started_us:
         return f"{event.job} started late"
-    return f"{event.job} {_WORDS[event.on]}"
+    return f"{event.job} {_SINGULAR_VERBS[event.on]}"
 
 
 def several_events(
@@ -177,13 +177,15 @@ def several_events(
     """Return a summary of ``events``; ``reports`` are about the first of them."""
     jobs = dict.fromkeys((event.on, event.job_id) for event in events)
     title = ", ".join(
-        f"{count} jobs {_TOGETHER[on]}" if count > 1 else f"1 job {_WORDS[on]}"
+        f"{count} jobs {_PLURAL_VERBS[on]}" if count > 1 else f"1 job {_SINGULAR_VERBS[on]}"
         for on, count in Counter(on for on, _ in jobs).items()
     )
     facts, outputs = [], []
     for event, run, _, output, _ in reports:
         error = f": {_readable(run.error):.100}" if run is not None and run.error else ""
-        facts.append((event.job, f"{_WORDS[event.on]}, {_local(event.at_us, zone)}{error}"))
+        facts.append(
+            (event.job, f"{_SINGULAR_VERBS[event.on]}, {_local(event.at_us, zone)}{error}")
+        )
         if event.on == "output":
             outputs.append(f"{event.job}:\n{_readable(output)}")
     if len(events) > len(reports):

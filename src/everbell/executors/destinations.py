@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 MAX_DESTINATIONS = 10_000
 """Maximum destinations in memory; the least recently used one is dropped first."""
 
-_WHOLE = 1.0 - 1e-6
+_ONE_TOKEN = 1.0 - 1e-6
 """Slightly less than one token, so that rounding errors never block a request."""
 
 
@@ -116,7 +116,7 @@ class RateLimit:
     def take(self, now_s: float) -> bool:
         """Take a token if there is one and the queue is empty."""
         self._refill(now_s)
-        if self._queue or self._tokens < _WHOLE:
+        if self._queue or self._tokens < _ONE_TOKEN:
             return False
         self._tokens -= 1.0
         return True
@@ -138,7 +138,7 @@ class RateLimit:
         """Remove requests that get a token now from the queue, and return their names."""
         self._refill(now_s)
         granted: list[Hashable] = []
-        while self._queue and self._tokens >= _WHOLE:
+        while self._queue and self._tokens >= _ONE_TOKEN:
             self._tokens -= 1.0
             granted.append(self._queue.popitem(last=False)[0])
         return granted

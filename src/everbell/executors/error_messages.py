@@ -21,7 +21,7 @@ def where(target: URL) -> str:
 
 
 @lru_cache(maxsize=64)
-def status_words(status: int) -> str:
+def status_text(status: int) -> str:
     """Return the status with its standard phrase, ignoring the server's own text."""
     try:
         return f"{status} {HTTPStatus(status).phrase}"
@@ -39,7 +39,7 @@ _REASONS = {
 }
 
 
-def error_words(error: aiohttp.ClientError | OSError, target: URL) -> str:
+def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
     """Return the message for a request without a usable response."""
     place = where(target)
     if isinstance(error, EndlessAnswer):

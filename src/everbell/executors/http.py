@@ -59,7 +59,7 @@ class HttpExecutor:
             message = f"callbacks.allow has a value that is not a network: {error}"
             raise ConfigError(message, hint="write networks like 10.0.0.0/8") from None
         # Cached, because jobs send the same request again and again.
-        self._judged = lru_cache(maxsize=4096)(self._judge)
+        self._validate_cached = lru_cache(maxsize=4096)(self._validate)
         self._exchange = Exchange(callbacks, clock, self._policy, resolver)
         self._batcher = Batcher(callbacks, clock, self._exchange, user_agent)
 
@@ -107,12 +107,12 @@ class HttpExecutor:
         if not isinstance(action, HttpAction):
             raise Bug(f"an HTTP executor was given {type(action).__name__}")
         headers = tuple(action.headers.items())
-        target, is_success = self._judged(
+        target, is_success = self._validate_cached(
             action.url, action.method, headers, action.success, batch=action.batch
         )
         return action, target, is_success
 
-    def _judge(
+    def _validate(
         self,
         url: str,
         method: Method,

@@ -26,10 +26,10 @@ from everbell.domain.job import US
 from everbell.domain.run import Outcome
 from everbell.executors.addresses import AddressPolicy
 from everbell.executors.destinations import Admission, Gate
-from everbell.executors.error_messages import EndlessAnswer, error_words, status_words, where
+from everbell.executors.error_messages import EndlessAnswer, error_text, status_text, where
 from everbell.executors.resolver import GuardedResolver, SystemResolver
 from everbell.ports.clock import Clock
-from everbell.ports.executor import UNSURE_S, OutputSink
+from everbell.ports.executor import LEASE_RECHECK_S, OutputSink
 
 log = logging.getLogger(__name__)
 
@@ -166,7 +166,7 @@ class Exchange:
         end = self._clock.monotonic() + request.max_wait_s
         while True:
             while not request.holds():
-                await self._clock.sleep(UNSURE_S)
+                await self._clock.sleep(LEASE_RECHECK_S)
             admission = None
             if self.gate.active:
                 left_s = max(end - self._clock.monotonic(), 0.0)
@@ -206,7 +206,7 @@ class Exchange:
         if admission is not None:
             admission.report("failed" if response.status >= 500 else "succeeded")
         try:
-            sink.write("out", f"HTTP {status_words(response.status)}\n".encode())
+            sink.write("out", f"HTTP {status_text(response.status)}\n".encode())
             await _copy_body(response, sink, request.keep_bytes)
         except Exception as error:  # noqa: BLE001 - the executor boundary
             return _failure(error, request.target)
@@ -236,7 +236,7 @@ class Exchange:
         status = response.status
         if request.is_success(status):
             return Outcome(state="succeeded", code=status)
-        error = f"{where(request.target)} answered {status_words(status)}"
+        error = f"{where(request.target)} answered {status_text(status)}"
         if 300 <= status < 400:
             error += " (redirects are not followed)"
         return Outcome(
@@ -284,7 +284,7 @@ class Exchange:
 
 def _failure(error: Exception, target: URL) -> Outcome:
     if isinstance(error, aiohttp.ClientError | OSError):
-        return Outcome(state="failed", error=error_words(error, target))
+        return Outcome(state="failed", error=error_text(error, target))
     text = f"{where(target)} gave an answer that can't be read ({type(error).__name__})"
     return Outcome(state="failed", error=text)
 

@@ -228,7 +228,7 @@ class _Reader:
         for alert in await self._store.get_jobs([run.key.job_id]):
             zone = ZoneInfo(alert.definition.timezone)
         if run.key.trigger_id == REST:
-            events = await self._rest(run, now_us)
+            events = await self._unreported_events(run, now_us)
             if not events:
                 return None
             if len(events) > 1:
@@ -241,7 +241,7 @@ class _Reader:
         title = text.partition("\n")[0] or f"test message of {self._work.job_name}"
         return Message(title, [("Project", self._project)], text.partition("\n")[2])
 
-    async def _rest(self, run: Run, now_us: int) -> list[AlertEvent]:
+    async def _unreported_events(self, run: Run, now_us: int) -> list[AlertEvent]:
         """Return the events of a period, except the one that was reported at once."""
         events = await close_period(self._store, scope_of(run.key), now_us)
         with contextlib.suppress(NotFoundError):  # quiet hours have no first message

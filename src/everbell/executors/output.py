@@ -28,33 +28,33 @@ class ProjectSinks:
     """
 
     def __init__(self, settings: Settings, monotonic: Callable[[], float]) -> None:
-        self._most = settings.execution.output_bytes
+        self._max_bytes = settings.execution.output_bytes
         self._per_day = settings.engine.max_project_output * 1_048_576 or math.inf
         self._monotonic = monotonic
-        self._use = ProjectUse(DAY_S)
+        self._usage = ProjectUse(DAY_S)
         # Projects that are far from their limit, for which nothing needs to be computed.
-        self._far: set[int] = set()
+        self._far_below_limit: set[int] = set()
 
     def open(self, project_id: int) -> BoundedSink:
         """Return the sink of a run that starts now."""
         kept = partial(self._count, project_id)
-        if project_id in self._far:
-            return BoundedSink(self._most, "", kept)
+        if project_id in self._far_below_limit:
+            return BoundedSink(self._max_bytes, "", kept)
         limit = self._limit(project_id)
-        if limit < self._most:
+        if limit < self._max_bytes:
             why = ": the project stores too much output (setting engine.max_project_output)"
             return BoundedSink(limit, why, kept)
-        self._far.add(project_id)
-        return BoundedSink(self._most, "", kept)
+        self._far_below_limit.add(project_id)
+        return BoundedSink(self._max_bytes, "", kept)
 
     def _count(self, project_id: int, size: int) -> None:
-        self._use.add(project_id, size / self._per_day, self._monotonic())
-        if self._limit(project_id) < self._most:
-            self._far.discard(project_id)
+        self._usage.add(project_id, size / self._per_day, self._monotonic())
+        if self._limit(project_id) < self._max_bytes:
+            self._far_below_limit.discard(project_id)
 
     def _limit(self, project_id: int) -> int:
-        left = max(1.0 - self._use.used(project_id, self._monotonic()), 0.0)
-        return int(min(left * self._per_day / PROJECT_PART, self._most))
+        left = max(1.0 - self._usage.used(project_id, self._monotonic()), 0.0)
+        return int(min(left * self._per_day / PROJECT_PART, self._max_bytes))
 
 
 class BoundedSink:
@@ -71,7 +71,7 @@ class BoundedSink:
     def __init__(
         self, limit: int, why: str = "", on_kept: Callable[[int], None] | None = None
     ) -> None:
-        self._why = why
+        self._reason = why
         self._on_kept = on_kept
         self._head_room = limit - limit // 2
         self._tail_limit = limit // 2
@@ -118,7 +118,7 @@ class BoundedSink:
         chunks = self.drain()
         if not self._finished and self.dropped_bytes:
             stream = self._tail[0][0] if self._tail else "out"
-            marker = f"\n... {self.dropped_bytes} bytes dropped{self._why} ...\n".encode()
+            marker = f"\n... {self.dropped_bytes} bytes dropped{self._reason} ...\n".encode()
             chunks.append((stream, marker))
         chunks.extend(_cut(self._tail))
         self._tail.clear()

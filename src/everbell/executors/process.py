@@ -27,7 +27,7 @@ from everbell.domain.job import Record
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_STARTED
 from everbell.executors.users import User
-from everbell.ports.executor import UNSURE_S, OutputSink
+from everbell.ports.executor import LEASE_RECHECK_S, OutputSink
 
 READ_SIZE = 64 * 1024
 DRAIN_GRACE_S = 0.5
@@ -234,7 +234,7 @@ async def _turn_to_start(holds: Callable[[], bool], cancel: asyncio.Event) -> No
         others_had_theirs = asyncio.Event()
         loop.call_soon(others_had_theirs.set)
         await others_had_theirs.wait()
-    while not holds() and not await _wait(cancel, UNSURE_S):
+    while not holds() and not await _wait(cancel, LEASE_RECHECK_S):
         pass
 
 

@@ -77,7 +77,7 @@ class PythonExecutor:
             return await python_process.run(
                 self._settings, python_call, work.timeout_s, (cancel, sink)
             )
-        return await self._here(function, (work, cancel, sink))
+        return await self._run_in_process(function, (work, cancel, sink))
 
     async def close(self) -> None:
         """End idle threads and restore the standard streams."""
@@ -101,7 +101,7 @@ class PythonExecutor:
         problem = FieldProblem("/action/function", message, hint=hint, code="unknown")
         raise ValidationError(message, hint=hint, problems=(problem,), suggestions=tuple(close))
 
-    async def _here(
+    async def _run_in_process(
         self,
         function: Function,
         given: tuple[AttemptRequest, asyncio.Event, OutputSink],
@@ -126,7 +126,7 @@ class PythonExecutor:
             work.timeout_s,
             limits.kill_grace,
         )
-        why: calls.Why = ""
+        why: calls.StopReason = ""
         ended: calls.Ended | None
         try:
             if function.is_async:
@@ -149,7 +149,7 @@ class PythonExecutor:
             self._hooked = True
 
     def _outcome(
-        self, call: calls.Call, why: calls.Why, ended: calls.Ended | None, sink: OutputSink
+        self, call: calls.Call, why: calls.StopReason, ended: calls.Ended | None, sink: OutputSink
     ) -> Outcome:
         if why or ended is None:
             return _stopped(call, why, ended)

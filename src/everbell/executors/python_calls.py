@@ -16,7 +16,7 @@ from everbell.ports.functions import Function
 WATCH_AFTER_S = 0.02
 """Shorter calls need no timer. A cancellation may be noticed this much later."""
 
-Why = Literal["", "timed_out", "cancelled"]
+StopReason = Literal["", "timed_out", "cancelled"]
 
 
 class Ended(NamedTuple):
@@ -43,21 +43,21 @@ class Call(NamedTuple):
     grace_s: float
 
 
-Result = tuple[Why, Ended | None]
-"""Why the call was stopped, and how it ended; None = it still runs, and its result is ignored."""
+Result = tuple[StopReason, Ended | None]
+"""StopReason the call was stopped, and how it ended; None = it still runs, and its result is ignored."""
 
 
 class _Guard:
     """Stops a call when it times out or is cancelled: first ``interrupt``, then ``insist``."""
 
-    __slots__ = ("_call", "_handles", "_insist", "_interrupt", "_over", "_watcher", "why")
+    __slots__ = ("_call", "_handles", "_insist", "_interrupt", "_is_over", "_watcher", "why")
 
     def __init__(
         self, call: Call, interrupt: Callable[[], object], insist: Callable[[], object]
     ) -> None:
-        self.why: Why = ""
+        self.why: StopReason = ""
         self._call = call
-        self._over = False
+        self._is_over = False
         self._interrupt = interrupt
         self._insist = insist
         self._watcher: asyncio.Task[Literal[True]] | None = None
@@ -78,8 +78,8 @@ class _Guard:
         if not watcher.cancelled():
             self._end("cancelled")
 
-    def _end(self, why: Why) -> None:
-        if self.why or self._over:
+    def _end(self, why: StopReason) -> None:
+        if self.why or self._is_over:
             return
         self.why = why
         self._call.stop.append(why)
@@ -88,21 +88,21 @@ class _Guard:
         self._handles.append(loop.call_later(self._call.grace_s, self._on_grace_over))
 
     def _on_grace_over(self) -> None:
-        if not self._over:
+        if not self._is_over:
             self._insist()
             loop = asyncio.get_running_loop()
             self._handles[-1] = loop.call_later(self._call.grace_s, self._on_grace_over)
 
     def close(self) -> None:
         """Cancel timers and tasks."""
-        self._over = True
+        self._is_over = True
         for handle in self._handles:
             handle.cancel()
         if self._watcher is not None:
             self._watcher.cancel()
 
 
-class _Rest:
+class _StartedCoroutine:
     """Awaits the rest of a coroutine whose first step has already run."""
 
     __slots__ = ("_coroutine", "_waits_for")
@@ -140,7 +140,7 @@ async def on_loop(call: Call) -> Result:
     try:
         begun = call.function.call(*call.args, **call.kwargs)
         if isinstance(begun, CoroutineType):
-            begun = _Rest(begun, begun.send(None))
+            begun = _StartedCoroutine(begun, begun.send(None))
     except StopIteration as end:
         return "", Ended(end.value)
     except asyncio.CancelledError as error:

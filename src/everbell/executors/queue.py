@@ -20,7 +20,7 @@ from everbell.domain.run import Outcome
 from everbell.executors.callback import iso
 from everbell.executors.deadline import NOT_SENT, Deadline
 from everbell.ports.clock import Clock
-from everbell.ports.executor import UNSURE_S, AttemptRequest, OutputSink
+from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
 from everbell.ports.queue import Message, MessageQueues
 
 MAX_MESSAGES = 1000
@@ -141,7 +141,7 @@ class QueueExecutor:
                     problem = await self._queues.reach()
                 sending = list(islice((one for one in self._waiting if one.holds()), MAX_MESSAGES))
                 if not sending:
-                    await self._clock.sleep(UNSURE_S)
+                    await self._clock.sleep(LEASE_RECHECK_S)
                     continue
                 for pending in sending:
                     del self._waiting[pending]

@@ -62,19 +62,19 @@ class GuardedResolver(AbstractResolver):
     aren't resolved; ``addresses.check_literal`` checks them.
     """
 
-    def __init__(self, policy: AddressPolicy, underneath: AbstractResolver) -> None:
+    def __init__(self, policy: AddressPolicy, inner: AbstractResolver) -> None:
         self._policy = policy
-        self._underneath = underneath
+        self._inner = inner
 
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
         """Return the checked addresses. Raises RefusedError, or OSError for an unknown name."""
-        answers = await self._underneath.resolve(host, port, family)
+        answers = await self._inner.resolve(host, port, family)
         addresses = [ipaddress.ip_address(answer["host"].partition("%")[0]) for answer in answers]
         refuse_unless_allowed(host, addresses, self._policy)
         return answers
 
     async def close(self) -> None:
         """Close the inner resolver."""
-        await self._underneath.close()
+        await self._inner.close()

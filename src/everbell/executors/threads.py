@@ -10,7 +10,7 @@ from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from everbell.ports.executor import UNSURE_S
+from everbell.ports.executor import LEASE_RECHECK_S
 
 IDLE_END = None
 """In the queue, this value stops one thread."""
@@ -113,17 +113,19 @@ class Threads:
             return call.take()
         answer: SimpleQueue[bool] = SimpleQueue()
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(self._ask, call, answer, loop)
+            loop.call_soon_threadsafe(self._check_lease, call, answer, loop)
             while not call.dropped:
                 with contextlib.suppress(Empty):
-                    return answer.get(timeout=2 * UNSURE_S)
+                    return answer.get(timeout=2 * LEASE_RECHECK_S)
         return False
 
-    def _ask(self, call: Call, answer: SimpleQueue[bool], loop: asyncio.AbstractEventLoop) -> None:
+    def _check_lease(
+        self, call: Call, answer: SimpleQueue[bool], loop: asyncio.AbstractEventLoop
+    ) -> None:
         if call.dropped or call.holds():
             answer.put(call.take())
         else:
-            loop.call_later(UNSURE_S, self._ask, call, answer, loop)
+            loop.call_later(LEASE_RECHECK_S, self._check_lease, call, answer, loop)
 
     def _wake_loop(self) -> None:
         """Wake the event loop once for all calls that ended meanwhile."""

@@ -13,7 +13,7 @@ from everbell.domain.job import Action, Record
 from everbell.domain.run import Outcome, Run
 from everbell.domain.run_input import Parent
 
-UNSURE_S = 0.1
+LEASE_RECHECK_S = 0.1
 """Seconds between two checks whether a claim is valid again."""
 
 

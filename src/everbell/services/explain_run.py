@@ -61,12 +61,12 @@ async def why_run(services: Services, run: Run, job: Job) -> str:
     planned = run.trigger != "manual" and run.attempt == 1
     if blocked := blocked_text(job, await store.list_holds(), planned=planned):
         return blocked
-    if job.definition.active_most is not None:
+    if job.definition.active_limit is not None:
         where = RunFilter(job_id=job.id, states=("claimed", "running"))
-        others = await store.list_runs(where, job.definition.active_most + 1)
+        others = await store.list_runs(where, job.definition.active_limit + 1)
         # One that is claimed ahead of its time may have ended before anyone has read this.
         active = [it.id for it in others if it.key != run.key and it.due_us <= now_us]
-        if len(active) >= job.definition.active_most:
+        if len(active) >= job.definition.active_limit:
             return f"waiting for an earlier run of the job to end ({', '.join(active[:3])})"
     no_node = no_node_text(await store.list_nodes(), now_us)
     no_machine = await without_machine(store, [job.definition], now_us)

@@ -129,7 +129,7 @@ async def test_what_is_far_off_shares_a_partition_until_its_day_is_near(
         soon,
         job.id,
     )
-    await store._days.need([soon])
+    await store._days.ensure_partitions([soon])
     assert today + AHEAD + 5 in await days(con)
     assert [row[0] for row in await con.fetch(rest)] == [later]
     assert (await store.get_run(RunKey(soon, job.id, "m2"))).state == "succeeded"
@@ -193,7 +193,7 @@ async def test_partitions_come_and_go_under_load(url: str, store: PostgresStore)
     async def change() -> None:
         today = NOW // DAY_US
         for turn in range(12):
-            await (store, other)[turn % 2]._days.need([(today - 30 + turn) * DAY_US])
+            await (store, other)[turn % 2]._days.ensure_partitions([(today - 30 + turn) * DAY_US])
             await asyncio.gather(
                 store._days.drop((today - 31 + turn) * DAY_US), other._days.ahead()
             )

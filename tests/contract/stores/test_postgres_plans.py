@@ -70,7 +70,7 @@ async def store(url: str) -> AsyncIterator[PostgresStore]:
     """A store whose statements were planned while its tables were empty."""
     opened = await PostgresStore.open(url, connections=1)
     await add_job(opened)
-    await opened._days.need(BEGIN - day * DAY_US for day in range(DAYS + 1))
+    await opened._days.ensure_partitions(BEGIN - day * DAY_US for day in range(DAYS + 1))
     await _hot_path(opened)
     yield opened
     await opened.close()
@@ -163,7 +163,7 @@ async def _scans(url: str) -> dict[str, tuple[int, int]]:
 
 async def _flushed(store: PostgresStore) -> None:
     """Make the counters tell all that was done until now, on every connection of the store."""
-    for session in (store._session, store._pulse):
+    for session in (store._session, store._heartbeat_session):
         await session.read(lambda sql: sql.value("SELECT pg_stat_force_next_flush()"))
 
 
@@ -196,7 +196,7 @@ async def test_a_key_is_looked_for_in_its_day_only(store: PostgresStore) -> None
     plan = await con.fetch(
         "EXPLAIN SELECT * FROM ledger WHERE (slot_us, job_id, trigger_id) = ($1, 1, '')", NOW
     )
-    store._pool.give(con)
+    store._pool.release(con)
     text = "\n".join(row[0] for row in plan)
     assert text.count("Index Scan") == 2, text
     assert "Subplans Removed" in text or "Append" in text
@@ -212,7 +212,7 @@ async def test_the_plans_of_the_hot_functions_go_by_key(store: PostgresStore) ->
     for name in re.findall(r"\bp_(\w+)", text):
         text = text.replace(f"p_{name}", f"NULL::{kinds.get(name, 'bigint')}[]", 1)
     plan = "\n".join(row[0] for row in await con.fetch(f"EXPLAIN {text}"))
-    store._pool.give(con)
+    store._pool.release(con)
     assert "Nested Loop" in plan
     assert re.search(r"Index Scan using (runs_pkey|runs_of_job)", plan), plan
 
@@ -225,6 +225,6 @@ async def test_tables_that_were_empty_when_they_were_analyzed_are_not_scanned(
     await con.execute("VACUUM ANALYZE ended_runs")
     query = "EXPLAIN SELECT 1 FROM ended_runs WHERE slot_us = $1 AND job_id = 1"
     plan = "\n".join(row[0] for row in await con.fetch(query, NOW))
-    store._pool.give(con)
+    store._pool.release(con)
     assert "Index" in plan
     assert "Seq Scan" not in plan

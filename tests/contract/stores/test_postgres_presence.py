@@ -17,7 +17,7 @@ import pytest
 
 from everbell.domain.errors import StoreError
 from everbell.stores.postgres import PostgresStore
-from everbell.stores.postgres.presence import GRACE_S, SURE_S
+from everbell.stores.postgres.presence import CONFIRM_S, GRACE_S
 from support.contracts.making import NOW, SEC, add_job, claimed, node
 from support.contracts.processes import SPAWN, assign_together, beat_until_killed, race
 from support.postgres_server import PostgresServer
@@ -133,7 +133,7 @@ async def test_a_killed_process_is_noticed_long_before_its_lease_is_over(
         assert await deaths(watching, GRACE_S + 0.1) == []
         assert await watching.orphans(NOW, 9) == []
         os.kill(child.pid, signal.SIGKILL)
-        assert await first_death(watching) >= SURE_S
+        assert await first_death(watching) >= CONFIRM_S
         assert await watching.orphans(NOW, 9) == [run]
         found = {it.id: (it.state, it.lease_until_us) for it in await watching.list_nodes()}
         assert found["n2"] == ("dead", NOW)
@@ -300,7 +300,7 @@ async def test_looks_with_a_gap_are_not_taken_for_one(url: str, opened: Opener) 
         begun = time.monotonic()
         assert await watching.declare_dead(NOW) == []
         await first_death(watching)
-        assert time.monotonic() - begun >= SURE_S
+        assert time.monotonic() - begun >= CONFIRM_S
 
 
 async def test_two_that_see_a_death_declare_it_once(url: str, opened: Opener) -> None:

@@ -206,7 +206,7 @@ async def test_a_commit_whose_answer_was_lost_is_of_unknown_outcome(
                 raise ConnectionResetError
             return answer
 
-    store._pool.give(Cut())
+    store._pool.release(Cut())
     with pytest.raises(StoreUnknownOutcome):
         await store.add_project(project())
     assert (await store.get_project("p")).name == "p"
@@ -310,7 +310,7 @@ async def test_a_primary_that_became_a_standby_is_left(store: PostgresStore) -> 
     for verb in (lambda: store.decide("n1", [decision(job)], NOW), lambda: store.meta("a", "b")):
         con = await store._pool.take()
         await con.execute("SET default_transaction_read_only = on")
-        store._pool.give(con)
+        store._pool.release(con)
         with pytest.raises(StoreUnavailable, match="standby") as caught:
             await verb()
         assert not isinstance(caught.value, StoreUnknownOutcome)

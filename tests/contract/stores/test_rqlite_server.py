@@ -195,7 +195,7 @@ async def test_another_version_of_rqlite_is_reported(
 async def test_a_node_that_has_learned_of_its_removal_says_so(
     alone: Place, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(server, "WAIT_LOG_S", 0.1)
     (alone.directory / "cluster").mkdir()
     (alone.directory / "cluster/rqlited.log").write_text(
         "[WARN]  not part of stable configuration, aborting election\nLeader is now unknown\n"

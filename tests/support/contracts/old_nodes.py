@@ -10,7 +10,7 @@ from typing import Any
 
 import asyncpg
 
-from everbell.stores.postgres.errors import AGAIN
+from everbell.stores.postgres.errors import RETRYABLE
 from support.contracts.making import NOW, SEC
 
 _DECIDE = "SELECT * FROM decide_plain_1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
@@ -28,7 +28,7 @@ async def _sent(send: Callable[..., Awaitable[Any]], *values: Any) -> Any:
     while True:
         try:
             return await send(*values)
-        except AGAIN:
+        except RETRYABLE:
             continue
 
 

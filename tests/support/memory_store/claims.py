@@ -124,7 +124,7 @@ class MemoryClaims(MemoryDefinitions):
             if job.id in full:
                 continue
             lane = (job.project_id, needs_worker(job.definition))
-            bounded = job.definition.active_most is not None
+            bounded = job.definition.active_limit is not None
             if bounded and data.active(job.id) >= job.definition.max_running:
                 full.add(job.id)
                 continue

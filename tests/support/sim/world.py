@@ -17,7 +17,7 @@ from everbell.domain.job import US, Action, CommandAction
 from everbell.domain.records import Node
 from everbell.domain.rewind import Rewind
 from everbell.domain.run import Outcome
-from everbell.ports.executor import UNSURE_S, AttemptRequest, OutputSink
+from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
 from everbell.testing.virtual import SimClock
 from support.sim.history import Changed, Checked, End, History, Moved, Released, Start
 
@@ -346,7 +346,7 @@ class SimExecutor:
             async with asyncio.timeout(min(way_s, work.timeout_s / 2)):
                 await cancel.wait()
         while not cancel.is_set() and not work.holds():
-            await self._clock.sleep(UNSURE_S)
+            await self._clock.sleep(LEASE_RECHECK_S)
         return not cancel.is_set()
 
     async def _check(self, work: AttemptRequest, cancel: asyncio.Event) -> Outcome:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import US
 from everbell.domain.run import Run, RunKey
-from everbell.domain.run_rules import Moment, surely_claimed
+from everbell.domain.run_rules import Moment, is_claim_certain
 from everbell.domain.sharing import Capacity, Lane
 from everbell.engine.inflight import LONG_US, STUCK_US, InFlight, LocalRun, WorkerQueue
 from support.engine_bench import (
@@ -183,11 +183,11 @@ def test_a_look_shortly_before_is_enough_unless_the_clock_was_set():
     run = replace(make_run(slot_us=BASE_US + 1_000_000), claimed_us=BASE_US)
     due = run.due_us
     seen = Moment(due - 150_000, 850_000)
-    assert surely_claimed(run, 0, seen, Moment(due, 1_000_000))
+    assert is_claim_certain(run, 0, seen, Moment(due, 1_000_000))
     # Held since after the look; a look too old; a clock that was set back; one set forward.
-    assert not surely_claimed(run, 900_000, seen, Moment(due, 1_000_000))
-    assert not surely_claimed(run, 0, Moment(due - 250_000, 750_000), Moment(due, 1_000_000))
-    assert not surely_claimed(run, 0, seen, Moment(due, 9_000_000))
-    assert not surely_claimed(run, 0, Moment(due - 5_000_000, 950_000), Moment(due, 1_000_000))
+    assert not is_claim_certain(run, 900_000, seen, Moment(due, 1_000_000))
+    assert not is_claim_certain(run, 0, Moment(due - 250_000, 750_000), Moment(due, 1_000_000))
+    assert not is_claim_certain(run, 0, seen, Moment(due, 9_000_000))
+    assert not is_claim_certain(run, 0, Moment(due - 5_000_000, 950_000), Moment(due, 1_000_000))
     retry = replace(run, attempt=2)
-    assert not surely_claimed(retry, 900_000, Moment(0, 0), Moment(due, 1_000_000))
+    assert not is_claim_certain(retry, 900_000, Moment(0, 0), Moment(due, 1_000_000))

@@ -9,7 +9,7 @@ from everbell.domain.job import US
 from everbell.domain.placement import SHARDS, UNKNOWN_S, weight
 from everbell.domain.run import Run, RunKey
 from everbell.engine import loads as module
-from everbell.engine.loads import INACTIVE_S, TRUST_S, Loads
+from everbell.engine.loads import INACTIVE_S, INHERITED_ESTIMATE_S, Loads
 from everbell.ports.store import Finish
 from support.hand_clock import BASE_US as BASE
 from support.hand_clock import HandClock
@@ -134,5 +134,5 @@ def test_a_shard_that_came_weighs_what_its_owner_before_said(
     loads.decided([decision(4, 36.0)])
     assert loads.weights()[4] == pytest.approx(100 * UNKNOWN_S)
     loads.own((6,), (), {6: 50.0})
-    clock.at += TRUST_S + 1
+    clock.at += INHERITED_ESTIMATE_S + 1
     assert 6 not in loads.weights()

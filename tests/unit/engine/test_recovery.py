@@ -49,7 +49,9 @@ def recovery(store: Graves, clock: HandClock, reports: list[str] | None = None) 
     return Recovery(
         clock,
         store=store,  # type: ignore[arg-type]  # only these methods are called
-        heartbeat=Mock(lease_checks_reliable=lambda: store.may_judge, judged_us=clock.now_us),
+        heartbeat=Mock(
+            lease_checks_reliable=lambda: store.may_judge, lease_check_time_us=clock.now_us
+        ),
         defaults=Defaults(http_timeout_s=1.0, process_timeout_s=1.0, retry=Retry(), max_crashes=3),
         on_death=lambda: reports.append("died"),
         on_stored_time=lambda _: None,

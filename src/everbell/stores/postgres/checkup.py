@@ -81,14 +81,14 @@ async def check_up(url: str, tls: Tls | None, clock: Clock) -> Checkup:
     except FAILURES as error:
         raise translate(error, target.where, unknown=False) from error
     try:
-        return await _look(con, target.where, clock)
+        return await _inspect(con, target.where, clock)
     except FAILURES as error:
         raise translate(error, target.where, unknown=False) from error
     finally:
         con.terminate()
 
 
-async def _look(con: Any, where: str, clock: Clock) -> Checkup:
+async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
     found, newest = await check_schema(con, where), migrations()[-1][0]
     before = clock.now_us()
     at_us = int(await con.fetchval("SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint"))

@@ -31,7 +31,7 @@ _RELEASED = (
 # A mask with one bit per shard costs each row the same, whatever the number of shards.
 # Jobs that are bound to machines are decided by the nodes with that label.
 _OWN = f"(run_on <> '' OR get_bit({{}}, (id % {SHARDS})::int) = 1)"
-MINE = "(run_on = '' OR {0}::text[] IS NULL OR run_on = ANY ({0}::text[]))"
+MATCHES_LABELS = "(run_on = '' OR {0}::text[] IS NULL OR run_on = ANY ({0}::text[]))"
 _SHARED = f" AND (next_slot_us <= $4 OR {_OWN.format('$5::bytea')})"
 _OTHERS = " AND project_id <> ALL ({}::bigint[])"
 # For disabled or parked jobs, only manual runs and retries start.
@@ -40,22 +40,22 @@ TAKEABLE = (
     " AND (cause = 'manual' OR attempt > 1 OR (enabled AND parked = ''))"
 )
 _PLANNED = f"SELECT next_slot_us FROM jobs WHERE {OPEN} AND next_slot_us IS NOT NULL"
-_FIRST = f"{_PLANNED} AND {MINE} ORDER BY next_slot_us LIMIT 1"
+_FIRST = f"{_PLANNED} AND {MATCHES_LABELS} ORDER BY next_slot_us LIMIT 1"
 _QUEUED = (
     "SELECT due_us FROM runs r JOIN jobs ON id = job_id"
-    f" WHERE state = 'queued' AND {TAKEABLE} AND {MINE} ORDER BY due_us LIMIT 1"
+    f" WHERE state = 'queued' AND {TAKEABLE} AND {MATCHES_LABELS} ORDER BY due_us LIMIT 1"
 )
 # The first job of any node counts ``behind_us`` later. Only jobs in this node's shards can come
 # before it, so later jobs aren't searched.
 _FIRST_SHARED = (
-    f"SELECT coalesce(({_PLANNED} AND {MINE} AND next_slot_us < f.next_slot_us + $2"
+    f"SELECT coalesce(({_PLANNED} AND {MATCHES_LABELS} AND next_slot_us < f.next_slot_us + $2"
     f" AND {_OWN.format('$3::bytea')} ORDER BY next_slot_us LIMIT 1), f.next_slot_us + $2)"
     f" FROM ({_FIRST}) f"
 )
 _NEXT = f"SELECT least(({_FIRST}), ({_QUEUED}))".format("$1")
 _NEXT_SHARED = f"SELECT least(({_FIRST_SHARED}), ({_QUEUED}))".format("$1")
-_PLAIN = f"SELECT * FROM decide_plain_3({arrays.numbered(10)})"
-_ALL = f"SELECT * FROM decide_3({arrays.numbered(20)})"
+_DECIDE_FAST = f"SELECT * FROM decide_plain_3({arrays.numbered(10)})"
+_DECIDE_FULL = f"SELECT * FROM decide_3({arrays.numbered(20)})"
 INSIDE = (
     "SELECT DISTINCT a.job FROM unnest($1::bigint[], $2::bigint[], $3::bigint[])"
     " AS a (job, low, high) CROSS JOIN LATERAL (SELECT 1 FROM ledger r WHERE r.job_id = a.job"
@@ -76,7 +76,7 @@ async def due(
     labels: Collection[str] | None = None,
 ) -> list[DueJob]:
     """See RunStore.due."""
-    which = f" AND {MINE}".format("$3")
+    which = f" AND {MATCHES_LABELS}".format("$3")
     values: list[Any] = [until_us, limit, _listed(labels)]
     if share is not None:
         which += _SHARED
@@ -158,13 +158,13 @@ async def decide(
     """See RunStore.decide."""
     if not any(len(it.claims) != 1 or it.marks or it.quarantine for it in decisions):
         try:
-            return await _decide_plain(session, node, decisions, now_us)
+            return await _decide_fast(session, node, decisions, now_us)
         except NeedsFullPath:
             pass
-    return await _decide_all(session, node, decisions, now_us)
+    return await _decide_full(session, node, decisions, now_us)
 
 
-async def _decide_plain(
+async def _decide_fast(
     session: Session, node: str, decisions: Sequence[Decision], now_us: int
 ) -> list[Decided]:
     """Store decisions with one claim each. Raises NeedsFullPath if some are of another kind."""
@@ -181,7 +181,7 @@ async def _decide_plain(
         )
         for it in decisions
     )
-    jobs, tokens = await session.fetch_one(_PLAIN, node, now_us, *arrays.columns(values, 8))
+    jobs, tokens = await session.fetch_one(_DECIDE_FAST, node, now_us, *arrays.columns(values, 8))
     won = dict(zip(jobs or (), tokens or (), strict=True))
     return [
         STALE
@@ -191,7 +191,7 @@ async def _decide_plain(
     ]
 
 
-async def _decide_all(
+async def _decide_full(
     session: Session, node: str, decisions: Sequence[Decision], now_us: int
 ) -> list[Decided]:
     """Store decisions of any kind."""
@@ -217,7 +217,7 @@ async def _decide_all(
         for mark in (() if it.quarantine else it.marks)
     ]
     stale, blocked, overlapping, won_jobs, won_slots, tokens = await session.fetch_one(
-        _ALL,
+        _DECIDE_FULL,
         node,
         now_us,
         *arrays.columns(jobs, 6),

@@ -14,7 +14,7 @@ from everbell.stores.postgres import arrays
 from everbell.stores.postgres.presence import LEASE
 from everbell.stores.postgres.session import Session, Sql
 
-MIN_PATIENCE_S = 0.5
+MIN_TIMEOUT_S = 0.5
 _NAMES = rows.NODE.split(", ")
 _VALUES = arrays.numbered(len(_NAMES) + 1)
 _LEASE_AT = f"${_NAMES.index('lease_until_us') + 1}"
@@ -44,7 +44,7 @@ _LIST = (
     " coalesce((SELECT d.reason FROM drains d WHERE d.name = nodes.name), '') AS drained"
     " FROM nodes ORDER BY name, started_us, id"
 )
-_OVER = f"SELECT 1 FROM nodes WHERE {LEASE} < $1 AND state NOT IN ('dead', 'left') LIMIT 1"
+_ANY_EXPIRED = f"SELECT 1 FROM nodes WHERE {LEASE} < $1 AND state NOT IN ('dead', 'left') LIMIT 1"
 # Rows that another session has locked are left for the next call. Lost sessions are checked again,
 # because the node may have reconnected. The spare lease ends first, so the node can't renew it.
 _DECLARE = (
@@ -81,7 +81,7 @@ async def heartbeat(
     it. Waits for half a lease at most.
     """
     values: list[Any] = [getattr(node, name) for name in _NAMES]
-    patience_s = max((node.lease_until_us - node.heartbeat_us) / 2 / US, MIN_PATIENCE_S)
+    patience_s = max((node.lease_until_us - node.heartbeat_us) / 2 / US, MIN_TIMEOUT_S)
     row = await session.execute_with_deadline(patience_s, _BEAT, *values, presence)
     stored, spared, drained, store_us, schema, epoch, elsewhere = row
     reply = HeartbeatReply(
@@ -105,14 +105,14 @@ async def leave(sql: Sql, node_id: str, now_us: int) -> None:
     )
 
 
-async def any_over(sql: Sql, now_us: int) -> bool:
+async def has_expired_lease(sql: Sql, now_us: int) -> bool:
     """Return whether a living node has an expired lease."""
-    return await sql.value(_OVER, now_us) is not None
+    return await sql.value(_ANY_EXPIRED, now_us) is not None
 
 
 async def declare_dead(sql: Sql, now_us: int, vanished: Sequence[str]) -> list[str]:
     """See ClusterStore.declare_dead; ``vanished``: nodes whose sessions seem to have ended."""
-    return sorted(row[0] for row in await sql.made(_DECLARE, now_us, vanished))
+    return sorted(row[0] for row in await sql.returning(_DECLARE, now_us, vanished))
 
 
 async def list_nodes(sql: Sql) -> list[Node]:
@@ -145,7 +145,7 @@ async def drain(sql: Sql, name: str, reason: str, now_us: int) -> bool:
     now = await sql.value("SELECT reason FROM drains WHERE name = $1", name)
     if now is None:
         await _known(sql, name)
-    made = await sql.made(
+    made = await sql.returning(
         "INSERT INTO drains (name, reason, at_us) VALUES ($1, $2, $3) ON CONFLICT (name)"
         " DO UPDATE SET reason = excluded.reason, at_us = excluded.at_us"
         " WHERE drains.reason <> excluded.reason RETURNING 1",

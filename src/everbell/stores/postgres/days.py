@@ -55,7 +55,7 @@ class Days:
         self._today, self._known = row[0], set(row[1] or ())
         await self._make(range(self._today, self._today + days + 1))
 
-    async def need(self, slots: Iterable[int]) -> None:
+    async def ensure_partitions(self, slots: Iterable[int]) -> None:
         """Create partitions for slots in the near future. If that fails, the shared one is used."""
         wanted = {slot // DAY_US for slot in slots} - self._known
         near = sorted(day for day in wanted if abs(day - self._today) <= NEAR)
@@ -92,7 +92,7 @@ class Days:
         """Move some of the ended runs that are still in ``runs``."""
         for _ in range(SWEEPS):
             found = await self._session.read(lambda sql: sql.rows(_FOUND, *self._swept))
-            await self.need(row[0] for row in found)
+            await self.ensure_partitions(row[0] for row in found)
             with contextlib.suppress(NeedsFullPath):  # another node moves them
                 await self._session.fetch_all(_MOVE, *arrays.columns(map(tuple, found), 3))
             if len(found) < SWEEP:

@@ -16,7 +16,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 
-AGAIN = (
+RETRYABLE = (
     asyncpg.DeadlockDetectedError,
     asyncpg.SerializationError,
     asyncpg.InvalidCachedStatementError,  # another node has just updated the schema
@@ -123,7 +123,7 @@ def translate(error: BaseException, where: str, *, unknown: bool) -> StoreError 
         for length in (5, 2):
             if (found := _STATES.get(state[:length])) is not None:
                 return StoreUnavailable(f"{found[0]}: {where} ({_short(error)})", hint=found[1])
-        if isinstance(error, AGAIN):
+        if isinstance(error, RETRYABLE):
             hint = "nodes try again automatically"
             message = f"another transaction writes the same rows: {where} ({_short(error)})"
             return StoreUnavailable(message, hint=hint)

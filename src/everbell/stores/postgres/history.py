@@ -33,7 +33,7 @@ _PURGE = (
 )
 
 
-def which(key: RunKey) -> tuple[int, int, str]:
+def _key_columns(key: RunKey) -> tuple[int, int, str]:
     """Return a key's columns."""
     return (key.slot_us, key.job_id, key.trigger_id)
 
@@ -41,7 +41,7 @@ def which(key: RunKey) -> tuple[int, int, str]:
 async def attempts(sql: Sql, key: RunKey) -> list[Attempt]:
     """See RunStore.attempts."""
     found = await sql.rows(
-        f"SELECT {rows.ATTEMPT} FROM attempts WHERE {_KEY} ORDER BY attempt", *which(key)
+        f"SELECT {rows.ATTEMPT} FROM attempts WHERE {_KEY} ORDER BY attempt", *_key_columns(key)
     )
     return [rows.attempt(row) for row in found]
 
@@ -73,7 +73,7 @@ async def list_runs(
         if value is not None:
             add(term, value)
     if before is not None:
-        add(f"({rows.KEY}) < ({{}}, {{}}, {{}})", *which(before))
+        add(f"({rows.KEY}) < ({{}}, {{}}, {{}})", *_key_columns(before))
         add("slot_us <= {}", before.slot_us)  # selects the partitions, which the row above can't
     going = where.states and not FINAL.intersection(where.states)
     found = await sql.rows(

@@ -17,7 +17,7 @@ _CLAIMED = (
     "SELECT id FROM jobs WHERE {} AND id IN"
     " (SELECT job_id FROM runs WHERE state IN ('claimed', 'running')) ORDER BY id FOR NO KEY UPDATE"
 )
-_BACK = (
+_REWIND_CURSORS = (
     "UPDATE jobs SET next_slot_us = least(next_slot_us, a.slot)"
     " FROM (SELECT job, min(slot) AS slot FROM unnest($1::bigint[], $2::bigint[]) AS u (job, slot)"
     " GROUP BY job) a WHERE id = a.job"
@@ -41,7 +41,7 @@ async def add_hold(sql: Sql, hold: Hold) -> tuple[Hold, Revoked]:
     await locks.lock_definitions(sql)
     [new_id] = await locks.new_ids(sql, "holds")
     try:
-        [row] = await sql.made(
+        [row] = await sql.returning(
             f"INSERT INTO holds ({rows.HOLD}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)"
             f" RETURNING {rows.HOLD}",
             new_id,
@@ -67,7 +67,7 @@ async def add_hold(sql: Sql, hold: Hold) -> tuple[Hold, Revoked]:
     keys = await withdraw(sql, [row[0] for row in claimed], hold.created_us)
     back = [(key.job_id, key.slot_us) for key in keys if not key.trigger_id]
     if back:
-        await sql.change(_BACK, *arrays.columns(back, 2))
+        await sql.change(_REWIND_CURSORS, *arrays.columns(back, 2))
     sql.withdraws = True
     return rows.hold(row), Revoked(keys=tuple(keys))
 
@@ -80,7 +80,7 @@ async def list_holds(sql: Sql) -> list[Hold]:
 async def release(sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int) -> Hold:
     """See DefinitionStore.release."""
     await locks.lock_definitions(sql)
-    found = await sql.made(f"DELETE FROM holds WHERE id = $1 RETURNING {rows.HOLD}", hold_id)
+    found = await sql.returning(f"DELETE FROM holds WHERE id = $1 RETURNING {rows.HOLD}", hold_id)
     if not found:
         raise no_such("hold", hold_id)
     hold = rows.hold(found[0])

@@ -122,7 +122,7 @@ async def _insert(sql: Sql, jobs: Sequence[NewJob], ids: Sequence[int], now_us: 
             job_id,
             job.project_id,
             job.enabled,
-            job.definition.active_most,
+            job.definition.active_limit,
             needs_worker(job.definition),
             job.definition.run_on,
             job.copy_of,
@@ -288,7 +288,7 @@ async def _store_change(
         job.parked,
         job.quarantined,
         job.failures,
-        definition.active_most,
+        definition.active_limit,
         cursor,
         now_us,
         ranged_us,
@@ -314,7 +314,7 @@ async def withdraw(sql: Sql, job_ids: Sequence[int], now_us: int) -> list[RunKey
     runs = [run for run in found if may_withdraw(run, now_us)]
     if not runs:
         return []
-    return sorted(rows.key(row) for row in await sql.made(_DROP, *arrays.fences(runs)))
+    return sorted(rows.key(row) for row in await sql.returning(_DROP, *arrays.fences(runs)))
 
 
 async def delete_job(
@@ -326,7 +326,7 @@ async def delete_job(
     if version is None:
         raise no_such("job", job_id)
     _check_version(job_id, version, expected_version)
-    gone = await sql.made(
+    gone = await sql.returning(
         f"DELETE FROM runs WHERE job_id = $1 RETURNING {rows.KEY}, state, due_us", job_id
     )
     # Runs that ended meanwhile have been moved by now.

@@ -15,12 +15,12 @@ _ACTIVE = (
     " AND r.state IN ('claimed', 'running') WHERE u.project_id = {0}.project_id"
     " AND u.name = {0}.name)"
 )
-_MOST = (
+_MAXIMUM = (
     "coalesce((SELECT most FROM limits m WHERE m.project_id = {0}.project_id"
     " AND m.name = {0}.name), 1)"
 )
 _LIST = (
-    f"SELECT project_id, name, {_MOST.format('n')} AS most, {_ACTIVE.format('n')} AS active,"
+    f"SELECT project_id, name, {_MAXIMUM.format('n')} AS most, {_ACTIVE.format('n')} AS active,"
     " (SELECT count(*) FROM job_limits u WHERE u.project_id = n.project_id AND u.name = n.name)"
     " AS jobs"
     " FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) n"

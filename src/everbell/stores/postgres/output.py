@@ -42,7 +42,8 @@ _READ = (
 async def append_output(session: Session, chunks: Sequence[OutputChunk]) -> None:
     """See OutputStore.append_output."""
     values = (
-        (*_which(it.key), it.attempt, it.offset, it.stream, it.at_us, it.data) for it in chunks
+        (*_key_columns(it.key), it.attempt, it.offset, it.stream, it.at_us, it.data)
+        for it in chunks
     )
     columns = arrays.columns(values, 8)
     if (await session.fetch_one(_APPEND_SHARED, *columns))[0] < len(chunks):
@@ -52,10 +53,10 @@ async def append_output(session: Session, chunks: Sequence[OutputChunk]) -> None
 
 async def read_input(sql: Sql, key: RunKey) -> str:
     """See OutputStore.read_input."""
-    return await sql.value(f"SELECT input FROM ledger WHERE {_KEY}", *_which(key)) or ""
+    return await sql.value(f"SELECT input FROM ledger WHERE {_KEY}", *_key_columns(key)) or ""
 
 
-def _which(key: RunKey) -> tuple[int, int, str]:
+def _key_columns(key: RunKey) -> tuple[int, int, str]:
     return (key.slot_us, key.job_id, key.trigger_id)
 
 
@@ -64,9 +65,9 @@ async def read_output(
 ) -> list[OutputChunk]:
     """See OutputStore.read_output."""
     if offset < 0:
-        end = await sql.value(_END, *_which(key), attempt)
+        end = await sql.value(_END, *_key_columns(key), attempt)
         offset = max((end or 0) + offset, 0)
-    found = await sql.rows(_READ, *_which(key), attempt, offset, limit_bytes)
+    found = await sql.rows(_READ, *_key_columns(key), attempt, offset, limit_bytes)
     chunks = (
         OutputChunk(key=key, attempt=attempt, offset=start, stream=stream, at_us=at_us, data=data)
         for start, stream, at_us, data in found

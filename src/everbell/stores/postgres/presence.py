@@ -10,7 +10,7 @@ declared dead:
   other nodes may have considered it dead.
 - A process that lost its own session doesn't judge other nodes for ``GRACE_S``. When the server
   restarts or fails over, all processes lose their sessions, and have reconnected by then.
-- A lock must be free in all checks during ``SURE_S``, and again when the death is stored.
+- A lock must be free in all checks during ``CONFIRM_S``, and again when the death is stored.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from everbell.domain.errors import EverbellError
 from everbell.stores.postgres.session import FAILURES, NeedsFullPath, Session
 
 GRACE_S = 2.0
-SURE_S = 0.4
+CONFIRM_S = 0.4
 GAP_S = 2.0
 """Checks with a longer gap don't count as consecutive."""
 LIVENESS_TIMEOUT_S = 2.0
@@ -45,7 +45,7 @@ LEASE = "greatest(lease_until_us, (SELECT until_us FROM spare_leases WHERE node 
 """The end of a node's lease, which may have been renewed while the node's row was locked."""
 # A returned row proves that the node was not declared dead. If another session has locked the row,
 # the next heartbeat repeats this.
-_SAY = (
+_SET_PRESENCE = (
     "UPDATE nodes SET presence = $2 WHERE id = (SELECT id FROM nodes WHERE id = $1"
     " AND state NOT IN ('dead', 'left') FOR NO KEY UPDATE SKIP LOCKED) RETURNING 1"
 )
@@ -74,11 +74,11 @@ class Presence:
 
     def __init__(self, connect: Callable[[], Awaitable[Any]], session: Session) -> None:
         self._connect = connect
-        self._pulse = session
+        self._heartbeat_session = session
         self._con: Any = None
         self._wanted = ""
         self._held = ""
-        self._ours: set[str] = set()
+        self._own_ids: set[str] = set()
         self._on_notify: Callable[[], None] | None = None
         self._listening = False
         self._lost = ""
@@ -87,7 +87,7 @@ class Presence:
         self._since = 0.0
         self._free: dict[str, float] = {}
         self._checked_at = 0.0
-        self._turn = asyncio.Lock()
+        self._session_lock = asyncio.Lock()
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closed = False
@@ -98,7 +98,7 @@ class Presence:
         """Request the lock of this node, and release any other. Returns at once."""
         if node_id != self._wanted:
             self._wanted = node_id
-            self._ours.add(node_id)
+            self._own_ids.add(node_id)
             self._start_or_wake()
 
     def release(self, node_id: str) -> None:
@@ -119,7 +119,7 @@ class Presence:
             else max(self._now() - self._unverified_since, 1e-9)
         )
 
-    def proved(self, node_id: str, presence: int | None) -> None:
+    def confirm_alive(self, node_id: str, presence: int | None) -> None:
         """Note that the row with this key still counted as alive."""
         if self.key(node_id) == presence:
             self._unverified_since = None
@@ -130,17 +130,22 @@ class Presence:
         self._start_or_wake()
 
     @property
-    def who(self) -> str:
+    def node_id(self) -> str:
         """The id of this process's node; "" if it isn't a node."""
         return self._wanted
 
     async def check_liveness(self, now_us: int) -> LivenessCheck | None:
         """Check which sessions ended; None = this process can't judge that now."""
         con = self._con
-        if con is None or con.is_closed() or self._turn.locked() or not self._settled():
+        if (
+            con is None
+            or con.is_closed()
+            or self._session_lock.locked()
+            or not self._is_past_grace()
+        ):
             return None
         try:
-            async with self._turn:
+            async with self._session_lock:
                 found = await con.fetch(_LIVENESS, now_us, GRACE_S, timeout=LIVENESS_TIMEOUT_S)
         except TimeoutError:
             # A dead connection: close it, because the server may have given it up already.
@@ -151,19 +156,19 @@ class Presence:
         # Meanwhile, the session may have been lost and replaced.
         if con is not self._con or con.is_closed():
             return None
-        return self._judge(found)
+        return self._evaluate(found)
 
-    def _judge(self, found: list[Any]) -> LivenessCheck:
+    def _evaluate(self, found: list[Any]) -> LivenessCheck:
         now = self._now()
         if now - self._checked_at > GAP_S or not all(row[3] for row in found):
             self._free.clear()
         self._checked_at = now
-        free = {row[0] for row in found if row[2]} - self._ours
+        free = {row[0] for row in found if row[2]} - self._own_ids
         self._free = {node_id: self._free.get(node_id, now) for node_id in free}
-        vanished = (node_id for node_id, since in self._free.items() if now - since >= SURE_S)
+        vanished = (node_id for node_id, since in self._free.items() if now - since >= CONFIRM_S)
         return LivenessCheck(over=any(row[1] for row in found), vanished=tuple(sorted(vanished)))
 
-    def _settled(self) -> bool:
+    def _is_past_grace(self) -> bool:
         return self._now() - self._since >= GRACE_S
 
     async def close(self) -> None:
@@ -193,14 +198,14 @@ class Presence:
         if self._closed:
             return
         if self._task is None:
-            self._task = asyncio.create_task(self._keep(), name="everbell-presence")
+            self._task = asyncio.create_task(self._keep_connected(), name="everbell-presence")
         self._wake.set()
 
-    async def _keep(self) -> None:
+    async def _keep_connected(self) -> None:
         pause_s = 0.0
         while True:
             self._wake.clear()
-            if await self._up():
+            if await self._ensure_session():
                 pause_s = 0.0
                 await self._event()
                 continue
@@ -222,7 +227,7 @@ class Presence:
             self._ended(self._con)
         self._checks = asyncio.get_running_loop().call_later(CHECK_S, self._check)
 
-    async def _up(self) -> bool:
+    async def _ensure_session(self) -> bool:
         """Open the session, take the lock, and clear ``presence`` while the session is lost."""
         if not self._lost:
             return await self._update_session()
@@ -238,10 +243,10 @@ class Presence:
 
     async def _update_session(self) -> bool:
         try:
-            async with self._turn:
+            async with self._session_lock:
                 await self._join()
                 await self._lock()
-                await self._tune()
+                await self._update_listener()
         except FAILURES:
             # Close a session that is only partly set up.
             if self._con is not None:
@@ -260,7 +265,7 @@ class Presence:
         self._free.clear()
         await con.execute(_NAME)
         if again and self._on_notify is not None:
-            await self._tune()
+            await self._update_listener()
             self._on_notify()  # notifications may have been lost
 
     async def _lock(self) -> None:
@@ -271,10 +276,13 @@ class Presence:
             self._held = wanted
             if held:
                 await self._con.fetchval(_FREE, key_of(held))
-            if wanted and await self._con.fetchval(_SAY, wanted, key_of(wanted)) is not None:
-                self.proved(wanted, key_of(wanted))
+            if (
+                wanted
+                and await self._con.fetchval(_SET_PRESENCE, wanted, key_of(wanted)) is not None
+            ):
+                self.confirm_alive(wanted, key_of(wanted))
 
-    async def _tune(self) -> None:
+    async def _update_listener(self) -> None:
         if self._on_notify is not None and not self._listening:
             await self._con.add_listener(CHANNEL, self._notified)
             self._listening = True
@@ -291,13 +299,16 @@ class Presence:
         self._wake.set()
 
     def _notified(self, con: Any, pid: int, channel: str, payload: str) -> None:  # noqa: ARG002
-        if self._on_notify is not None and payload not in self._ours:
+        if self._on_notify is not None and payload not in self._own_ids:
             self._on_notify()
 
     async def _forget(self, node_id: str) -> bool:
         """Clear ``presence`` in the row of a node; return whether that was stored."""
         try:
             async with asyncio.timeout(FORGET_S):
-                return await self._pulse.fetch_one(_SAY, node_id, None) is not None
+                return (
+                    await self._heartbeat_session.fetch_one(_SET_PRESENCE, node_id, None)
+                    is not None
+                )
         except (EverbellError, NeedsFullPath, TimeoutError):
             return False

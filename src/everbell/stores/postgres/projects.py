@@ -38,7 +38,7 @@ async def add_project(sql: Sql, project: Project) -> Project:
     """See DefinitionStore.add_project."""
     [new_id] = await locks.new_ids(sql, "projects")
     try:
-        [row] = await sql.made(
+        [row] = await sql.returning(
             f"INSERT INTO projects ({rows.PROJECT}) VALUES ($1, $2, $3, $4, $5, $6)"
             f" RETURNING {rows.PROJECT}",
             new_id,
@@ -79,7 +79,7 @@ async def list_projects(
 async def change_project(sql: Sql, project: Project, expected_us: int | None = None) -> Project:
     """See DefinitionStore.change_project."""
     try:
-        made = await sql.made(
+        made = await sql.returning(
             "UPDATE projects SET name = $1, description = $2, updated_us = $3 WHERE id = $4"
             f" AND ($5::bigint IS NULL OR updated_us = $5) RETURNING {rows.PROJECT}",
             project.name,
@@ -91,11 +91,11 @@ async def change_project(sql: Sql, project: Project, expected_us: int | None = N
     except asyncpg.UniqueViolationError as error:
         raise project_name_taken(project.name) from error
     if not made:
-        raise await _not_that_project(sql, project.id)
+        raise await _update_error(sql, project.id)
     return Project(**dict(made[0]))
 
 
-async def _not_that_project(sql: Sql, project_id: int) -> NotFoundError | StoreConflict:
+async def _update_error(sql: Sql, project_id: int) -> NotFoundError | StoreConflict:
     """Return the reason why no row was changed: it doesn't exist, or was changed meanwhile."""
     if await sql.value("SELECT 1 FROM projects WHERE id = $1", project_id) is None:
         return no_such("project", project_id)
@@ -112,7 +112,7 @@ async def delete_project(sql: Sql, project_id: int, expected_us: int | None = No
         project_id,
         expected_us,
     ):
-        raise await _not_that_project(sql, project_id)
+        raise await _update_error(sql, project_id)
     await sql.change("DELETE FROM holds WHERE scope = 'project' AND target_id = $1", project_id)
     await sql.change("UPDATE credentials SET archived = true WHERE project_id = $1", project_id)
 
@@ -121,7 +121,7 @@ async def add_credential(sql: Sql, credential: Credential) -> Credential:
     """See DefinitionStore.add_credential."""
     [new_id] = await locks.new_ids(sql, "credentials")
     try:
-        [row] = await sql.made(
+        [row] = await sql.returning(
             f"INSERT INTO credentials ({rows.CREDENTIAL}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8,"
             f" $9, $10, $11, $12) RETURNING {rows.CREDENTIAL}",
             new_id,
@@ -176,7 +176,7 @@ async def list_credentials(sql: Sql, page: Page) -> tuple[list[Credential], int]
 
 async def change_credential(sql: Sql, credential: Credential, was: Credential) -> Credential:
     """See DefinitionStore.change_credential."""
-    made = await sql.made(
+    made = await sql.returning(
         "UPDATE credentials SET secret_hash = $1, scopes = $2, expires_us = $3, archived = $4,"
         " old_hash = $5, old_until_us = $6 WHERE id = $7 AND secret_hash = $8 AND scopes = $9"
         f" AND archived = $10 RETURNING {rows.CREDENTIAL}",

@@ -31,7 +31,7 @@ async def enqueue(sql: Sql, run: NewRun, now_us: int) -> Run:  # noqa: ARG001
     """See RunStore.enqueue."""
     key = run.key
     values = (key.slot_us, key.job_id, key.trigger_id)
-    made = await sql.made(
+    made = await sql.returning(
         _ENQUEUE,
         *values,
         run.project_id,

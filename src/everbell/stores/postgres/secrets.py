@@ -16,7 +16,7 @@ async def set_secret(sql: Sql, secret: Secret, most: int) -> Secret:
     await locks.lock_definitions(sql)
     if await sql.value("SELECT 1 FROM projects WHERE id = $1", secret.project_id) is None:
         raise NotFoundError(f"no project {secret.project_id}", hint="create the project first")
-    [row] = await sql.made(
+    [row] = await sql.returning(
         f"INSERT INTO secrets ({rows.SECRETS}, sealed) VALUES ($1, $2, $3, $4, $5, $6, $7)"
         " ON CONFLICT (project_id, name) DO UPDATE SET hosts = excluded.hosts,"
         " key_id = excluded.key_id, sealed = excluded.sealed, updated_us = excluded.updated_us"

@@ -12,7 +12,7 @@ import asyncpg
 
 from everbell.domain.errors import EverbellError, StoreUnavailable
 from everbell.stores.postgres.connection import QUICK_S, Target, connect
-from everbell.stores.postgres.errors import AGAIN, is_lost, is_unsent, translate
+from everbell.stores.postgres.errors import RETRYABLE, is_lost, is_unsent, translate
 
 T = TypeVar("T")
 Operation = Callable[["Sql"], Awaitable[T]]
@@ -20,7 +20,7 @@ Operation = Callable[["Sql"], Awaitable[T]]
 
 PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 1.0
-PULSE_PAUSE_MAX_S = 0.25
+HEARTBEAT_PAUSE_MAX_S = 0.25
 TRIES = 10
 """How often a transaction that couldn't get its locks is tried before it fails."""
 NEEDS_FULL_PATH = "EB001"
@@ -66,7 +66,7 @@ class Sql:
         """Return the first column of the first row, or None."""
         return await self._con.fetchval(query, *values, timeout=self._timeout_s)
 
-    async def made(self, query: str, *values: Any) -> list[Any]:
+    async def returning(self, query: str, *values: Any) -> list[Any]:
         """Run a change and return its rows (RETURNING)."""
         found = await self.rows(query, *values)
         self.changed = self.changed or bool(found)
@@ -101,7 +101,7 @@ class Pool:
         self._free = asyncio.Semaphore(size)
         self._idle: list[Any] = []
         self._busy: set[Any] = set()
-        self._coming: set[asyncio.Future[Any]] = set()
+        self._connecting: set[asyncio.Future[Any]] = set()
         self._closed = False
         self._pause_s = 0.0
         self._not_before = 0.0
@@ -111,21 +111,21 @@ class Pool:
         """Return a connection for exclusive use. Raises StoreUnavailable."""
         await self._free.acquire()
         try:
-            con = await self._one()
+            con = await self._idle_or_new()
         except BaseException:
             self._free.release()
             raise
         self._busy.add(con)
         return con
 
-    async def _one(self) -> Any:
+    async def _idle_or_new(self) -> Any:
         while self._idle:
             con = self._idle.pop()
             if not con.is_closed():
                 return con
         return await self._connect()
 
-    def give(self, con: Any) -> None:
+    def release(self, con: Any) -> None:
         """Return a connection to the pool; close it if it is still in a transaction."""
         self._busy.discard(con)
         if con.is_closed() or self._closed or con.is_in_transaction():
@@ -148,7 +148,7 @@ class Pool:
         for con in (*self._busy, *self._idle):
             con.terminate()
         self._idle.clear()
-        for one in self._coming:
+        for one in self._connecting:
             one.cancel()
         self._refused(TimeoutError("it does not answer"))
         if self._main is not None:
@@ -161,7 +161,7 @@ class Pool:
             self._main.recovered()
 
     def _refused(self, error: BaseException) -> None:
-        most_s = PAUSE_MAX_S if self._main is None else PULSE_PAUSE_MAX_S
+        most_s = PAUSE_MAX_S if self._main is None else HEARTBEAT_PAUSE_MAX_S
         self._pause_s = min(max(self._pause_s * 2, PAUSE_MIN_S), most_s)
         self._not_before = asyncio.get_running_loop().time() + self._pause_s
         self._refusal = error
@@ -183,17 +183,17 @@ class Pool:
         if self._refusal is not None and loop.time() < self._not_before:
             raise translate(self._refusal, where, unknown=False) from self._refusal
         try:
-            con = await self._coming_one()
+            con = await self._open_connection()
         except FAILURES as error:
             self._refused(error)
             raise translate(error, where, unknown=False) from error
         self._pause_s, self._refusal = 0.0, None
         return con
 
-    async def _coming_one(self) -> Any:
+    async def _open_connection(self) -> Any:
         """Return a new connection. Raises errors of the driver; TimeoutError if dropped."""
         coming = asyncio.ensure_future(self.extra())
-        self._coming.add(coming)
+        self._connecting.add(coming)
         try:
             return await coming
         except asyncio.CancelledError:
@@ -205,7 +205,7 @@ class Pool:
             message = "it does not answer"
             raise TimeoutError(message) from None
         finally:
-            self._coming.discard(coming)
+            self._connecting.discard(coming)
 
     async def close(self) -> None:
         """Close idle connections; others are closed when they are returned."""
@@ -253,7 +253,7 @@ class Session:
                 self._pool.lost(con)
             raise translate(error, self._where, unknown=False) from error
         finally:
-            self._pool.give(con)
+            self._pool.release(con)
 
     async def write(self, operation: Operation[T]) -> T:
         """Run an operation in a transaction; repeat it if it couldn't get its locks.
@@ -266,12 +266,12 @@ class Session:
                 try:
                     return await self._write(operation)
                 except StoreUnavailable as error:
-                    if not isinstance(error.__cause__, AGAIN):
+                    if not isinstance(error.__cause__, RETRYABLE):
                         raise
             return await self._write(operation)
 
     async def _write(self, operation: Operation[T]) -> T:
-        con = await self._begun()
+        con = await self._begin_transaction()
         committing = False
         try:
             sql = Sql(con)
@@ -294,9 +294,9 @@ class Session:
             return answer
         finally:
             # Cancelled, or a bug: closing the connection rolls the transaction back.
-            self._pool.give(con)
+            self._pool.release(con)
 
-    async def _begun(self) -> Any:
+    async def _begin_transaction(self) -> Any:
         """Return a connection in a transaction. Dead connections are replaced."""
         for last in (False, True):
             con = await self._pool.take()
@@ -304,12 +304,12 @@ class Session:
                 await con.execute("BEGIN", timeout=self._quick_s)
             except FAILURES as error:
                 self._pool.lost(con)
-                self._pool.give(con)
+                self._pool.release(con)
                 if last or not is_lost(error, closed=True):
                     raise translate(error, self._where, unknown=False) from error
             except BaseException:
                 con.terminate()
-                self._pool.give(con)
+                self._pool.release(con)
                 raise
             else:
                 return con
@@ -356,7 +356,7 @@ class Session:
             try:
                 return await self._fetch(query, *values)
             except StoreUnavailable as error:
-                if not isinstance(error.__cause__, AGAIN):
+                if not isinstance(error.__cause__, RETRYABLE):
                     if sent or not is_unsent(error.__cause__):
                         raise
                     sent = True
@@ -378,7 +378,7 @@ class Session:
             unknown = lost and not is_unsent(error)
             raise translate(error, self._where, unknown=unknown) from error
         finally:
-            self._pool.give(con)
+            self._pool.release(con)
 
 
 class NeedsFullPath(Exception):

@@ -55,9 +55,9 @@ class PostgresStore(Connected):
         super().__init__(pool)
         self._pool = pool
         # A heartbeat never waits for a connection.
-        self._own = pool.single()
-        self._pulse = Session(self._own)
-        self.presence = Presence(pool.extra, self._pulse)
+        self._heartbeat_pool = pool.single()
+        self._heartbeat_session = Session(self._heartbeat_pool)
+        self.presence = Presence(pool.extra, self._heartbeat_session)
         self._days = Days(self._session)
 
     @classmethod
@@ -97,7 +97,7 @@ class PostgresStore(Connected):
             con.terminate()
             raise
         finally:
-            pool.give(con)
+            pool.release(con)
         store = cls(pool)
         try:
             await store._days.ahead(1)
@@ -109,7 +109,7 @@ class PostgresStore(Connected):
     async def close(self) -> None:
         """Close the connections. May be called twice."""
         await self.presence.close()
-        await self._own.close()
+        await self._heartbeat_pool.close()
         await self._pool.close()
 
     def for_requests(self) -> PostgresStore:
@@ -189,12 +189,12 @@ class PostgresStore(Connected):
 
     async def decide(self, node: str, decisions: Sequence[Decision], now_us: int) -> list[Decided]:
         """See RunStore."""
-        await self._days.need(claims.slots(decisions))
+        await self._days.ensure_partitions(claims.slots(decisions))
         return await claims.decide(self._session, node, decisions, now_us)
 
     async def enqueue(self, run: NewRun, now_us: int) -> Run:
         """See RunStore."""
-        await self._days.need((run.key.slot_us,))
+        await self._days.ensure_partitions((run.key.slot_us,))
         return await self._enqueue(run, now_us)
 
     async def purge(self, before_us: int, limit: int) -> int:
@@ -218,9 +218,9 @@ class PostgresStore(Connected):
         """See ClusterStore."""
         self.presence.hold(node.id)
         presence = self.presence.key(node.id)
-        reply, stored = await cluster.heartbeat(self._pulse, node, presence)
+        reply, stored = await cluster.heartbeat(self._heartbeat_session, node, presence)
         if stored:
-            self.presence.proved(node.id, presence)
+            self.presence.confirm_alive(node.id, presence)
         return reply
 
     async def leave(self, node_id: str, now_us: int) -> None:
@@ -232,7 +232,9 @@ class PostgresStore(Connected):
         """See ClusterStore."""
         liveness = await self.presence.check_liveness(now_us)
         if liveness is None:
-            over = await self._session.read(lambda sql: cluster.any_over(sql, now_us), quick=True)
+            over = await self._session.read(
+                lambda sql: cluster.has_expired_lease(sql, now_us), quick=True
+            )
             liveness = LivenessCheck(over=over)
         if not liveness.over and not liveness.vanished:
             return []

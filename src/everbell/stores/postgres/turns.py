@@ -13,7 +13,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import Run, RunKey
 from everbell.domain.sharing import Capacity, Lane, take_turns
 from everbell.stores.postgres import arrays, queue
-from everbell.stores.postgres.claims import MINE, TAKEABLE
+from everbell.stores.postgres.claims import MATCHES_LABELS, TAKEABLE
 from everbell.stores.postgres.session import Session, Sql
 
 _COLUMNS = "r.slot_us, r.job_id, r.trigger_id, r.due_us, r.project_id, needs_worker, max_active"
@@ -27,20 +27,20 @@ _WAITING = (
     f" SELECT w.* FROM p CROSS JOIN LATERAL (SELECT {_COLUMNS} FROM runs r"
     " JOIN jobs ON id = r.job_id WHERE r.state = 'queued' AND r.project_id = p.project"
     f" AND r.due_us <= $1 AND r.job_id <> ALL ($2::bigint[]) AND {TAKEABLE}"
-    f" AND {MINE.format('$3')} ORDER BY {_ORDER} LIMIT $4) w"
+    f" AND {MATCHES_LABELS.format('$3')} ORDER BY {_ORDER} LIMIT $4) w"
 )
 _WANTED = (
     f"SELECT {_COLUMNS} FROM unnest($4::bigint[], $5::bigint[], $6::text[]) AS a (slot, job, what)"
     " JOIN runs r ON r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.what"
     " JOIN jobs ON id = r.job_id WHERE r.state || '' = 'queued' AND r.due_us <= $1"
-    f" AND r.job_id <> ALL ($2::bigint[]) AND {TAKEABLE} AND {MINE.format('$3')}"
+    f" AND r.job_id <> ALL ($2::bigint[]) AND {TAKEABLE} AND {MATCHES_LABELS.format('$3')}"
     f" ORDER BY {_ORDER}"
 )
 
 
-RACES = 20
+CONFLICT_RETRIES = 20
 """How often other runs are selected at once if some could not be claimed."""
-PATIENCE = 3
+LOCKED_RETRIES = 3
 """How often runs that another session has locked are tried again."""
 PAGE = 100
 """Minimum number of queued runs of each project that are considered for a claim."""
@@ -57,10 +57,10 @@ async def take_queued(
     labels: Collection[str] | None = None,
 ) -> list[Run]:
     """See RunStore.take_queued."""
-    return await Turns(session, now_us, keys, room, labels).take(node, limit)
+    return await QueueClaimer(session, now_us, keys, room, labels).take(node, limit)
 
 
-class Turns:
+class QueueClaimer:
     """Claims queued runs for a node; use one object per call of ``take_queued``."""
 
     def __init__(
@@ -73,13 +73,13 @@ class Turns:
     ) -> None:
         self._session = session
         self._now_us = now_us
-        self._asked: Sequence[Any] = ()
+        self._key_columns: Sequence[Any] = ()
         if keys is not None:
             wanted = dict.fromkeys(keys)
-            self._asked = arrays.columns(
+            self._key_columns = arrays.columns(
                 ((it.slot_us, it.job_id, it.trigger_id) for it in wanted), 3
             )
-        self._room = Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
+        self._capacity = Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
         self._labels = None if labels is None else list(labels)
         self._lanes: dict[RunKey, Lane] = {}
         self._full: set[int] = set()
@@ -87,7 +87,7 @@ class Turns:
     async def take(self, node: str, limit: int) -> list[Run]:
         """Claim up to ``limit`` runs."""
         taken: list[Run] = []
-        for turn in range(RACES):
+        for turn in range(CONFLICT_RETRIES):
             try:
                 chosen = await self._session.read(
                     partial(self._choose, limit=limit - len(taken)), quick=True
@@ -98,11 +98,11 @@ class Turns:
                     raise
                 break
             for run in runs:
-                self._room.take(self._lanes[run.key])
+                self._capacity.take(self._lanes[run.key])
             taken += runs
             if len(runs) == len(chosen):
                 break
-            for key in busy if turn < PATIENCE else ():
+            for key in busy if turn < LOCKED_RETRIES else ():
                 # Locks are usually held for a moment, by another node that claims runs of the job.
                 del self._lanes[key]
         return taken
@@ -114,7 +114,7 @@ class Turns:
             waiting: dict[int, list[Any]] = {}
             for row in await self._find(sql, limit):
                 waiting.setdefault(row[4], []).append(row)
-            room = self._room.copy()
+            room = self._capacity.copy()
             lines = [
                 (project_id, found[0][3], self._line(found, room))
                 for project_id, found in waiting.items()
@@ -125,8 +125,8 @@ class Turns:
 
     async def _find(self, sql: Sql, limit: int) -> list[Any]:
         at = (self._now_us, list(self._full), self._labels)
-        if self._asked:
-            return await sql.rows(_WANTED, *at, *self._asked)
+        if self._key_columns:
+            return await sql.rows(_WANTED, *at, *self._key_columns)
         return await sql.rows(_WAITING, *at, max(limit, PAGE))
 
     def _line(self, found: Iterable[Any], room: Capacity) -> Iterator[RunKey]:

@@ -26,7 +26,7 @@ class PostgresWakeUps:
         if self._closed:
             return
         try:
-            await self._session.fetch_one(_NOTIFY, CHANNEL, self._presence.who)
+            await self._session.fetch_one(_NOTIFY, CHANNEL, self._presence.node_id)
         except (EverbellError, NeedsFullPath):
             return  # other nodes poll, a little later
 

@@ -22,7 +22,7 @@ from everbell.stores import rows
 from everbell.stores.rqlite.client import Client, Result
 from everbell.stores.rqlite.replay import GUARD, SENT_BEFORE
 from everbell.stores.sqlite import cluster, ledger, limits, marks
-from everbell.stores.sqlite.claims import BLOCKED, DONE, MINE, OVERLAPS, STALE, TAKEABLE
+from everbell.stores.sqlite.claims import BLOCKED, DONE, MATCHES_LABELS, OVERLAPS, STALE, TAKEABLE
 
 _NAME = re.compile(r":([a-z_]+)")
 _ACTIVE = "state IN ('claimed', 'running')"
@@ -200,7 +200,7 @@ _JOB_LIMIT = (
 )
 _SHARED_LIMIT = (
     f"{GUARD}EXISTS (SELECT 1 FROM {_CHOSEN} c CROSS JOIN job_limits l ON l.job_id = c.job"
-    f" WHERE {limits.MOST.format('l')} < {limits.ACTIVE.format('l')})"
+    f" WHERE {limits.MAXIMUM.format('l')} < {limits.ACTIVE.format('l')})"
 )
 _TAKEN = (
     f"SELECT {rows.RUN} FROM {_CHOSEN} c CROSS JOIN runs ON slot_us = c.slot AND job_id = c.job"
@@ -228,7 +228,7 @@ async def take_queued(
         "count": len(chosen),
         "labels": _json(list(labels or ())),
     }
-    take = _TAKE.format("" if labels is None else MINE.format(":labels"))
+    take = _TAKE.format("" if labels is None else MATCHES_LABELS.format(":labels"))
     texts = (take, _ALL_TAKEN, _JOB_LIMIT, _SHARED_LIMIT, _USE_TOKENS)
     [found] = await store(client, texts, values, _TAKEN)
     return [rows.run(row) for row in found.rows()]

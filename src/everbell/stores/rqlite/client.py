@@ -46,7 +46,7 @@ _DISK = ("database or disk is full", "disk I/O error")
 _LONG = aiohttp.ClientTimeout(total=None, sock_connect=1.0, sock_read=60.0)
 _SHORT = aiohttp.ClientTimeout(total=1.0)
 _QUERY = f"/db/query?timeout={LEADER_S}s&level="
-_PLACE = re.compile(r"\?(\d*)")
+_PLACEHOLDER = re.compile(r"\?(\d*)")
 
 
 class Result(msgspec.Struct, omit_defaults=True):
@@ -78,15 +78,15 @@ class _Leader(msgspec.Struct):
     addr: str
 
 
-class _NotDone(Exception):
+class _NotExecuted(Exception):
     """The node did nothing."""
 
 
-class _NotRunning(_NotDone):
+class _NotRunning(_NotExecuted):
     """The node refused the connection."""
 
 
-class _Unknown(Exception):
+class _UnknownOutcome(Exception):
     """There was no clear answer, so the statements may have been executed."""
 
 
@@ -103,7 +103,7 @@ def statement(sql: str, values: Iterable[Any]) -> Statement:
             place = int(found[1] or next(places))
             return f"unhex({found[0]})" if isinstance(given[place - 1], bytes) else found[0]
 
-        sql = _PLACE.sub(decoded, sql)
+        sql = _PLACEHOLDER.sub(decoded, sql)
         given = [value.hex() if isinstance(value, bytes) else value for value in given]
     if any(type(value) is int and not -(2**63) <= value < 2**63 for value in given):
         raise OverflowError
@@ -272,11 +272,11 @@ class Client:
                 results = await self._post_to_leader(self._nodes[node] + path, body)
                 self._is_down = self._is_down and path.endswith("none")
                 return results
-            except _NotDone as error:
+            except _NotExecuted as error:
                 problem = str(error)
                 if isinstance(error, _NotRunning):
                     until_s = min(until_s, begun_s + START_S)
-            except _Unknown as error:
+            except _UnknownOutcome as error:
                 problem, may_be_done = str(error), stores
             if self._node == node:
                 self._node = (node + 1) % len(self._nodes)
@@ -305,7 +305,7 @@ class Client:
                 if answer.done():
                     return answer.result()
                 if leader and current != leader:
-                    raise _Unknown("the leader has changed")
+                    raise _UnknownOutcome("the leader has changed")
                 leader = current
         finally:
             answer.cancel()
@@ -317,17 +317,17 @@ class Client:
         except aiohttp.ClientConnectorError as error:
             raise _NotRunning(str(error)) from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise _Unknown(f"{type(error).__name__} {error}".strip()) from error
+            raise _UnknownOutcome(f"{type(error).__name__} {error}".strip()) from error
         if status == 401:
             message = f"rqlite refused the login ({self.where})"
             raise ConfigError(message, hint="check user and password in database.url")
         if status == 503:
-            raise _NotDone(text.decode(errors="replace").strip())
+            raise _NotExecuted(text.decode(errors="replace").strip())
         if status != 200:
-            raise _Unknown(f"HTTP {status} {text.decode(errors='replace')[:200]}")
+            raise _UnknownOutcome(f"HTTP {status} {text.decode(errors='replace')[:200]}")
         answer = msgspec.json.decode(text, type=_Answer)
         last = answer.results[-1].error if answer.results else ""
         problem = answer.error or (last if last.startswith(_NO_LEADER + _DISK) else "")
         if problem:
-            raise _Unknown(problem)
+            raise _UnknownOutcome(problem)
         return answer.results

@@ -86,10 +86,10 @@ async def upload(client: Client, source: Path) -> None:
     Running nodes continue with it. So jobs get versions, and the assignment an epoch, that these
     nodes don't know. Raises StoreUnavailable, StoreUnknownOutcome.
     """
-    await client.upload(_fitted(source, await _numbers(client)))
+    await client.upload(_prepare_upload(source, await _numbers(client)))
 
 
-def _fitted(source: Path, numbers: list[int]) -> bytes:
+def _prepare_upload(source: Path, numbers: list[int]) -> bytes:
     _, _, version, epoch, changes = numbers
     values: list[tuple[str, tuple[Any, ...]]] = [
         (_NEW_VERSIONS, (version,)),

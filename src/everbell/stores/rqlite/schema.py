@@ -62,10 +62,10 @@ async def prepare(client: Client, *, create: bool) -> None:
     for number, sql in migrations():
         if number > version:
             pragmas = f"PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {number}"
-            await _execute(client, [[_unless(number)], [f"{sql};{pragmas}"]])
+            await _execute(client, [[_migration_guard(number)], [f"{sql};{pragmas}"]])
 
 
-def _unless(number: int) -> str:
+def _migration_guard(number: int) -> str:
     """Return a guard against another node that has applied this migration meanwhile."""
     return f"{GUARD}(SELECT user_version FROM pragma_user_version) >= {number}"
 

@@ -36,7 +36,7 @@ RESTART_MIN_S = 0.5
 RESTART_MAX_S = 10.0
 LOG_BYTES = 8_388_608
 """Maximum size of rqlite's log; then it starts again."""
-PATIENCE_S = 15.0
+WAIT_LOG_S = 15.0
 """How often to log that the cluster isn't complete yet."""
 START_TRIES = 3
 """A starting node gives up if rqlite ends at once so many times in a row."""
@@ -223,7 +223,7 @@ class Server:
         """
         own = self._settings.address
         others = ", ".join(member for member in self._settings.members if member != own)
-        warn_at_s = self._clock.monotonic() + PATIENCE_S / 5
+        warn_at_s = self._clock.monotonic() + WAIT_LOG_S / 5
         while True:
             if await client.is_caught_up():
                 return
@@ -241,7 +241,7 @@ class Server:
                 if any("not part of stable configuration" in it for it in self.last_lines()[-2:]):
                     log.error("this node was removed from the cluster; restart it to join again")
                 log.warning("waiting for other nodes of the cluster: %s", others)
-                warn_at_s = self._clock.monotonic() + PATIENCE_S
+                warn_at_s = self._clock.monotonic() + WAIT_LOG_S
 
     async def stop(self) -> None:
         """Stop the process. A leader hands over to another node first."""

@@ -102,7 +102,7 @@ class RqliteStore(SqlStore):
 
         def choose(sql: apsw.Cursor) -> tuple[list[tuple[int, int, str]], dict[int, Any]]:
             parts = dict(self._queue_parts)
-            return queue.Choice(sql, now_us, room, parts, labels).startable(limit, keys), parts
+            return queue.RunSelector(sql, now_us, room, parts, labels).startable(limit, keys), parts
 
         for _ in range(TRIES):
             chosen, parts = await self._reader.call(choose)

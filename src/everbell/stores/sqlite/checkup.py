@@ -37,7 +37,7 @@ def check_up(path: Path, now_us: int) -> Checkup:
             integrity = str(db.execute("PRAGMA quick_check(1)").get)
         version, newest = db.pragma("user_version"), migrations()[-1][0]
         if version != newest:  # its tables are from another version
-            return _only_the_file((size, wal), (version, newest), integrity)
+            return _file_checkup((size, wal), (version, newest), integrity)
         return replace(
             examine(db.cursor(), now_us),
             size_bytes=size,
@@ -119,7 +119,7 @@ _INTERPRETERS = (
 )
 
 
-def _only_the_file(sizes: tuple[int, Path], schema: tuple[int, int], integrity: str) -> Checkup:
+def _file_checkup(sizes: tuple[int, Path], schema: tuple[int, int], integrity: str) -> Checkup:
     size, wal = sizes
     return Checkup(
         size_bytes=size,

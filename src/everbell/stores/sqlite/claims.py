@@ -37,7 +37,7 @@ _RELEASED = (
 )
 # Jobs that are bound to machines are decided by the nodes with that label.
 _OWN = f"(run_on <> '' OR substr({{}}, id % {SHARDS} + 1, 1) = x'01')"
-MINE = " AND (run_on = '' OR run_on IN (SELECT value FROM json_each({})))"
+MATCHES_LABELS = " AND (run_on = '' OR run_on IN (SELECT value FROM json_each({})))"
 _SHARED = f" AND (next_slot_us <= ?3 OR {_OWN.format('?4')})"
 _OTHERS = " AND project_id NOT IN (SELECT value FROM json_each(?5))"
 _NEXT = f"SELECT next_slot_us FROM jobs WHERE {_PLANNABLE}{{}} ORDER BY next_slot_us LIMIT 1"
@@ -94,7 +94,7 @@ def due(
         behind_us, mask = (0, b"") if share is None else (share.behind_us, _mask(share))
         without_ids, mine = rows.json_list(without), rows.json_list(labels or ())
         values += (until_us - behind_us, mask, without_ids, mine)
-    which += MINE.format("?6") if labels is not None else ""
+    which += MATCHES_LABELS.format("?6") if labels is not None else ""
     count = 6 if labels is not None else 5 if without else 4
     found: list[Any] = sql.execute(_DUE.format(which), values[:count]).fetchall()
     jobs = [
@@ -140,7 +140,7 @@ def next_due_us(
     labels: Collection[str] | None = None,
 ) -> int | None:
     """See RunStore.next_due_us."""
-    mine = "" if labels is None else MINE.format("?1")
+    mine = "" if labels is None else MATCHES_LABELS.format("?1")
     given = () if labels is None else (rows.json_list(labels),)
     planned = sql.execute(_NEXT.format(mine), given).get
     if planned is not None and share is not None:

@@ -30,7 +30,7 @@ from everbell.stores.sqlite import limits, marks
 
 _SELECT = f"SELECT {rows.JOB} FROM jobs LEFT JOIN definitions ON job_id = id"
 # In the order of the list: sorting complete rows would copy every definition.
-_THESE = (
+_BY_IDS = (
     f"SELECT {rows.JOB} FROM (SELECT value AS wanted FROM json_each(?))"
     " CROSS JOIN jobs ON id = wanted LEFT JOIN definitions ON job_id = id"
 )
@@ -73,7 +73,7 @@ def _add_job(sql: apsw.Cursor, job: NewJob, now_us: int, job_id: int) -> Job:
                 name,
                 name.casefold(),
                 job.enabled,
-                job.definition.active_most,
+                job.definition.active_limit,
                 needs_worker(job.definition),
                 job.definition.run_on,
                 job.copy_of,
@@ -119,7 +119,7 @@ def get_job(sql: apsw.Cursor, key: int | str) -> Job:
 
 def get_jobs(sql: apsw.Cursor, ids: Sequence[int]) -> list[Job]:
     """See DefinitionStore.get_jobs."""
-    return [rows.job(row) for row in sql.execute(_THESE, (rows.json_list(sorted(set(ids))),))]
+    return [rows.job(row) for row in sql.execute(_BY_IDS, (rows.json_list(sorted(set(ids))),))]
 
 
 # Only definitions that contain the tag somewhere are parsed, because parsing all takes long.
@@ -220,7 +220,7 @@ def _store_change(
                 job.parked,
                 job.quarantined,
                 job.failures,
-                definition.active_most,
+                definition.active_limit,
                 needs_worker(definition),
                 definition.run_on,
                 cursor,

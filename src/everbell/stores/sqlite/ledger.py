@@ -59,7 +59,7 @@ def mark_running(
 
 def finish(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
     """See RunStore.finish."""
-    return _finish_plain(sql, finishes) or finish_singly(sql, finishes, now_us)
+    return _finish_fast(sql, finishes) or finish_singly(sql, finishes, now_us)
 
 
 def finish_singly(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
@@ -67,7 +67,7 @@ def finish_singly(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> 
     return [_finish(sql, it, now_us) for it in finishes]
 
 
-def _finish_plain(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished] | None:
+def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished] | None:
     """End attempts that end their run, with one prepared statement.
 
     Return None, and do nothing, if some need the full path; these must be stored one by one.
@@ -121,7 +121,7 @@ def _finish(sql: apsw.Cursor, it: Finish, now_us: int) -> Finished:
     else:
         run = _retry(sql, it, now_us) or _end_of_withdrawn(sql, it)
     if run is None:
-        return _again(sql, it)
+        return _repeated_finish(sql, it)
     if it.failures != "keep":
         _count(sql, it, run.key.job_id)
     if it.then:
@@ -221,7 +221,7 @@ def _keep_attempt(sql: apsw.Cursor, run: Run, end: tuple[Any, ...]) -> None:
     )
 
 
-def _again(sql: apsw.Cursor, it: Finish) -> Finished:
+def _repeated_finish(sql: apsw.Cursor, it: Finish) -> Finished:
     """Answer a finish that changed nothing: it was repeated (its answer was lost) or superseded."""
     run = it.run
     now = get(sql, run.key)

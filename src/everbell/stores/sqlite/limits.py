@@ -16,7 +16,7 @@ ACTIVE = (
     " AND state IN ('claimed', 'running') WHERE u.project_id = {0}.project_id"
     " AND u.name = {0}.name)"
 )
-MOST = (
+MAXIMUM = (
     "coalesce((SELECT most FROM limits m WHERE m.project_id = {0}.project_id"
     " AND m.name = {0}.name), 1)"
 )
@@ -24,12 +24,12 @@ _NAMED = (
     "SELECT job_id, project_id, name FROM job_limits"
     " WHERE job_id IN (SELECT value FROM json_each(?))"
 )
-_ROOM = (
-    f"SELECT project_id, name, {MOST.format('l')} - {ACTIVE.format('l')} FROM"
+_REMAINING = (
+    f"SELECT project_id, name, {MAXIMUM.format('l')} - {ACTIVE.format('l')} FROM"
     " (SELECT value ->> 0 AS project_id, value ->> 1 AS name FROM json_each(?)) l"
 )
 _LIST = (
-    "SELECT project_id, name, " + MOST.format("n") + ", " + ACTIVE.format("n") + ","
+    "SELECT project_id, name, " + MAXIMUM.format("n") + ", " + ACTIVE.format("n") + ","
     " (SELECT count(*) FROM job_limits u WHERE u.project_id = n.project_id AND u.name = n.name)"
     " FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) n"
 )
@@ -73,12 +73,12 @@ def name_limits(sql: apsw.Cursor, job_id: int, project_id: int, names: Sequence[
     sql.execute("UPDATE jobs SET limited = ? WHERE id = ?", (bool(names), job_id))
 
 
-class Shared:
+class SharedLimits:
     """The free places of shared limits; use one object per transaction."""
 
     def __init__(self, sql: apsw.Cursor) -> None:
         self._sql = sql
-        self._left: dict[tuple[int, str], int] = {}
+        self._remaining: dict[tuple[int, str], int] = {}
         self._named: dict[int, list[tuple[int, str]]] = {}
 
     def load(self, job_ids: Iterable[int]) -> None:
@@ -89,15 +89,17 @@ class Shared:
         named: list[Any] = self._sql.execute(_NAMED, (rows.json_list(new),)).fetchall()
         for job_id, project_id, name in named:
             self._named.setdefault(job_id, []).append((project_id, name))
-        unknown = {(project_id, name) for _, project_id, name in named} - self._left.keys()
-        room: list[Any] = self._sql.execute(_ROOM, (rows.json_list(sorted(unknown)),)).fetchall()
-        self._left |= {(project_id, name): left for project_id, name, left in room}
+        unknown = {(project_id, name) for _, project_id, name in named} - self._remaining.keys()
+        room: list[Any] = self._sql.execute(
+            _REMAINING, (rows.json_list(sorted(unknown)),)
+        ).fetchall()
+        self._remaining |= {(project_id, name): left for project_id, name, left in room}
 
     def take(self, job_id: int) -> bool:
         """Take a place under every limit of the job, or under none; return whether it worked."""
         named = self._named.get(job_id, ())
-        if any(self._left[one] <= 0 for one in named):
+        if any(self._remaining[one] <= 0 for one in named):
             return False
         for one in named:
-            self._left[one] -= 1
+            self._remaining[one] -= 1
         return True

@@ -52,13 +52,13 @@ _ACTIVE = (
 )
 _BEGIN: Position = (-rows.MAX_ID, 0, 0, "")
 PAGE = 256
-PART = 5000
+SCAN_MAX = 5000
 """Maximum runs of a project that one call considers, because there may be a million."""
-OFTEN = 16
+SKIPS_MAX = 16
 """After this many runs of a job were passed over, later pages leave the job out."""
 
 
-class Choice:
+class RunSelector:
     """Selects runs within the capacity of jobs, shared limits and the node; use one per call.
 
     ``parts``: how far the queues of projects were read that are too long for one call.
@@ -78,12 +78,12 @@ class Choice:
         self._parts = parts
         self._labels = labels
         self._left: dict[int, int] = {}
-        self._limits = limits.Shared(sql)
-        self._passed: Counter[int] = Counter()
+        self._limits = limits.SharedLimits(sql)
+        self._skips: Counter[int] = Counter()
 
     def startable(self, limit: int, keys: Sequence[RunKey] | None) -> list[tuple[int, int, str]]:
         """Return the keys of queued runs that can start, in the order of their turns."""
-        lines = self._all() if keys is None else self._these(keys)
+        lines = self._all() if keys is None else self._by_keys(keys)
         return list(islice(take_turns(lines, self._room), limit))
 
     def _all(self) -> Iterator[Line]:
@@ -93,11 +93,11 @@ class Choice:
             yield project_id, due_us, self._line(project_id, self._queue(project_id))
             found = self._sql.execute(_NEXT_PROJECT, (project_id,)).fetchone()
 
-    def _these(self, keys: Iterable[RunKey]) -> Iterator[Line]:
+    def _by_keys(self, keys: Iterable[RunKey]) -> Iterator[Line]:
         wanted = rows.json_list((it.slot_us, it.job_id, it.trigger_id) for it in keys)
         waiting: dict[int, list[Any]] = {}
         found: list[Any] = self._sql.execute(_WANTED, (self._now_us, wanted)).fetchall()
-        self._count_places(found)
+        self._load_capacity(found)
         for row in found:
             waiting.setdefault(row[4], []).append(row)
         for project_id, line in waiting.items():
@@ -116,16 +116,16 @@ class Choice:
     def _part(self, project_id: int, after: Position) -> Generator[Any, None, Position | None]:
         """Yield runs page by page. Return where the part ended; None = there are no more."""
         often: list[int] = []
-        for _ in range(0, PART, PAGE):
-            at = (self._now_us, project_id, *after, PART)
+        for _ in range(0, SCAN_MAX, PAGE):
+            at = (self._now_us, project_id, *after, SCAN_MAX)
             full = rows.json_list(often)
             page: list[Any] = self._sql.execute(_PAGE, (*at, full, PAGE)).fetchall()
-            self._count_places(page)
+            self._load_capacity(page)
             yield from page
             if len(page) < PAGE:
                 return self._sql.execute(_END, at).fetchone() if often else None
             after = page[-1][:4]
-            often = [job_id for job_id, times in self._passed.items() if times >= OFTEN]
+            often = [job_id for job_id, times in self._skips.items() if times >= SKIPS_MAX]
         return after
 
     def _line(self, project_id: int, found: Iterable[Any]) -> Iterator[tuple[int, int, str]]:
@@ -153,14 +153,14 @@ class Choice:
                 or self._left.get(job_id, 1) <= 0
                 or (serves and limited and not self._limits.take(job_id))
             ):
-                self._passed[job_id] += 1
+                self._skips[job_id] += 1
             elif serves:
                 self._room.take(lane)
                 if job_id in self._left:
                     self._left[job_id] -= 1
                 yield slot_us, job_id, trigger_id
 
-    def _count_places(self, found: Sequence[Any]) -> None:
+    def _load_capacity(self, found: Sequence[Any]) -> None:
         """Read how many more runs of these jobs may start, for jobs with a limit."""
         self._limits.load({row[2] for row in found if row[7]})
         most = {row[2]: row[6] for row in found if row[6] is not None and row[2] not in self._left}

@@ -23,7 +23,7 @@ DAYS = 400
 TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table'"
 _LAST = "SELECT name, seq FROM sqlite_sequence"
 _COLUMNS = "SELECT name, iif(type = 'BLOB', 'bytea', 'text') FROM pragma_table_info(?)"
-_HEAVY = frozenset({"definitions", "job_versions", "output", "remembered", "audit"})
+_LARGE_ROW_TABLES = frozenset({"definitions", "job_versions", "output", "remembered", "audit"})
 
 
 class SqliteSnapshot:
@@ -75,7 +75,7 @@ class SqliteSnapshot:
         query = f"SELECT {named} FROM {part.source} WHERE {part.where} ORDER BY {part.order}"
         batch: list[Row] = []
         size = 0
-        heavy = part.name in _HEAVY
+        heavy = part.name in _LARGE_ROW_TABLES
         with translated(self._path):
             for row in self._db.execute(query):
                 batch.append(row)

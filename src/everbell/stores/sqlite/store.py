@@ -163,7 +163,7 @@ class SqliteStore(SqlStore):
         """See RunStore."""
 
         def take(sql: apsw.Cursor) -> list[Run]:
-            choice = queue.Choice(sql, now_us, room, self._queue_parts, labels)
+            choice = queue.RunSelector(sql, now_us, room, self._queue_parts, labels)
             return claims.take_queued(sql, node, now_us, choice.startable(limit, keys))
 
         return await self._writer.call(take)

@@ -21,7 +21,7 @@ _WRITING = ("120", "122")
 """Bytes of the shared memory file (``-shm``) that SQLite locks to write, and to recover."""
 
 
-class Waiting:
+class BusyHandler:
     """The busy handler of a connection; each wait ends after ``timeout_ms``."""
 
     def __init__(self, path: str, timeout_ms: int) -> None:

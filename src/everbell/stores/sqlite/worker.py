@@ -19,7 +19,7 @@ from everbell.domain.errors import (
     StoreUnknownOutcome,
 )
 from everbell.stores.sqlite.errors import translated
-from everbell.stores.sqlite.waiting import Waiting
+from everbell.stores.sqlite.waiting import BusyHandler
 
 T = TypeVar("T")
 Operation = Callable[[apsw.Cursor], T]
@@ -50,7 +50,7 @@ class Transaction:
     def __init__(self, db: apsw.Connection, path: str, *, write: bool) -> None:
         self.db = db
         self.path = path
-        self.waiting = Waiting(path, db.pragma("busy_timeout"))
+        self.waiting = BusyHandler(path, db.pragma("busy_timeout"))
         if write:
             db.set_busy_handler(self.waiting)
         self._begin = "BEGIN IMMEDIATE" if write else "BEGIN"
