@@ -12,7 +12,7 @@ from everbell.api import views
 from everbell.api.call import encode
 from everbell.domain.errors import LimitError, NotFoundError, StoreError
 from everbell.domain.job import US
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.services.context import Actor, Services
 
@@ -93,7 +93,7 @@ class RunEvents:
         now_us, now_s = clock.now_us(), clock.monotonic()
         if now_s - self._swept_s >= SWEEP_S:
             self._swept_s, from_us = now_s, None
-        active = await store.list_runs(RunFilter(states=("queued", "claimed", "running")), WINDOW)
+        active = await store.list_runs(RunFilter(states=UNFINISHED), WINDOW)
         newest = await store.list_runs(RunFilter(from_us=from_us), WINDOW)
         self._polled_us = now_us
         found = {run.key: run for run in (*reversed(active), *reversed(newest))}

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, get_args
 
 import msgspec
 
-from everbell.domain.errors import Bug, NotFoundError
+from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Record
 
 State = Literal[
@@ -26,33 +26,27 @@ Trigger = Literal["schedule", "catch_up", "manual", "retry", "chain", "backfill"
 BY_HAND = "by_hand"
 """Reason (or its first word) of a slot that a user skipped, possibly in advance."""
 
-ACTIVE: frozenset[str] = frozenset({"claimed", "running"})
-FINAL: frozenset[str] = frozenset(
-    {"succeeded", "failed", "timed_out", "cancelled", "skipped", "missed", "lost"}
-)
-
 WAITS: frozenset[str] = frozenset({"limit", "overlap", "project_limit", "queue", "worker"})
 """Why a planned run is ``queued``: a shared limit, an active earlier run, the limit of its project,
 earlier queued runs, or no free worker. The reason is kept, because it explains why the run started
 late."""
 PLANNED: frozenset[Trigger] = frozenset({"schedule", "catch_up"})
 
-TRANSITIONS: dict[str, frozenset[str]] = {
-    "queued": frozenset({"claimed"}) | FINAL - {"missed", "lost"},
-    "claimed": frozenset({"running", "queued"}) | FINAL - {"missed"},
-    "running": frozenset({"claimed", "queued"}) | FINAL - {"missed"},
+_RESULTS: frozenset[State] = frozenset({"succeeded", "failed", "timed_out", "cancelled", "skipped"})
+TRANSITIONS: dict[State, frozenset[State]] = {
+    "claimed": _RESULTS | {"running", "queued", "lost"},
+    "running": _RESULTS | {"claimed", "queued", "lost"},
+    "queued": _RESULTS | {"claimed"},
 }
 """All allowed transitions. ``running -> claimed`` is a retry that waits on its node; ``-> queued``
 returns the run, because its node stops or died. A claim that was withdrawn to the queue may have
-run anyway, so a queued run can end in any state."""
+run anyway, so a queued run can end with any result. The sets below, and the stores' SQL guards
+that use them, are derived from this table."""
 
-
-def check_transition(old: str, new: str) -> None:
-    """Raise Bug unless ``old -> new`` is allowed."""
-    if new not in TRANSITIONS.get(old, frozenset()):
-        message = f"a run can't go from {old} to {new}"
-        raise Bug(message)
-
+UNFINISHED = tuple(TRANSITIONS)
+FINAL: frozenset[str] = frozenset(get_args(State)).difference(UNFINISHED)
+ACTIVE = tuple(state for state, allowed in TRANSITIONS.items() if "queued" in allowed)
+"""States in which a node has the run, and so can return it to the queue."""
 
 UNDECIDED_MAX = 1_000_000
 """Maximum undecided slots that one change of a job can mark."""

@@ -7,7 +7,7 @@ from shlex import quote
 
 from everbell.domain.job import US, Definition, Job
 from everbell.domain.records import Hold, Node
-from everbell.domain.run import ACTIVE, BY_HAND, PLANNED, Run
+from everbell.domain.run import BY_HAND, PLANNED, UNFINISHED, Run
 from everbell.domain.times import duration_text, time_text
 
 _REASONS = {
@@ -83,7 +83,7 @@ def outcome_text(run: Run, definition: Definition) -> str:
     if run.state == "running" or (run.state == "claimed" and run.started_us):
         return f"running{origin}{_lateness_text(run)}"
     because = f": {reason}" if reason and run.state != "succeeded" else ""
-    if run.state in ACTIVE | {"queued", "skipped", "cancelled", "lost"}:
+    if run.state in {*UNFINISHED, "skipped", "cancelled", "lost"}:
         return f"{run.state}{origin}{because}{slots}"
     attempts = f" in attempt {run.attempt}" if run.attempt > 1 else ""
     code = ""

@@ -18,7 +18,7 @@ from everbell.domain.errors import (
 from everbell.domain.job import Job
 from everbell.domain.records import Hold
 from everbell.domain.rewind import AHEAD_US
-from everbell.domain.run import ACTIVE, Run, RunKey
+from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey
 from everbell.domain.run_rules import kill_scope, may_start
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.finisher import Finisher
@@ -134,7 +134,7 @@ class Claims:
 
     async def cancel_older_runs(self, job_id: int, limit: int) -> None:
         """Cancel all active runs of a job except the newest."""
-        where = RunFilter(job_id=job_id, states=("queued", "claimed", "running"))
+        where = RunFilter(job_id=job_id, states=UNFINISHED)
         runs = await self._store.list_runs(where, limit)
         for run in runs[1:]:
             try:
@@ -226,7 +226,7 @@ class Claims:
         """
         async with self.claiming:
             node_id = self._events.node_id
-            where = RunFilter(states=("claimed", "running"), nodes=(node_id,))
+            where = RunFilter(states=ACTIVE, nodes=(node_id,))
             before = self._inflight.tokens()
             runs = await self._store.list_runs(where, LISTED_MAX)
             after = self._inflight.tokens()

@@ -175,9 +175,7 @@ class NodeClock:
         elif self._earliest.after(at_s) >= wall_us:
             self._earliest = None
         way = "forward" if step_s > 0 else "back"
-        log.warning(
-            "clock: the node follows the machine's clock %s by %s", way, _format_offset(step_s)
-        )
+        log.warning("clock: the node follows the machine's clock %s by %s", way, _text(step_s))
 
     def confirm(self) -> None:
         """Trust the node's time: another clock agrees, or it ran for long enough."""
@@ -189,7 +187,7 @@ class NodeClock:
             return ""
         way = "ahead of" if self._differs_by_s > 0 else "behind"
         return (
-            f"the machine's clock is {_format_offset(self._differs_by_s)} {way} the time that the node runs"
+            f"the machine's clock is {_text(self._differs_by_s)} {way} the time that the node runs"
             " by; the node follows it once NTP or the database's machine confirms it, or after 10"
             " minutes"
         )
@@ -249,7 +247,7 @@ class NodeClock:
         if was_right and jumped and self._database_off_since_s is None:
             # The node's clock didn't jump, so the database's clock was set.
             self._database_off_since_s = at_s
-            log.warning("clock: the database's clock was set by %s", _format_offset(off_s))
+            log.warning("clock: the database's clock was set by %s", _text(off_s))
         if at_s - (self._database_off_since_s or -CONFIRM_S) < CONFIRM_S:
             return
         self._bad_beats += 1
@@ -289,7 +287,7 @@ class DatabaseClock:
         await self._clock.sleep(seconds)
 
 
-def _format_offset(seconds: float) -> str:
+def _text(seconds: float) -> str:
     """Format the difference of two clocks: in seconds, with a tenth if it is small."""
     seconds = abs(seconds)
     return duration_text(round(seconds, 1) if seconds < 10 else round(seconds))

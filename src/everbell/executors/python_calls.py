@@ -44,7 +44,7 @@ class Call(NamedTuple):
 
 
 Result = tuple[StopReason, Ended | None]
-"""StopReason the call was stopped, and how it ended; None = it still runs, and its result is ignored."""
+"""Why the call was stopped, and how it ended; None = it still runs, and its result is ignored."""
 
 
 class _Guard:

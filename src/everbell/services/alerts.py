@@ -18,7 +18,7 @@ from everbell.domain.alerts import (
 )
 from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
 from everbell.domain.job import US, AlertOn, Definition, Job, NotifyAction
-from everbell.domain.run import PLANNED, Run, RunKey
+from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
 from everbell.ports.alerts import enqueue, is_first_late, messages, read_alerts, runs_before
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.services import jobs, projects
@@ -116,7 +116,7 @@ async def unsent(store: Store) -> list[tuple[str, str]]:
     """Return the alerts with a message that is being retried: name and last error."""
     found = []
     for alert in await read_alerts(store, None):
-        where = RunFilter(job_id=alert.id, states=("queued", "claimed", "running"))
+        where = RunFilter(job_id=alert.id, states=UNFINISHED)
         retried = [run for run in await store.list_runs(where, CHECKED) if run.attempt > 1]
         if retried and (error := await last_error(store, retried[0])):
             found.append((alert.name, error))
@@ -167,7 +167,7 @@ async def _late(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
     owners, before_us = {alert.project_id for alert in alerts}, now_us - LATE_US
     where = RunFilter(
         project_ids=tuple(owners),
-        states=("queued", "claimed", "running"),
+        states=UNFINISHED,
         triggers=tuple(PLANNED),
         to_us=before_us,
     )

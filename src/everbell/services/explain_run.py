@@ -62,7 +62,7 @@ async def why_run(services: Services, run: Run, job: Job) -> str:
     if blocked := blocked_text(job, await store.list_holds(), planned=planned):
         return blocked
     if job.definition.active_limit is not None:
-        where = RunFilter(job_id=job.id, states=("claimed", "running"))
+        where = RunFilter(job_id=job.id, states=ACTIVE)
         others = await store.list_runs(where, job.definition.active_limit + 1)
         # One that is claimed ahead of its time may have ended before anyone has read this.
         active = [it.id for it in others if it.key != run.key and it.due_us <= now_us]

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.run import FINAL, RunKey
+from everbell.domain.run import ACTIVE, FINAL, RunKey
 from everbell.domain.run_rules import kill_scope
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter
@@ -33,7 +33,7 @@ async def stop_runs(
     copies = await jobs.copies(services, job) if job.definition.on_each else ()
     keys: list[RunKey] = []
     for one in (job, *copies):
-        where = RunFilter(job_id=one.id, states=("claimed", "running"), to_us=until_us)
+        where = RunFilter(job_id=one.id, states=ACTIVE, to_us=until_us)
         before = None
         while page := await services.store.list_runs(where, PAGE, before):
             keys += [run.key for run in page]

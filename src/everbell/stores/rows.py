@@ -15,11 +15,15 @@ from msgspec.structs import replace
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
-from everbell.domain.run import Attempt, Run, RunKey
+from everbell.domain.run import ACTIVE, UNFINISHED, Attempt, Run, RunKey
 from everbell.domain.stored import decode
 from everbell.ports.store import Finish, JobFilter, OutputChunk
 
 MAX_ID = 2**63 - 1
+
+# SQL lists. SQLite uses a partial index only if a query lists the states in the index's order.
+ACTIVE_STATES = repr(ACTIVE)
+UNFINISHED_STATES = repr(UNFINISHED)
 
 PROJECT = "id, uuid, name, description, created_us, updated_us"
 CREDENTIAL = (

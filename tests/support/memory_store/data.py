@@ -12,7 +12,7 @@ from everbell.domain.audit import AuditEntry
 from everbell.domain.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.job import Definition, Job, JobVersion, NotifyAction
 from everbell.domain.records import Credential, Hold, Node, Project, Secret
-from everbell.domain.run import ACTIVE, FINAL, Attempt, Run, RunKey, check_transition
+from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
 from everbell.domain.run_rules import may_plan, may_start, may_withdraw, never_starts
 from everbell.ports.cluster import ShardAssignment
 from everbell.ports.store import NewRun, OutputChunk
@@ -120,10 +120,10 @@ class Data:
         return self.runs.get(key.job_id, {}).get(key)
 
     def put(self, run: Run) -> Run:
-        """Store a run. Raises Bug for a change of state that isn't allowed."""
+        """Store a run. Fails for a change of state that isn't allowed."""
         old = self.run(run.key)
         if old is not None and old.state != run.state:
-            check_transition(old.state, run.state)
+            assert run.state in TRANSITIONS.get(old.state, ()), (old.state, run.state)
         self.of_job(run.key.job_id)[run.key] = run
         if run.state in FINAL:
             self.open.get(run.key.job_id, {}).pop(run.key, None)

@@ -91,7 +91,7 @@ class MemoryLedger(MemoryClaims):
         """See RunStore."""
         count = 0
         for it in verdicts:
-            found = self._data.fenced(it.run, {it.run.state} & ACTIVE)
+            found = self._data.fenced(it.run, {it.run.state}.intersection(ACTIVE))
             if found is None:
                 continue
             count += 1

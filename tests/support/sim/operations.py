@@ -249,7 +249,7 @@ class Operator:
         await runs.trigger(self._services, await self._pick())
 
     async def _cancel(self) -> None:
-        where = RunFilter(states=("queued", *sorted(ACTIVE)))  # type: ignore[arg-type]
+        where = RunFilter(states=("queued", *sorted(ACTIVE)))
         found = await self._services.store.list_runs(where, 100)
         if found:
             await runs.cancel(self._services, LOCAL, self._chance.choice(found).id)

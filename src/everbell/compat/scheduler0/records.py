@@ -18,7 +18,7 @@ from everbell.compat.scheduler0.requests import (
 )
 from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
 from everbell.domain.job import US
-from everbell.domain.run import Run, State
+from everbell.domain.run import UNFINISHED, Run, State
 from everbell.domain.times import iso, parse_time
 from everbell.ports.store import RunFilter
 
@@ -26,7 +26,7 @@ MAX_RUNS = 10_000
 """Most runs that a list of executions, and its total, can contain."""
 _MINUTE_US = 60 * US
 _STATES: dict[str, tuple[State, ...]] = {
-    "scheduled": ("queued", "claimed", "running"),
+    "scheduled": UNFINISHED,
     "success": ("succeeded",),
     "failed": ("failed", "timed_out", "cancelled", "lost"),
 }

@@ -22,7 +22,7 @@ from everbell.stores.postgres.session import FAILURES, Sql
 OVERDUE_US = 60 * US
 _OF_RUNS = (
     "SELECT d.name FROM runs r JOIN definitions d USING (job_id)"
-    " WHERE r.state IN ('claimed', 'running') AND "
+    f" WHERE r.state IN {rows.ACTIVE_STATES} AND "
 )
 _ORPHANS = _OF_RUNS + (
     f"NOT EXISTS (SELECT 1 FROM nodes WHERE nodes.id = r.node AND {LEASE} >= $1"

@@ -13,7 +13,7 @@ from everbell.stores import rows
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session, Sql
 
-ACTIVE = "state IN ('claimed', 'running')"
+ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 OPEN = f"enabled AND parked = '' AND quarantined = '' AND {rows.NO_HOLD}"
 _COUNT = "(SELECT count(*) FROM runs r WHERE r.job_id = j.id AND r.{})"
 _DUE = (

@@ -24,7 +24,7 @@ _KNOWN = (
     "SELECT floor(extract(epoch FROM now()) / 86400)::bigint, array_agg(from_us / 86400000000)"
     " FROM partitions WHERE parent = 'ended_runs'"
 )
-_ENDED = "state NOT IN ('claimed', 'running', 'queued')"
+_ENDED = f"state NOT IN {rows.UNFINISHED_STATES}"
 _FOUND = (
     f"SELECT {rows.KEY} FROM runs WHERE ({rows.KEY}) > ($1, $2, $3) AND {_ENDED}"
     f" ORDER BY {rows.KEY} LIMIT {SWEEP}"

@@ -23,7 +23,7 @@ _RETRY = (
     " $4::text[], $5::bigint[], $6::bigint[], $7::text[], $8::bigint[], $9::bigint[],"
     " $10::bigint[], $11::text[], $12::bigint[]) AS a (slot, job, trigger, attempt, token, state,"
     f" started, finished, code, error, due) JOIN runs r ON {arrays.BY_FENCE} AND r.token > 0"
-    " AND r.state || '' IN ('claimed', 'running') AND NOT r.cancel_requested"
+    f" AND r.state || '' IN {rows.ACTIVE_STATES} AND NOT r.cancel_requested"
     " FOR NO KEY UPDATE OF r SKIP LOCKED),"
     " kept AS (INSERT INTO attempts (slot_us, job_id, trigger_id, attempt, token, node, state,"
     " started_us, finished_us, code, error) SELECT slot, job, trigger, attempt, token, node, state,"

@@ -75,9 +75,9 @@ async def list_runs(
     if before is not None:
         add(f"({rows.KEY}) < ({{}}, {{}}, {{}})", *_key_columns(before))
         add("slot_us <= {}", before.slot_us)  # selects the partitions, which the row above can't
-    going = where.states and not FINAL.intersection(where.states)
+    unfinished = where.states and not FINAL.intersection(where.states)
     found = await sql.rows(
-        f"SELECT {rows.RUN} FROM {'runs' if going else 'ledger'} WHERE {' AND '.join(terms)}"
+        f"SELECT {rows.RUN} FROM {'runs' if unfinished else 'ledger'} WHERE {' AND '.join(terms)}"
         " ORDER BY slot_us DESC, job_id DESC, trigger_id DESC LIMIT $1",
         *values,
     )

@@ -15,7 +15,7 @@ from everbell.stores.postgres.session import Sql
 _SCOPE = {"all": "$1::bigint = 0", "project": "project_id = $1", "job": "(id = $1 OR copy_of = $1)"}
 _CLAIMED = (
     "SELECT id FROM jobs WHERE {} AND id IN"
-    " (SELECT job_id FROM runs WHERE state IN ('claimed', 'running')) ORDER BY id FOR NO KEY UPDATE"
+    f" (SELECT job_id FROM runs WHERE state IN {rows.ACTIVE_STATES}) ORDER BY id FOR NO KEY UPDATE"
 )
 _REWIND_CURSORS = (
     "UPDATE jobs SET next_slot_us = least(next_slot_us, a.slot)"

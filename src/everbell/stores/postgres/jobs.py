@@ -60,7 +60,7 @@ _CHANGE = (
 )
 _CLAIMED = (
     f"SELECT {rows.RUN} FROM runs WHERE job_id = ANY ($1::bigint[])"
-    " AND state IN ('claimed', 'running') AND state = 'claimed'"
+    f" AND state IN {rows.ACTIVE_STATES} AND state = 'claimed'"
 )
 # Guarded by token and state, because the node may have started the run meanwhile.
 _GIVEN = (

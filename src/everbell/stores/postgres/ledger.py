@@ -20,7 +20,7 @@ from everbell.stores.postgres.session import Session, Sql
 _SAME_KEY = "r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger"
 # `|| ''` prevents the planner from using the partial index on active runs: rows are found by their
 # key, one by one, even if the plan was made while the table was empty.
-BY_KEY_ACTIVE = "r.state || '' IN ('claimed', 'running')"
+BY_KEY_ACTIVE = f"r.state || '' IN {rows.ACTIVE_STATES}"
 CANCEL_WAIT = "100ms"
 _START = "SELECT mark_running_3($1, $2, $3, $4, $5, $6, $7)"
 _RECOVER = "SELECT recover_3($1, $2)"

@@ -12,7 +12,7 @@ from everbell.stores.postgres.session import Sql
 
 _ACTIVE = (
     "(SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id"
-    " AND r.state IN ('claimed', 'running') WHERE u.project_id = {0}.project_id"
+    f" AND r.state IN {rows.ACTIVE_STATES} WHERE u.project_id = {{0}}.project_id"
     " AND u.name = {0}.name)"
 )
 _MAXIMUM = (

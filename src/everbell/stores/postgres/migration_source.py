@@ -20,6 +20,7 @@ from everbell.domain.migration import (
     refuse_marked,
     require_shapes,
 )
+from everbell.domain.run import ACTIVE
 from everbell.ports.migration import Sequences, Snapshot, Source
 from everbell.stores.postgres.errors import MOVED
 from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_mark
@@ -71,7 +72,7 @@ class PostgresMigrationSource(MigrationSession):
                 schema=schema,
                 newest=migrations()[-1][0],
                 rows=rows,
-                active=await value(runs, ["claimed", "running"]),
+                active=await value(runs, ACTIVE),
                 queued=await value(runs, ["queued"]),
                 nodes=tuple(name for (name,) in alive),
                 users=None,

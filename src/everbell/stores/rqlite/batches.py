@@ -25,7 +25,7 @@ from everbell.stores.sqlite import cluster, ledger, limits, marks
 from everbell.stores.sqlite.claims import BLOCKED, DONE, MATCHES_LABELS, OVERLAPS, STALE, TAKEABLE
 
 _NAME = re.compile(r":([a-z_]+)")
-_ACTIVE = "state IN ('claimed', 'running')"
+_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 
 
 def _table(name: str, columns: str) -> str:

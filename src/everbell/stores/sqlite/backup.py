@@ -18,6 +18,7 @@ import apsw
 
 from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.domain.job import Record
+from everbell.stores import rows
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrations
 from everbell.stores.sqlite.errors import translated
@@ -94,7 +95,7 @@ def examine(path: Path, now_us: int = 0) -> Content:
     with _opened(path) as db, translated(str(path)):
         _check(db, path)
         slot = "SELECT max(coalesce(until_us, slot_us)) FROM runs WHERE slot_us <= ?"
-        active = "SELECT count(*) FROM runs WHERE state IN ('claimed', 'running')"
+        active = f"SELECT count(*) FROM runs WHERE state IN {rows.ACTIVE_STATES}"
         return Content(
             size_bytes=path.stat().st_size,
             schema=db.pragma("user_version"),

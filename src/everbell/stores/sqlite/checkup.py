@@ -79,7 +79,7 @@ _FAILING = (
 )
 _ORPHANS = (
     "SELECT jobs.name FROM runs JOIN jobs ON jobs.id = runs.job_id"
-    " WHERE runs.state IN ('claimed', 'running') AND NOT EXISTS (SELECT 1 FROM nodes"
+    f" WHERE runs.state IN {rows.ACTIVE_STATES} AND NOT EXISTS (SELECT 1 FROM nodes"
     " WHERE nodes.id = runs.node AND nodes.lease_until_us >= ?1"
     " AND nodes.state NOT IN ('dead', 'left'))"
 )

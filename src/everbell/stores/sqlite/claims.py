@@ -17,7 +17,7 @@ from everbell.stores import rows
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.connection import insert_rows
 
-_ACTIVE = "state IN ('claimed', 'running')"
+_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 _COUNT_ACTIVE = f"(SELECT count(*) FROM runs WHERE runs.job_id = jobs.id AND {_ACTIVE})"
 _PLANNABLE = (
     f"enabled = 1 AND parked = '' AND quarantined = '' AND {rows.NO_HOLD}"

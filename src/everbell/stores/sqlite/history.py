@@ -14,7 +14,7 @@ from everbell.stores.sqlite import claims
 
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
 _UNFINISHED = (
-    "runs INDEXED BY runs_active WHERE state IN ('claimed', 'running')",
+    f"runs INDEXED BY runs_active WHERE state IN {rows.ACTIVE_STATES}",
     "runs INDEXED BY runs_waiting WHERE state = 'queued'",
 )
 _FINAL = "('succeeded', 'failed', 'timed_out', 'cancelled', 'skipped', 'missed', 'lost')"

@@ -243,7 +243,7 @@ def _withdraw(sql: apsw.Cursor, of_jobs: str, target_id: int, now_us: int) -> li
     The runs are deleted. Returns their keys.
     """
     found = sql.execute(
-        f"SELECT {rows.RUN} FROM runs WHERE state IN ('claimed', 'running') AND state = 'claimed'"
+        f"SELECT {rows.RUN} FROM runs WHERE state IN {rows.ACTIVE_STATES} AND state = 'claimed'"
         f" AND {of_jobs}",
         (target_id,),
     ).fetchall()
@@ -266,7 +266,7 @@ def delete_job(
         raise job_changed(job_id, version, expected_version)
     claimed = sql.execute(
         "SELECT slot_us, job_id, trigger_id FROM runs WHERE job_id = ?"
-        " AND state IN ('claimed', 'running') AND state = 'claimed' AND due_us > ?",
+        f" AND state IN {rows.ACTIVE_STATES} AND state = 'claimed' AND due_us > ?",
         (job_id, now_us),
     ).fetchall()
     for table in ("output", "attempts", "runs"):

@@ -18,14 +18,14 @@ from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.claims import TAKEABLE, Tokens, follow
 
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
-_ACTIVE = "state IN ('claimed', 'running')"
+_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 _FENCE = f"{_KEY} AND attempt = ? AND token = ?"
 # A claim that was withdrawn to the queue but ran anyway keeps its token, so it counts too.
 _END = (
     "UPDATE runs SET state = ?, started_us = coalesce(?, started_us), finished_us = ?, code = ?,"
     " error = ?, reason = CASE ? WHEN '' THEN reason ELSE ? END, output_bytes = ?, truncated = ?,"
     " node = ?, claimed_us = ?"
-    f" WHERE {_FENCE} AND token > 0 AND state IN ('claimed', 'running', 'queued')"
+    f" WHERE {_FENCE} AND token > 0 AND state IN {rows.UNFINISHED_STATES}"
 )
 # The common case: started and not cancelled, so nothing has to be read back.
 _END_IF = (

@@ -13,7 +13,7 @@ from everbell.stores import rows
 
 ACTIVE = (
     "(SELECT count(*) FROM job_limits u JOIN runs ON runs.job_id = u.job_id"
-    " AND state IN ('claimed', 'running') WHERE u.project_id = {0}.project_id"
+    f" AND state IN {rows.ACTIVE_STATES} WHERE u.project_id = {{0}}.project_id"
     " AND u.name = {0}.name)"
 )
 MAXIMUM = (

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.domain.migration import PARTS, Move, decode_move
 from everbell.ports.migration import Source
+from everbell.stores import rows
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.checkup import users_of
 from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrate, migrations
@@ -27,7 +28,7 @@ def describe(sql: apsw.Cursor, where: str, now_us: int) -> Source:
         " ORDER BY name",
         (now_us,),
     ).fetchall()
-    active = "SELECT count(*) FROM runs WHERE state IN ('claimed', 'running')"
+    active = f"SELECT count(*) FROM runs WHERE state IN {rows.ACTIVE_STATES}"
     check = "SELECT value FROM meta WHERE key = 'secret_check'"
     return Source(
         where=where,

@@ -48,7 +48,7 @@ _NEXT_PROJECT = (
 )
 _ACTIVE = (
     "SELECT job_id, count(*) FROM runs WHERE job_id IN (SELECT value FROM json_each(?))"
-    " AND state IN ('claimed', 'running') GROUP BY job_id"
+    f" AND state IN {rows.ACTIVE_STATES} GROUP BY job_id"
 )
 _BEGIN: Position = (-rows.MAX_ID, 0, 0, "")
 PAGE = 256
