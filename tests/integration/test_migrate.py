@@ -110,7 +110,7 @@ async def test_what_was_given_out_is_not_given_out_again(source, url):
     last = (await store.add_jobs([making.new_job("late")], NOW))[0]
     taken = await making.claimed(store, last)
     await store.finish([making.end(taken)], NOW)
-    await store.delete_job(last.id, NOW)
+    await store.delete_job(last.id)
     project = await store.add_project(making.project("gone"))
     await store.delete_project(project.id)
     entries = await store.list_audit(None, 1)

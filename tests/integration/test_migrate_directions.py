@@ -105,7 +105,7 @@ async def test_everything_arrives_in_every_direction(databases):
         [last] = await store.add_jobs([making.new_job("deleted")], NOW)
         taken = await making.claimed(store, last)
         await store.finish([making.end(taken)], NOW)
-        await store.delete_job(last.id, NOW)
+        await store.delete_job(last.id)
         before = await store_contents(store)
     old = FIRST
     for kind in ("rqlite", "postgres", "file", "postgres", "rqlite", "file"):

@@ -100,7 +100,7 @@ class RunEvents:
         left = [key for key, it in known.items() if it[0] not in FINAL and key not in found]
         for key in left[:FOLLOWED]:
             state = known.pop(key)
-            with contextlib.suppress(NotFoundError):  # its job was deleted, or it was withdrawn
+            with contextlib.suppress(NotFoundError):  # its job was deleted
                 found[key] = await store.get_run(key)
                 known[key] = state  # at the end, so that the next poll reads others
         return list(found.values())

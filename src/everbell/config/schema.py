@@ -14,6 +14,7 @@ from msgspec import Meta
 
 from everbell.domain.job import Record
 from everbell.domain.machines import LABEL
+from everbell.domain.run_rules import NOTICE_US
 
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1, le=1_000_000_000)]
@@ -232,8 +233,8 @@ class Engine(Record, frozen=True):
 
     batch_size: Positive = 1000
     """Most due jobs handled in one pass."""
-    look_ahead: Seconds = 0.5
-    """How long before its planned time a node claims a run."""
+    look_ahead: Annotated[float, Meta(gt=0, le=NOTICE_US / 1e6, extra={DURATION: True})] = 0.5
+    """How long before its planned time a node claims a run; at most the default."""
     poll: Seconds = 1.0
     """Polling interval if there are no notifications."""
     misfire_grace: SecondsOrNone = 1.0

@@ -39,7 +39,7 @@ TRANSITIONS: dict[State, frozenset[State]] = {
     "queued": _RESULTS | {"claimed"},
 }
 """All allowed transitions. ``running -> claimed`` is a retry that waits on its node; ``-> queued``
-returns the run, because its node stops or died. A claim that was withdrawn to the queue may have
+returns the run, because its node stops or died. A claim that was returned to the queue may have
 run anyway, so a queued run can end with any result. The sets below, and the stores' SQL guards
 that use them, are derived from this table."""
 

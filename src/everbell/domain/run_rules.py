@@ -5,23 +5,19 @@ Where a single SQL statement decides instead, the contract suite compares it wit
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
 
-# Changing, disabling or holding a job withdraws claims that aren't due yet, so that their slots
-# are decided again. The node that claimed them may be another process, or suspended. Two rules
-# make sure that it never starts a withdrawn claim:
-# - claims due within NOTICE_US of the change stay valid and start, at most that much later;
-# - a node starts a claim only if it last polled the store for changes at most NOTICE_US (less the
-#   margin) before the claim was due; else it polls first.
-# A commit can take longer than any margin. So the notice covers the default look-ahead: with it, no
-# claimed slot is withdrawn at all.
+# A claim belongs to its node: no other process can know whether the run has started. Changing,
+# disabling or holding a job leaves its claims alone, and cancelling only asks the node to end one.
+# Changes still take effect within NOTICE_US:
+# - slots are claimed at most that long before they are due;
+# - retries are claimed earlier, so a node polls the store for changes just before it starts one.
 
 NOTICE_US = 500_000
-"""Claims that are due within this time after a change start anyway (microseconds)."""
+"""Claims that are due within this time after a change may start anyway (microseconds)."""
 MARGIN_US = 300_000
 """The time for a change to be committed, plus the difference of two clocks (microseconds)."""
 Failures = Literal["reset", "count", "keep"]
@@ -61,14 +57,6 @@ def after_end(failures: int, parked: str, end: Failures, park_after: int) -> tup
     return failures, parked
 
 
-def cursor_after(cursor_us: int | None, withdrawn: Iterable[RunKey], job_id: int) -> int | None:
-    """Return the cursor of a job, moved back to the first withdrawn slot."""
-    slots = [key.slot_us for key in withdrawn if key.job_id == job_id and not key.trigger_id]
-    if cursor_us is not None:
-        slots.append(cursor_us)
-    return min(slots, default=None)
-
-
 class Moment(NamedTuple):
     """A moment on both clocks of a node, in microseconds."""
 
@@ -76,22 +64,9 @@ class Moment(NamedTuple):
     monotonic_us: int
 
 
-def _has_notice(run: Run, now_us: int) -> bool:
-    """Return whether a node learns of a change at ``now_us`` before it starts this claim.
-
-    The claim may be newer than ``now_us``: the change was slow, or a clock was set back.
-    """
-    return run.state == "claimed" and run.due_us > max(now_us, run.claimed_us or 0) + NOTICE_US
-
-
-def may_withdraw(run: Run, now_us: int) -> bool:
-    """Return whether a change at ``now_us`` may delete this claim of a slot."""
-    return not run.key.trigger_id and run.attempt == 1 and _has_notice(run, now_us)
-
-
-def may_cancel(run: Run, now_us: int) -> bool:
-    """Return whether cancelling ends the run at once; else its node has to stop it."""
-    return run.state == "queued" or _has_notice(run, now_us)
+def may_cancel(run: Run) -> bool:
+    """Return whether cancelling ends the run at once; else its node has to end it."""
+    return run.state == "queued"
 
 
 def cancel_reason(run: Run) -> str:
@@ -107,14 +82,14 @@ def kill_scope(key: RunKey) -> str:
 
 
 def is_claim_certain(run: Run, held_since_us: int, polled: Moment, now: Moment) -> bool:
-    """Return whether a claim can't have been withdrawn or cancelled since the poll ``polled``.
+    """Return whether a claim may start without a later poll for changes than ``polled``.
 
     ``held_since_us`` (monotonic): when the node learned of the claim. The wall clock may have been
     set since then, so the monotonic clock limits the claim's age too.
     """
-    sure_from_us = run.due_us - NOTICE_US + MARGIN_US
-    if run.claimed_us is not None and run.claimed_us >= sure_from_us:
+    if run.claimed_us is not None and run.claimed_us >= run.due_us - NOTICE_US:
         return True
+    sure_from_us = run.due_us - NOTICE_US + MARGIN_US
     age_us = now.monotonic_us - polled.monotonic_us
     recent = age_us <= NOTICE_US - MARGIN_US + max(now.wall_us - run.due_us, 0)
     return recent and polled.wall_us >= sure_from_us and polled.monotonic_us >= held_since_us

@@ -15,7 +15,7 @@ from everbell.ports.cluster import ClusterStore
 log = logging.getLogger(__name__)
 
 IDLE_S = 0.5
-"""Polling interval while other nodes can't withdraw any run of this node."""
+"""Polling interval while other nodes can't cancel any run of this node."""
 FRESH_S = 1.0
 """A node that hasn't polled for this long starts nothing: its process may have been suspended."""
 
@@ -58,12 +58,12 @@ class ChangeWatcher(Service):
         self.wake()
 
     def distrust(self) -> None:
-        """Count as outdated until the next poll: this node had a run that was already withdrawn."""
+        """Count as outdated until the next poll: the database refused the start of a run."""
         self._polled_s, self._is_distrusted = -math.inf, True
         self.verify_soon()
 
     def on_claimed(self) -> None:
-        """Poll often again: this node has runs that others may withdraw."""
+        """Poll often again: this node has runs that others may cancel."""
         if self._is_idle:
             self._is_idle = False
             self.wake()

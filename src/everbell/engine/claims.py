@@ -19,7 +19,7 @@ from everbell.domain.job import Job
 from everbell.domain.records import Hold
 from everbell.domain.rewind import AHEAD_US
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey
-from everbell.domain.run_rules import kill_scope, may_start
+from everbell.domain.run_rules import cancel_reason, kill_scope, may_start
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import InFlight, LocalRun
@@ -61,10 +61,10 @@ class Claims:
         self.claiming = asyncio.Lock()
         """Held while the reply to a claim is pending: a claim that isn't known yet isn't lost."""
 
-    # What others withdrew or cancelled --------------------------------------------------------
+    # What others changed or cancelled ---------------------------------------------------------
 
     async def verify(self) -> None:
-        """Drop withdrawn claims, return claims of stopped jobs, and cancel runs."""
+        """Drop claims that are gone, return claims of stopped jobs, and cancel runs."""
         store, inflight = self._store, self._inflight
         await self._return()
         waiting = inflight.select("waiting", "ready")
@@ -100,9 +100,11 @@ class Claims:
 
         If the end of an attempt is being stored, the next attempt ends instead of starting.
         """
-        self._inflight.request_cancel(keys)
-        found = [self._inflight.get(key) for key in keys]
-        unstarted = [local for local in found if local is not None and local.phase == "ready"]
+        found = [local for key in keys if (local := self._inflight.get(key)) is not None]
+        for local in found:
+            if local.phase == "ending":
+                local.run = replace(local.run, cancel_requested=True)
+        unstarted = [local for local in found if local.phase in {"waiting", "ready"}]
         self._inflight.drop([local.run.key for local in unstarted], "ending")
         for local in unstarted:
             finish = Finish(
@@ -110,7 +112,7 @@ class Claims:
                 state="cancelled",
                 started_us=None,
                 finished_us=self._clock.now_us(),
-                reason=reason,
+                reason=cancel_reason(local.run) if reason == "cancelled" else reason,
             )
             self._finisher.finish(finish, partial(self._on_stored, local))
         for key in keys:
@@ -138,19 +140,15 @@ class Claims:
         runs = await self._store.list_runs(where, limit)
         for run in runs[1:]:
             try:
-                stopped = await self._store.request_cancel(run.key, self._clock.now_us())
+                await self._store.request_cancel(run.key, self._clock.now_us())
             except NotFoundError:
-                continue  # withdrawn or deleted since the runs were listed
+                continue  # deleted since the runs were listed
             except StoreUnavailable as error:
                 # Another process has locked the run: the next pass retries.
                 log.info("an older run of job %s can't be cancelled yet: %s", job_id, error)
                 return
             except StoreUnknownOutcome:
-                # The run may have ended already, so it must not start.
                 self.expect_lost()
-            else:
-                if stopped.state not in ACTIVE:
-                    self._inflight.drop([run.key])
             self.cancel([run.key], "replaced")
 
     # Returned by this node ----------------------------------------------------------------------

@@ -64,11 +64,11 @@ class RunEvents(Protocol):
         ...
 
     def may_start(self) -> bool:
-        """Return whether the claims are valid: the lease is, and all withdrawals are known."""
+        """Return whether the claims are valid: the lease is, and all changes are known."""
         ...
 
     def on_claimed(self) -> None:
-        """Watch for changes: this node has runs that others may withdraw."""
+        """Watch for changes: this node has runs that others may cancel."""
         ...
 
     def on_unverified(self) -> None:
@@ -76,7 +76,7 @@ class RunEvents(Protocol):
         ...
 
     def on_refused(self) -> None:
-        """Start nothing before the next poll: this node had a run that was already withdrawn."""
+        """Start nothing before the next poll: the database refused the start of a run."""
         ...
 
     def on_failure(self, name: str, error: BaseException) -> None:
@@ -102,7 +102,7 @@ def job_defaults(settings: Settings) -> Defaults:
 def look_ahead_us(settings: Settings) -> int:
     """Return how far ahead (us) a node decides slots.
 
-    Nodes that only schedule queue slots when they are due, because edits don't withdraw queued
+    Nodes that only schedule queue slots when they are due, because edits don't affect queued
     runs.
     """
     return int(settings.engine.look_ahead * US) if "worker" in settings.node.roles else 0

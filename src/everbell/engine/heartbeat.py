@@ -173,7 +173,7 @@ class Heartbeat(Service):
             self._run_loop.wake()
             self.on_nodes_seen(await self._store.list_nodes())
             return 0.0
-        # 3. The lease counts again only after the claims were checked: some may be withdrawn.
+        # 3. The lease counts again only after the claims were checked: some may be gone.
         self.clock.compare(begun_s, reply.store_us, elsewhere=reply.elsewhere)
         if not self.lease_holds():
             await self._run_loop.claims.verify()

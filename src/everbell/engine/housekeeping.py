@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 from collections.abc import Callable
 
+from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.settle import Defaults, Settlement, recover
 from everbell.engine.heartbeat import Heartbeat
@@ -98,6 +100,11 @@ class Recovery(Service):
             self._on_recovered()
             # Runs that were claimed while the clock was ahead must not wait for that time again.
             self._on_stored_time(max(min(it.claimed_us or 0, it.due_us) for it in orphans))
+            for run in orphans:
+                if run.cancel_requested and run.due_us > now_us:
+                    # Its node died before it could end it. Now it is queued, and ends at once.
+                    with contextlib.suppress(NotFoundError):
+                        await self._store.request_cancel(run.key, now_us)
         if len(orphans) == ORPHANS_MAX:
             return 0.0
         self._check_orphans_at_s = self.clock.monotonic() + self.period_s - DEAD_POLL_S / 2

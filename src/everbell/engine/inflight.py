@@ -10,8 +10,6 @@ from collections.abc import Callable, Container, Iterable
 from itertools import takewhile
 from typing import Literal
 
-from msgspec.structs import replace
-
 from everbell.domain.job import US
 from everbell.domain.run import Run, RunKey
 from everbell.domain.run_input import NOTHING
@@ -111,7 +109,7 @@ class InFlight:
     """All runs that this node has claimed, by key.
 
     Runs wait here until they are due by the wall clock, never less. One timer serves all of them
-    and passes due runs to ``on_due``. If a run may have been withdrawn since the last poll of the
+    and passes due runs to ``on_due``. If a run may have been cancelled since the last poll of the
     database, it is kept back and ``on_unverified`` is called; ``on_polled`` releases it.
     A newer claim of a run replaces the older one. An attempt of the older claim that still runs
     stays in ``running`` until it ends.
@@ -214,7 +212,7 @@ class InFlight:
             self._timer = asyncio.get_running_loop().call_later(delay_s, self.start_due)
 
     def on_polled(self, polled: Moment) -> None:
-        """Note that everything that was withdrawn before ``polled`` has been dropped here."""
+        """Note that all changes before ``polled`` have been applied here."""
         self._polled = polled
         if self._unverified:
             for entry in self._unverified:
@@ -276,16 +274,6 @@ class InFlight:
         if had_ready != self._counts["ready"]:
             self.ready.forget_dropped()
         return [local.run for local in dropped]
-
-    def request_cancel(self, keys: Iterable[RunKey]) -> None:
-        """Note that runs are cancelled: those that still wait end when they are due.
-
-        If the end of an attempt is being stored, the next attempt is cancelled.
-        """
-        for key in keys:
-            local = self._runs.get(key)
-            if local is not None and local.phase in {"waiting", "ending"}:
-                local.run = replace(local.run, cancel_requested=True)
 
 
 class WorkerQueue:

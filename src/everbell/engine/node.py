@@ -176,6 +176,7 @@ class NodeEngine:
         # 2. Return what hasn't started, including claims that are still pending.
         try:
             await claims.find_lost()
+            await claims.verify()
             await claims.return_all()
         except StoreError as error:
             log.warning("could not return claims; other nodes take them over later: %s", error)
@@ -218,8 +219,6 @@ class NodeEngine:
 
     def changed(self, change: Change) -> None:
         """React to a change that is stored."""
-        if change.revoked:
-            self.run_loop.inflight.drop(change.revoked)
         self.catalog.forget(change.jobs)
         if change.nodes:
             self.heartbeat.wake()

@@ -526,9 +526,9 @@ class RunLoop(Service):
         run = answer.run
         if answer.outcome == "stored" and run is not None and run.state == "claimed":
             # The next attempt: back to step 4.
-            self.inflight.add(
-                [replace(run, cancel_requested=True) if local.run.cancel_requested else run]
-            )
+            self.inflight.add([run])
+            if run.cancel_requested or local.run.cancel_requested:
+                self.claims.cancel([run.key])
         if self._has_overdue:
             self.poll_now()  # the run may have blocked others
 

@@ -97,7 +97,7 @@ class ClusterStore(Protocol):
     - ``remove_node`` deletes a node at once, and its drain with the last node of that name.
     - ``set_assignment`` is a compare-and-set: each epoch can have only one successor.
     - ``change_counter`` is cheap. It changes whenever another process may have written, or this one
-      called a method that withdraws claims. It is read after all earlier calls.
+      called a method that affects claims. It is read after all earlier calls.
     """
 
     @property

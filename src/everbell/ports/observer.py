@@ -26,13 +26,11 @@ LOG_HIDES: ContextVar[Callable[[str], str] | None] = ContextVar("everbell_log_hi
 class Change(Record, frozen=True):
     """A stored change by a use case.
 
-    ``jobs``: ids of jobs whose definition or cursor changed. ``revoked``: claims withdrawn before
-    their start. ``cancelled``: runs with a requested cancellation. ``work``: something may be due
-    now. ``nodes``: a node was drained or resumed.
+    ``jobs``: ids of jobs whose definition or cursor changed. ``cancelled``: runs with a requested
+    cancellation. ``work``: something may be due now. ``nodes``: a node was drained or resumed.
     """
 
     jobs: tuple[int, ...] = ()
-    revoked: tuple[RunKey, ...] = ()
     cancelled: tuple[RunKey, ...] = ()
     work: bool = True
     nodes: bool = False

@@ -39,7 +39,6 @@ __all__ = [  # noqa: RUF022  (grouped by port)
     "Page",
     "JobFilter",
     "RunFilter",
-    "Revoked",
     "DefinitionStore",
     "Decided",
     "NewRun",
@@ -124,12 +123,6 @@ class RunFilter(Record, frozen=True):
     nodes: tuple[str, ...] = ()
 
 
-class Revoked(Record, frozen=True):
-    """Claims that a change withdrew before they started; nodes must drop them."""
-
-    keys: tuple[RunKey, ...] = ()
-
-
 class DefinitionStore(SecretStore, LimitStore, Protocol):
     """Projects, credentials, jobs and holds.
 
@@ -146,17 +139,11 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
       was stored for it.
     - If ``change_job`` disables a job, its queued runs end as ``skipped`` (``disabled``), except
       manual runs and retries.
-    - A change, disable or hold withdraws claims whose ``due_us`` is after ``now_us + NOTICE_US``
-      (domain.run_rules), except those that were claimed with less notice than that. The runs are
-      deleted and the cursor moves back to the earliest of them (a change of the definition, and a
-      disable, set the cursor themselves). They are returned, so that nodes can drop them. Deleting
-      a job withdraws all claims that aren't due, and deletes its queued runs.
+    - A change, disable or hold leaves claims as they are; see ``domain.run_rules``.
     - ``release`` removes the hold, and stores the choice with the time of the hold for the jobs in
       its scope. ``due`` returns it until they have decided the slots before ``now_us``, even after
       further holds.
     - Deleting a job removes its runs, output and versions; its name can be used again.
-    - The first attempt of a queued run that was claimed before it was due returns to the queue.
-      Waiting retries stay claimed, unless the job is deleted.
     - Deleting a project with jobs raises ConflictError. Its hold is deleted, and its credentials
       are archived.
     - A job whose stored definition can't be read is returned with a placeholder (a command without
@@ -231,13 +218,11 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         expected_version: int,
         now_us: int,
         left_behind: UndecidedSlots | None = None,
-    ) -> tuple[Job, Revoked]:
+    ) -> Job:
         """Store definition, enabled, parked, quarantined, failures and cursor of ``job``."""
         ...
 
-    async def delete_job(
-        self, job_id: int, now_us: int, expected_version: int | None = None
-    ) -> Revoked:
+    async def delete_job(self, job_id: int, expected_version: int | None = None) -> None:
         """Delete a job and everything that belongs to it. Raises NotFoundError."""
         ...
 
@@ -249,7 +234,7 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         """Return the versions of a job, oldest first."""
         ...
 
-    async def add_hold(self, hold: Hold) -> tuple[Hold, Revoked]:
+    async def add_hold(self, hold: Hold) -> Hold:
         """Hold a scope (``id`` is ignored). Raises ConflictError if it is held already."""
         ...
 
@@ -356,13 +341,13 @@ class RunStore(Protocol):
       one. The reason is kept, because it says what the run waited for. For disabled or parked jobs,
       only manual runs and retries are claimed.
     - ``finish`` is guarded by (key, attempt, token): a superseded attempt is ``stale``. Repeating a
-      finish returns ``stored`` again. If a claim was withdrawn but ran nevertheless, its result is
+      finish returns ``stored`` again. If the database lost the claim in a failover, its result is
       stored, unless the slot was claimed again. With ``next_due_us``, the attempt is kept as an
       Attempt and the same node claims the run again, with attempt + 1 and a new token.
     - ``mark_running`` is guarded the same way, and answers in order. With ``begins``, the runs only
       start after the answer: those that ``take_queued`` would not claim now are ``stale``.
-    - ``request_cancel``: queued runs, and claimed ones due after ``now_us + NOTICE_US``, end at
-      once; other active ones are flagged; ended ones stay as they are. Returns the changed run.
+    - ``request_cancel``: queued runs end at once; other active ones are flagged, so that their
+      node ends them; ended ones stay as they are. Returns the changed run.
       Raises StoreUnavailable if another process keeps the run locked.
     - ``then``, of a finish or a verdict, is queued in the same batch as the end of its parent. Runs
       of deleted jobs are left out, and those of disabled jobs end as skipped.

@@ -54,9 +54,9 @@ async def add(
         then="skip" if end is None else end.then,
     )
     store = noted(services, actor, "hold.create", project_id=await _project_of(services, hold))
-    stored, revoked = await store.add_hold(hold)
+    stored = await store.add_hold(hold)
     touched = (target_id,) if scope == "job" else ()
-    services.hints.changed(Change(jobs=touched, revoked=revoked.keys))
+    services.hints.changed(Change(jobs=touched))
     return stored
 
 

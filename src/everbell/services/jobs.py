@@ -291,10 +291,10 @@ async def delete(
     copied = await copies(services, job) if job.definition.on_each else ()
     store = noted(services, actor, "job.delete", job, target=job.id, project_id=job.project_id)
     try:
-        revoked = await store.delete_job(job.id, services.clock.now_us(), expected)
+        await store.delete_job(job.id, expected)
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
-    services.hints.changed(Change(jobs=(job.id,), revoked=revoked.keys))
+    services.hints.changed(Change(jobs=(job.id,)))
     for copy in copied:
         with contextlib.suppress(NotFoundError):
             await delete(services, MACHINES, copy.id)
@@ -418,8 +418,8 @@ def _first_slot(job: Job, now_us: int) -> int | None:
 def _cursor(old: Job, new: Job, first: int | None) -> int | None:
     """Return the cursor of a changed job.
 
-    A change withdraws claims made ahead of time, so an unchanged schedule returns to the first
-    slot after now. The unique key ignores slots that were decided already.
+    With an unchanged schedule, it is at most the first slot after now, even if a wrong clock had
+    moved it further. The unique key ignores slots that were decided already.
     """
     if not new.enabled:
         return None
@@ -486,11 +486,11 @@ async def _swap(
             quotas.check_bytes(services, request.actor)
         try:
             store = noted(services, request.actor, request.what, job)
-            stored, revoked = await store.change_job(changed, job.version, now_us, behind)
+            stored = await store.change_job(changed, job.version, now_us, behind)
         except StoreConflict:
             job = await services.store.get_job(job.id)
             continue
-        services.hints.changed(Change(jobs=(job.id,), revoked=revoked.keys))
+        services.hints.changed(Change(jobs=(job.id,)))
         await quotas.count_bytes(services, request.actor, [stored.definition])
         return stored
     raise ConflictError(f"job {job.id} keeps changing", hint="try again")

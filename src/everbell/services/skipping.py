@@ -95,10 +95,10 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     if slot_us == cursor_us:
         next_us = await services.offload.run(schedule.next_us, slot_us)
     store = noted(services, actor, "job.run_instead" if request.instead else "job.skip_next", job)
-    stored, revoked = await store.change_job(
+    stored = await store.change_job(
         replace(job, next_slot_us=next_us, updated_us=now_us), job.version, now_us, behind
     )
-    services.hints.changed(Change(jobs=(job.id,), revoked=revoked.keys))
+    services.hints.changed(Change(jobs=(job.id,)))
     run = None
     if instead is not None:
         run = await services.store.get_run(RunKey(instead.at_us, job.id, instead.trigger_id))

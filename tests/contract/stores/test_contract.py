@@ -11,7 +11,7 @@ class TestJobs(contracts.JobsContract):
     """See the contract."""
 
 
-class TestWithdrawal(contracts.WithdrawalContract):
+class TestChanges(contracts.ChangesContract):
     """See the contract."""
 
 

@@ -217,5 +217,5 @@ async def test_output_of_many_days_is_read_by_key(store: PostgresStore) -> None:
     assert [it.data for it in await store.read_output(runs[0].key, 1, 0, 9)] == [b"said"]
     newest = await store.last_runs([job.id])
     assert newest[job.id][0] == runs[-1]
-    await store.delete_job(job.id, NOW)
+    await store.delete_job(job.id)
     assert await store.list_runs(RunFilter(), 9) == []

@@ -265,7 +265,7 @@ async def test_a_hold_of_everything_that_an_earlier_version_made_can_be_released
     """It counted such a hold in the row of each job."""
     store = await PostgresStore.open(url)
     [job] = await add_jobs(store, new_job("a"))
-    held, _ = await store.add_hold(hold())
+    held = await store.add_hold(hold())
     await con.execute("UPDATE jobs SET held = 1")
     assert await store.due(NOW, 9) == []
     await store.release(held.id, "skip", NOW + 1)

@@ -129,7 +129,7 @@ async def test_busy_timeout_zero_does_not_wait_for_locks(
     with pytest.raises(StoreUnavailable, match="holds a lock"):
         await asyncio.wait_for(impatient.change_job(job, 1, NOW), 3)
     await holder.rollback()
-    assert (await impatient.change_job(job, 1, NOW))[0].version == 2
+    assert (await impatient.change_job(job, 1, NOW)).version == 2
     await impatient.close()
 
 
@@ -160,7 +160,7 @@ async def test_a_late_cancel_does_not_end_the_started_run_of_a_slot_decided_agai
     assert (run.state, run.cancel_requested, run.token) == ("running", True, 99)
 
 
-async def test_a_hold_of_everything_takes_back_the_claims_that_it_meets(
+async def test_a_hold_of_everything_waits_for_the_claims_that_it_meets(
     store: PostgresStore, con: Any, watch: Any
 ) -> None:
     """A claim that is not committed yet is not seen by the hold, which therefore waits for it."""
@@ -178,6 +178,5 @@ async def test_a_hold_of_everything_takes_back_the_claims_that_it_meets(
     answers = await store.decide("n2", [decision(jobs[1])], NOW)
     assert [it.outcome for it in answers] == ["stale"], "no claim passes a hold that waits"
     await transaction.commit()
-    _, revoked = await holding
-    assert revoked.keys == (RunKey(NOW + 60 * SEC, jobs[0].id),)
+    await holding
     assert await store.due(NOW + 99 * SEC, 9) == []

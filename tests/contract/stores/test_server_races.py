@@ -91,18 +91,16 @@ async def test_shared_limits_hold_while_nodes_take(url: str) -> None:
         await one.close()
 
 
-async def test_a_change_and_a_decision_never_both_win(url: str) -> None:
+async def test_a_change_and_a_decision_do_not_overwrite_each_other(url: str) -> None:
     first, second = await open_store(url), await open_store(url)
     for turn in range(turns(url, 20)):
         ahead = NOW + 5 * SEC
         job = await add_job(first, f"j{turn}", cursor=ahead)
-        [answer], (changed, revoked) = await asyncio.gather(
+        [answer], changed = await asyncio.gather(
             first.decide("n1", [decision(job, claims=(claim(ahead),))], NOW),
             second.change_job(replace(job, enabled=False), 1, NOW),
         )
-        won = {run.key for run in answer.runs}
-        assert won == set(revoked.keys)
-        assert await first.list_runs(RunFilter(job_id=job.id), 10) == []
+        assert await first.list_runs(RunFilter(job_id=job.id), 10) == list(answer.runs)
         assert await first.get_job(job.id) == changed
     await first.close()
     await second.close()
@@ -129,7 +127,7 @@ async def test_everything_at_once_ends_without_a_deadlock(url: str) -> None:
 
     async def people(store: Store) -> None:
         for _ in range(turns(url, 6)):
-            held, _ = await store.add_hold(hold())
+            held = await store.add_hold(hold())
             await store.release(held.id, "each", NOW)
 
     await asyncio.gather(

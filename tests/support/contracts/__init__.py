@@ -6,6 +6,7 @@ A store is tested with a fixture ``store`` (empty and new) and a subclass of eac
 """
 
 from support.contracts.audit import AuditContract
+from support.contracts.changes import ChangesContract
 from support.contracts.claims import ClaimsContract
 from support.contracts.cluster import ClusterContract
 from support.contracts.definitions import DefinitionsContract
@@ -19,10 +20,10 @@ from support.contracts.rewind import RewindContract
 from support.contracts.rules import RulesContract
 from support.contracts.secrets import SecretsContract
 from support.contracts.sharing import SharingContract
-from support.contracts.withdrawal import WithdrawalContract
 
 __all__ = [
     "AuditContract",
+    "ChangesContract",
     "ClaimsContract",
     "ClusterContract",
     "DefinitionsContract",
@@ -36,5 +37,4 @@ __all__ = [
     "RulesContract",
     "SecretsContract",
     "SharingContract",
-    "WithdrawalContract",
 ]

@@ -37,7 +37,7 @@ class AuditContract:
         with pytest.raises(NotFoundError):
             await noted.delete_project(9)
         with pytest.raises(NotFoundError):
-            await noted.delete_job(9, NOW)
+            await noted.delete_job(9)
         job = await add_job(store, "j", project_id=1)
         with pytest.raises(EverbellError):
             await noted.change_job(job, job.version + 1, NOW)
@@ -69,8 +69,8 @@ class AuditContract:
         key = await noted("3").add_credential(credential())
         await noted("4").change_credential(replace(key, archived=True), key)
         job = await add_job(store, "j", project_id=own.id)
-        job, _ = await noted("5").change_job(job, job.version, NOW)
-        held, _ = await noted("6").add_hold(hold("job", job.id))
+        job = await noted("5").change_job(job, job.version, NOW)
+        held = await noted("6").add_hold(hold("job", job.id))
         await noted("7").release(held.id, "skip", NOW)
         run = NewRun(
             key=RunKey(NOW, job.id, "m"),
@@ -83,7 +83,7 @@ class AuditContract:
             await noted("8").enqueue(run, NOW)
         for _ in range(2):
             await noted("9").request_cancel(run.key, NOW)
-        await noted("10").delete_job(job.id, NOW)
+        await noted("10").delete_job(job.id)
         await noted("11").delete_project(own.id)
         found = await store.list_audit(None, 50)
         assert [it.what for it in reversed(found)] == [str(n) for n in range(1, 12)]

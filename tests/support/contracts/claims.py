@@ -65,11 +65,11 @@ class ClaimsContract:
         job = await add_job(store)
         current = job
         if why == "disabled":
-            current, _ = await store.change_job(replace(job, enabled=False), 1, NOW)
+            current = await store.change_job(replace(job, enabled=False), 1, NOW)
         elif why == "parked":
-            current, _ = await store.change_job(replace(job, parked="x"), 1, NOW)
+            current = await store.change_job(replace(job, parked="x"), 1, NOW)
         elif why == "quarantined":
-            current, _ = await store.change_job(replace(job, quarantined="x"), 1, NOW)
+            current = await store.change_job(replace(job, quarantined="x"), 1, NOW)
         else:
             await store.add_hold(hold("job", job.id))
         assert await store.due(NOW + SEC, 10) == []
@@ -128,7 +128,7 @@ class ClaimsContract:
         behind = UndecidedSlots(
             cursor_us=NOW, marks=(replace(mark(NOW, "skipped"), until_us=NOW + SEC, count=2),)
         )
-        changed, _ = await store.change_job(replace(job, enabled=False), 1, NOW, behind)
+        changed = await store.change_job(replace(job, enabled=False), 1, NOW, behind)
         assert changed.ranged_until_us == NOW + SEC
         assert await store.get_job(job.id) == changed
 
@@ -154,7 +154,7 @@ class ClaimsContract:
         await claimed(store, job)
         job = await store.get_job(job.id)
         await store.enqueue(new_run(job, due=NOW + 90 * SEC), NOW)
-        back, _ = await store.change_job(replace(job, next_slot_us=NOW - SEC), 1, NOW)
+        back = await store.change_job(replace(job, next_slot_us=NOW - SEC), 1, NOW)
         whole = replace(mark(NOW - SEC, "missed"), until_us=NOW, count=2)
         [answer] = await store.decide("n1", [decision(back, marks=(whole,))], NOW)
         assert answer.outcome == "overlaps"
@@ -213,7 +213,7 @@ class ClaimsContract:
         run = await claimed(store, job)
         await store.finish([end(run)], NOW)
         back = replace(await store.get_job(job.id), definition=definition("x"), next_slot_us=NOW)
-        job, _ = await store.change_job(back, 1, NOW)
+        job = await store.change_job(back, 1, NOW)
         given = decision(job, marks=(mark(NOW, "skipped"),), claims=(claim(NOW, 1),))
         [answer] = await store.decide("n2", [given], NOW)
         assert (answer.outcome, answer.runs) == ("done", ())
@@ -224,7 +224,7 @@ class ClaimsContract:
         job = await add_job(store)
         await claimed(store, job)
         back = replace(await store.get_job(job.id), definition=definition("x"), next_slot_us=NOW)
-        job, _ = await store.change_job(back, 1, NOW)
+        job = await store.change_job(back, 1, NOW)
         [answer] = await store.decide("n2", [decision(job, claims=(claim(NOW, 1),))], NOW)
         assert (answer.outcome, answer.runs) == ("done", ())
 

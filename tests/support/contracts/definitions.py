@@ -87,7 +87,7 @@ class DefinitionsContract:
         job = await add_job(store)
         with pytest.raises(ConflictError):
             await store.delete_project(job.project_id)
-        await store.delete_job(job.id, NOW)
+        await store.delete_job(job.id)
         await store.delete_project(job.project_id)
         with pytest.raises(NotFoundError):
             await store.delete_project(job.project_id)

@@ -76,7 +76,7 @@ class HistoryContract:
         job = await add_job(store)
         key = (await claimed(store, job)).key
         await store.append_output([chunk(key, 0, b"abc")])
-        await store.delete_job(job.id, NOW)
+        await store.delete_job(job.id)
         await store.append_output([chunk(key, 3, b"d")])
         assert await store.read_output(key, 1, 0, 100) == []
 

@@ -141,7 +141,7 @@ class JobsContract:
     async def test_change_job_is_a_compare_and_set_on_the_version(self, store: Store) -> None:
         job = await add_job(store)
         new = replace(job, definition=definition("n"), next_slot_us=NOW + 9, failures=2)
-        changed, _ = await store.change_job(new, 1, NOW + 1)
+        changed = await store.change_job(new, 1, NOW + 1)
         assert changed == replace(new, version=2, updated_us=NOW + 1)
         with pytest.raises(StoreConflict):
             await store.change_job(new, 1, NOW + 2)
@@ -178,10 +178,10 @@ class JobsContract:
         run = await claimed(store, job)
         kept = await claimed(store, other)
         await store.enqueue(new_run(job), NOW)
-        await store.delete_job(job.id, NOW)
+        await store.delete_job(job.id)
         assert await store.job_versions(job.id) == []
         assert await store.list_runs(RunFilter(), 10) == [kept]
-        for again in (store.delete_job(job.id, NOW), store.get_run(run.key)):
+        for again in (store.delete_job(job.id), store.get_run(run.key)):
             with pytest.raises(NotFoundError):
                 await again
         with pytest.raises(NotFoundError):
@@ -191,11 +191,11 @@ class JobsContract:
     async def test_a_job_is_deleted_only_at_the_version_expected(self, store: Store) -> None:
         job = await add_job(store)
         with pytest.raises(StoreConflict):
-            await store.delete_job(job.id, NOW, job.version + 1)
+            await store.delete_job(job.id, job.version + 1)
         assert await store.get_job(job.id) == job
         with pytest.raises(NotFoundError):
-            await store.delete_job(99, NOW, 1)
-        await store.delete_job(job.id, NOW, job.version)
+            await store.delete_job(99, 1)
+        await store.delete_job(job.id, job.version)
         assert await store.list_jobs(JobFilter(), Page()) == ([], 0)
 
     async def test_a_project_gets_no_more_jobs_than_said(self, store: Store) -> None:
@@ -209,7 +209,7 @@ class JobsContract:
 
     async def test_the_name_of_a_deleted_job_can_be_used_again(self, store: Store) -> None:
         job = await add_job(store)
-        await store.delete_job(job.id, NOW)
+        await store.delete_job(job.id)
         [again] = await store.add_jobs([replace(new_job(), uuid="u2")], NOW)
         assert (again.name, again.version) == (job.name, 1)
         assert again.id > job.id
@@ -220,7 +220,7 @@ class JobsContract:
         assert await store.due(NOW + SEC, 10) == []
         [listed], _ = await store.list_jobs(JobFilter(), Page())
         assert (listed.quarantined, listed.version) == ("unreadable", 1)
-        changed, _ = await store.change_job(replace(listed, quarantined=""), 1, NOW)
+        changed = await store.change_job(replace(listed, quarantined=""), 1, NOW)
         assert [it.id for it in await store.due(NOW + SEC, 10)] == [changed.id]
 
     async def test_lists_continue_after_an_id(self, store: Store) -> None:

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import Attempt, Run, RunKey
-from everbell.domain.run_rules import NOTICE_US
 from everbell.ports.store import Finish, Store
 from support.contracts.making import (
     NOW,
@@ -187,26 +186,15 @@ class LedgerContract:
         assert "3" in parked.parked
         assert await store.due(NOW + 900 * SEC, 10) == []
 
-    async def test_what_has_not_begun_is_cancelled_at_once(self, store: Store) -> None:
-        job = await add_job(store, cursor=NOW + 9 * SEC)
-        await store.enqueue(new_run(job), NOW)
-        ahead = await claimed(store, job)
-        for key in (RunKey(NOW, job.id, "m1"), ahead.key):
-            run = await store.request_cancel(key, NOW + 1)
-            assert (run.state, run.finished_us) == ("cancelled", NOW + 1)
-            assert run == await store.get_run(key)
-        assert await store.still_claimed([(ahead.key, ahead.token)]) == []
+    async def test_a_queued_run_is_cancelled_at_once(self, store: Store) -> None:
+        queued = await store.enqueue(new_run(await add_job(store)), NOW)
+        run = await store.request_cancel(queued.key, NOW + 1)
+        assert (run.state, run.finished_us) == ("cancelled", NOW + 1)
+        assert run == await store.get_run(run.key)
         assert await store.take_queued("n1", NOW, 10) == []
 
-    async def test_a_cancel_between_attempts_says_before_which(self, store: Store) -> None:
-        job = await add_job(store)
-        run = await claimed(store, job)
-        await store.finish([end(run, state="failed", next_due_us=NOW + 60 * SEC)], NOW)
-        ended = await store.request_cancel(run.key, NOW + 1)
-        assert (ended.state, ended.reason) == ("cancelled", "cancelled before attempt 2")
-
-    async def test_a_claim_that_is_due_soon_is_flagged_not_ended(self, store: Store) -> None:
-        job = await add_job(store, cursor=NOW + NOTICE_US)
+    async def test_a_claim_is_flagged_not_ended_however_late_it_is_due(self, store: Store) -> None:
+        job = await add_job(store, cursor=NOW + 60 * SEC)
         run = await claimed(store, job)
         flagged = await store.request_cancel(run.key, NOW)
         assert (flagged.state, flagged.cancel_requested) == ("claimed", True)

@@ -197,7 +197,7 @@ class Model(RuleBasedStateMachine):
     def delete(self, which: int, number: int) -> None:
         job = self.pick(which)
         if job is not None and number == 0:
-            self.both("delete_job", job.id, self.now)
+            self.both("delete_job", job.id)
             self.both("get_job", job.id)
 
     @rule(scope=st.sampled_from(["job", "project", "all"]), held=st.integers(1, 3))

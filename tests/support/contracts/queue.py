@@ -219,7 +219,7 @@ class QueueContract:
         job = await add_job(store, overlap="allow")
         await store.enqueue(new_run(job, "chain", trigger="chain"), NOW)
         await store.enqueue(new_run(job, "manual"), NOW)
-        off, _ = await store.change_job(replace(job, parked="x"), 1, NOW)
+        off = await store.change_job(replace(job, parked="x"), 1, NOW)
         assert [run.trigger for run in await store.take_queued("n1", NOW, 10)] == ["manual"]
         await store.change_job(replace(off, enabled=True, parked=""), 2, NOW)
         assert [run.trigger for run in await store.take_queued("n1", NOW, 10)] == ["chain"]
@@ -227,7 +227,7 @@ class QueueContract:
     async def test_of_held_jobs_none_is_taken(self, store: Store) -> None:
         job = await add_job(store, cursor=None)
         await store.enqueue(new_run(job), NOW)
-        held, _ = await store.add_hold(hold())
+        held = await store.add_hold(hold())
         assert await store.take_queued("n1", NOW, 10) == []
         assert await store.next_due_us() is None
         await store.release(held.id, "skip", NOW)

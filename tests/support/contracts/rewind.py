@@ -261,7 +261,7 @@ class RewindContract:
     ) -> None:
         await add_job(store)
         for released_us in (NOW + SEC, LATER):
-            held, _ = await store.add_hold(hold())
+            held = await store.add_hold(hold())
             await store.release(held.id, "skip", released_us)
         for now_us in (NOW, NOW - 60 * SEC):
             await store.rewind([], now_us)

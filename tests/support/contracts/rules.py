@@ -35,7 +35,7 @@ class RulesContract:
         held, changed = set[int](), {}
         for job, (enabled, parked, quarantined, is_held) in zip(jobs, cases, strict=True):
             wanted = replace(job, enabled=enabled, parked=parked, quarantined=quarantined)
-            changed[job.id], _ = await store.change_job(wanted, job.version, NOW)
+            changed[job.id] = await store.change_job(wanted, job.version, NOW)
             if is_held:
                 await store.add_hold(hold("job", job.id))
                 held.add(job.id)

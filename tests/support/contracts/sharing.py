@@ -82,7 +82,7 @@ class SharingContract:
             await store.delete_limit(1, "db")
         with pytest.raises(NotFoundError):
             await store.set_limit(Limit(project_id=99, name="db", most=1))
-        await store.delete_job(job.id, NOW)
+        await store.delete_job(job.id)
         assert await store.list_limits(None) == []
 
     async def test_what_follows_is_queued_with_the_end_and_once(self, store: Store) -> None:
@@ -112,7 +112,7 @@ class SharingContract:
     async def test_followers_that_are_gone_or_disabled_start_nothing(self, store: Store) -> None:
         first, off, gone = await add_jobs(store, new_job("a"), new_job("b"), new_job("c"))
         await store.change_job(replace(off, enabled=False), 1, NOW)
-        await store.delete_job(gone.id, NOW)
+        await store.delete_job(gone.id)
         run = await claimed(store, first)
         ending = replace(end(run), then=(follower(off), follower(gone)))
         assert [it.outcome for it in await store.finish([ending], NOW)] == ["stored"]

@@ -344,7 +344,7 @@ class Chaos:
         jobs = [job for job in await self._jobs() if job.definition.name == "passing"]
         if jobs:
             await self.store.enqueue(self._new(jobs[0].id, "last", "manual"), self.now())
-            await self.store.delete_job(jobs[0].id, self.now())
+            await self.store.delete_job(jobs[0].id)
         else:
             new = new_job("passing", cursor=None, overlap="allow")
             await self.store.add_jobs([replace(new, uuid=f"{self.name}-{self.now()}")], self.now())

@@ -74,12 +74,9 @@ class Watch:
                     self._compare(RunKey(*row[:3]), tuple(row[3:]))
 
     def _compare(self, key: RunKey, values: tuple[Any, ...]) -> None:
-        attempt, token, state, *_ = values
+        _, token, state, *_ = values
         last = self._tokens.get(key, 0)
-        # A slot that was withdrawn may be marked instead, because it does not run. A node that ran
-        # it anyway ends it with its own token, even if other nodes have claimed and lost it since.
-        ran = state not in _STATES and attempt == 1 and not key.trigger_id
-        if 0 < token < last and not ran:
+        if 0 < token < last:
             self.faults.append(f"the token of {key} shrank: {last} to {token}")
         self._tokens[key] = max(token, last)
         before = self._final.get(key)

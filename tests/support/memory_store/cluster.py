@@ -139,4 +139,4 @@ class MemoryCluster:
 
     async def change_counter(self) -> int:
         """See ClusterStore: no other process can write."""
-        return self._data.withdrawals
+        return self._data.own_changes

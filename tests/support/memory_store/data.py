@@ -13,7 +13,7 @@ from everbell.domain.decision import Release, ReplacementRun, SlotDecision, Unde
 from everbell.domain.job import Definition, Job, JobVersion, NotifyAction
 from everbell.domain.records import Credential, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
-from everbell.domain.run_rules import may_plan, may_start, may_withdraw, never_starts
+from everbell.domain.run_rules import may_plan, may_start, never_starts
 from everbell.ports.cluster import ShardAssignment
 from everbell.ports.store import NewRun, OutputChunk
 from everbell.stores.rows import possible_id
@@ -47,7 +47,7 @@ class Data:
         self.limits: dict[tuple[int, str], int] = {}
         self.secrets: dict[tuple[int, str], Secret] = {}
         self.token = 0
-        self.withdrawals = 0
+        self.own_changes = 0
         self._last_id: dict[str, int] = {}
 
     def new_id(self, kind: str) -> int:
@@ -158,18 +158,6 @@ class Data:
         """Return when the last of a run's earlier attempts ended; 0 = there is none."""
         kept = self.kept_attempts.get(key, {}).values()
         return max((attempt.finished_us or 0 for attempt in kept), default=0)
-
-    def withdraw(self, job_ids: Iterable[int], now_us: int) -> tuple[RunKey, ...]:
-        """Withdraw first attempts that were claimed in advance and aren't due soon."""
-        self.withdrawals += 1
-        keys: list[RunKey] = []
-        for job_id in job_ids:
-            for run in list(self.of_job(job_id).values()):
-                if not may_withdraw(run, now_us):
-                    continue
-                keys.append(run.key)
-                self.drop(run.key)
-        return tuple(sorted(keys))
 
     def mark(self, job: Job, version: int, mark: SlotDecision, now_us: int) -> None:
         """Store a decided slot, or range of slots, unless it has a row."""

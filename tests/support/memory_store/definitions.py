@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Literal
 
-import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
@@ -26,11 +25,10 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Job, JobVersion, NotifyAction
 from everbell.domain.records import Credential, Hold, Project
-from everbell.domain.run_rules import cursor_after
 from everbell.domain.stored import encode, fitting, outline
-from everbell.ports.store import JobFilter, NewJob, Page, Revoked
+from everbell.ports.store import JobFilter, NewJob, Page
 from support.memory_store.audit import noted
-from support.memory_store.data import Data, by_id, covers, stored
+from support.memory_store.data import Data, by_id, stored
 from support.memory_store.limits import MemoryLimits
 from support.memory_store.secrets import MemorySecrets
 
@@ -241,7 +239,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         expected_version: int,
         now_us: int,
         left_behind: UndecidedSlots | None = None,
-    ) -> tuple[Job, Revoked]:
+    ) -> Job:
         """See DefinitionStore."""
         data = self._data
         old = data.jobs.get(job.id)
@@ -259,11 +257,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         if left_behind is not None:
             data.leave_behind(old, left_behind, now_us)
             old = data.jobs[job.id]
-        keys = data.withdraw((job.id,), now_us)
-        cursor = job.next_slot_us
-        same = msgspec.json.encode(job.definition) == msgspec.json.encode(old.definition)
-        if same and job.enabled:
-            cursor = cursor_after(cursor, keys, job.id)
+        data.own_changes += 1
         changed = replace(
             old,
             definition=stored(job.definition),
@@ -272,21 +266,19 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             parked=job.parked,
             quarantined=job.quarantined,
             failures=job.failures,
-            next_slot_us=cursor,
+            next_slot_us=job.next_slot_us,
             updated_us=now_us,
         )
         self._store_version(changed, now_us)
         for run in list(data.of_job(job.id).values()):
             data.skip_if_disabled(run, changed, now_us)
-        return changed, Revoked(keys=keys)
+        return changed
 
     @noted
-    async def delete_job(
-        self, job_id: int, now_us: int, expected_version: int | None = None
-    ) -> Revoked:
+    async def delete_job(self, job_id: int, expected_version: int | None = None) -> None:
         """See DefinitionStore."""
         data = self._data
-        data.withdrawals += 1
+        data.own_changes += 1
         if job_id not in data.jobs:
             raise no_such("job", job_id)
         version = data.jobs[job_id].version
@@ -300,8 +292,6 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         del data.runs[job_id], data.jobs[job_id], data.versions[job_id]
         data.open.pop(job_id, None)
         _drop_holds(data, "job", job_id)
-        claimed = (run.key for run in runs if run.state == "claimed" and run.due_us > now_us)
-        return Revoked(keys=tuple(sorted(claimed)))
 
     async def has_several_projects(self) -> bool:
         """See DefinitionStore."""
@@ -312,7 +302,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         return list(self._data.versions.get(job_id, ()))
 
     @noted
-    async def add_hold(self, hold: Hold) -> tuple[Hold, Revoked]:
+    async def add_hold(self, hold: Hold) -> Hold:
         """See DefinitionStore."""
         data = self._data
         for other in data.holds.values():
@@ -321,12 +311,8 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
                 raise ConflictError(message, hint="release it first, or leave it")
         added = replace(hold, id=data.new_id("hold"))
         data.holds[added.id] = added
-        jobs = [job for job in data.jobs.values() if covers(added, job)]
-        keys = data.withdraw((job.id for job in jobs), hold.created_us)
-        for job in jobs:
-            cursor = cursor_after(job.next_slot_us, keys, job.id)
-            data.jobs[job.id] = replace(job, next_slot_us=cursor)
-        return added, Revoked(keys=keys)
+        data.own_changes += 1
+        return added
 
     async def list_holds(self) -> list[Hold]:
         """See DefinitionStore."""

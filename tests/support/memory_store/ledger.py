@@ -52,7 +52,7 @@ class MemoryLedger(MemoryClaims):
     async def request_cancel(self, key: RunKey, now_us: int) -> Run:
         """See RunStore."""
         run = await self.get_run(key)
-        if may_cancel(run, now_us):
+        if may_cancel(run):
             return self._data.put(
                 replace(
                     run,
@@ -122,7 +122,7 @@ class MemoryLedger(MemoryClaims):
 def _finish(data: Data, it: Finish, now_us: int) -> Finished:
     run = _end(data, it) if it.next_due_us is None else _retry(data, it, it.next_due_us, now_us)
     if run is None:
-        run = _end_of_withdrawn(data, it)
+        run = _end_without_row(data, it)
     if run is None:
         return _again(data, it)
     _count(data, it)
@@ -149,7 +149,7 @@ def _ended(run: Run, it: Finish) -> Run:
 
 
 def _end(data: Data, it: Finish) -> Run | None:
-    # A claim that was withdrawn to the queue but ran anyway keeps its token.
+    # A claim that was returned to the queue but ran anyway keeps its token.
     found = data.fenced(it.run, ("claimed", "running", "queued"))
     if found is None or not found.token:
         return None
@@ -193,7 +193,7 @@ def _attempt(run: Run) -> Attempt:
     )
 
 
-def _end_of_withdrawn(data: Data, it: Finish) -> Run | None:
+def _end_without_row(data: Data, it: Finish) -> Run | None:
     run = it.run
     if run.attempt != 1 or run.key.trigger_id or not run.token:
         return None

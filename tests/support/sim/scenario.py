@@ -136,8 +136,7 @@ class _Simulation:
             node=NodeSettings(name="sim", heartbeat=2.0, lease=6.0),
             engine=Engine(
                 max_workers=options.workers,
-                # Only claims that are made earlier than by default are ever withdrawn.
-                look_ahead=0.8 if options.seed % 4 == 3 else Engine().look_ahead,
+                look_ahead=0.2 if options.seed % 4 == 3 else Engine().look_ahead,
                 batch_size=chance.choice([2, 10, 1000]),
                 max_queue=chance.choice([5, 50, 10_000]),
                 max_crashes=chance.choice([1, 3, 50]),

@@ -21,7 +21,7 @@ from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
 from everbell.testing.virtual import SimClock
 from support.sim.history import Changed, Checked, End, History, Moved, Released, Start
 
-WITHDRAW = frozenset({"change_job", "delete_job", "add_hold"})
+AFFECT_CLAIMS = frozenset({"change_job", "delete_job", "add_hold"})
 READS = frozenset(
     {
         "get_project", "list_projects", "find_credential", "get_credential", "list_credentials",
@@ -211,7 +211,7 @@ class FaultyStore:
             )
         if verb not in READS:
             self._shared.writes += 1
-            self._own_writes += verb not in WITHDRAW
+            self._own_writes += verb not in AFFECT_CLAIMS
         await self._reach(f"after:{verb}")
         await self._delay()
         await self._swallow(verb, "mute")

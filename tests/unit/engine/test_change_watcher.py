@@ -55,7 +55,7 @@ def test_the_watcher_looks_again_until_what_changed_was_acted_on():
     virtually(story())
 
 
-def test_a_watcher_dozes_while_nothing_can_be_withdrawn_and_attends_at_once():
+def test_a_watcher_dozes_while_nothing_can_be_cancelled_and_attends_at_once():
     class Counting:
         looks = 0
 

@@ -10,8 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError, StoreUnknownOutcome
-from everbell.domain.job import US
+from everbell.domain.job import US, Retry
 from everbell.domain.run import RunKey
+from everbell.ports.observer import Change
 from everbell.ports.store import Decided
 from everbell.services import jobs
 from everbell.services.context import LOCAL
@@ -170,3 +171,30 @@ def test_what_is_replaced_does_not_start_though_the_answer_was_lost():
     bench = virtually(story())
     assert bench.executor.started == []
     assert [one.state for one in bench.store.finished] == ["cancelled"]
+
+
+@pytest.mark.parametrize("node", ["lives", "stops", "dies"])
+def test_a_cancelled_retry_ends_without_waiting_for_its_time(node):
+    async def story(small):
+        job = await small.job(
+            "a", schedule="@every 1s", repeat=False, retry=Retry(max=1, delay_s=600)
+        )
+        small.script["a", "work"] = [(0, small_cluster.FAILED)]
+        await passes(3)
+        store = small.services.store
+        [run] = await small.rows(job)
+        flagged = await store.request_cancel(run.key, small.clock.now_us())
+        assert (flagged.state, flagged.attempt) == ("claimed", 2), "only its node may end it"
+        if node == "stops":
+            await small.cluster.stop(small.cluster.lives[0], 1)
+        elif node == "dies":
+            small.cluster.crash(small.cluster.lives[0], "kill")
+            small.boot()
+        else:
+            small.cluster.changed(Change(cancelled=(run.key,)))
+        await passes(15)
+        return await store.get_run(run.key), len(small.given)
+
+    run, starts = small_cluster.story(story)
+    assert (run.state, starts) == ("cancelled", 1)
+    assert run.reason == f"cancelled before attempt {run.attempt}"

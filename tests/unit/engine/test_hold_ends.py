@@ -41,9 +41,9 @@ def service(store, clock):
 async def test_a_hold_ends_at_its_time_by_its_choice(store):
     clock = Clock()
     job = await add_job(store, cursor=NOW + SEC)
-    kept, _ = await store.add_hold(hold("project", job.project_id))
+    kept = await store.add_hold(hold("project", job.project_id))
     timed = replace(hold("job", job.id), until_us=NOW + 5 * SEC, then="once")
-    timed, _ = await store.add_hold(timed)
+    timed = await store.add_hold(timed)
     assert (await store.list_holds())[1] == timed
     ends, on_released = service(store, clock)
     assert await ends.step() == 1.0

@@ -132,21 +132,6 @@ def in_flight(clock, on_due, on_unverified=None) -> InFlight:
     return made
 
 
-def test_a_cancelled_run_stays_until_it_is_due_and_knows_that_it_is_cancelled():
-    async def story():
-        started = []
-        inflight = in_flight(SimClock(BASE_US), started.extend)
-        inflight.add([make_run(slot_us=BASE_US + 2_000_000)])
-        inflight.request_cancel([RunKey(BASE_US + 2_000_000, 1), RunKey(5, 5)])
-        await passes(1.5)
-        assert started == []
-        await passes(1)
-        return started
-
-    [run] = virtually(story())
-    assert run.cancel_requested
-
-
 def test_no_run_starts_early_when_the_clock_goes_back():
     async def story():
         clock, started = SimClock(BASE_US), []
@@ -161,7 +146,7 @@ def test_no_run_starts_early_when_the_clock_goes_back():
     assert BASE_US + 2_000_000 <= at_us <= BASE_US + 2_001_000
 
 
-def test_a_claim_that_may_have_been_withdrawn_waits_for_a_poll():
+def test_a_claim_that_may_have_been_cancelled_waits_for_a_poll():
     async def story():
         clock, started, requests = SimClock(BASE_US), [], []
         inflight = in_flight(clock, started.extend, lambda: requests.append(clock.now_us()))

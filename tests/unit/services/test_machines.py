@@ -149,7 +149,7 @@ def test_labels_select_machines(run_on, each, runs_here):
 async def test_a_copy_that_another_node_removed_first_causes_no_error(services, monkeypatch):
     job = await made(services)
     await update_copies(services)
-    await services.store.delete_job(job.id, services.clock.now_us())
+    await services.store.delete_job(job.id)
 
     async def gone(*_args):
         raise NotFoundError("gone")

@@ -55,7 +55,7 @@ async def test_many_large_jobs_of_one_project_are_stored_at_a_bounded_pace(servi
     assert 9 < (services.clock.us - T0) / 1e6 < 10
 
 
-async def test_an_edit_gives_back_the_slot_that_was_claimed_ahead(services):
+async def test_an_edit_keeps_the_slot_that_was_claimed_ahead(services):
     job = await made(services)
     slot = job.next_slot_us
     assert slot == T0 + MINUTE
@@ -72,7 +72,7 @@ async def test_an_edit_gives_back_the_slot_that_was_claimed_ahead(services):
     assert decided.outcome == "done"
     changed = await jobs.change(services, LOCAL, job.id, edited(description="new"))
     assert changed.next_slot_us == slot
-    assert services.hints.changes[-1].revoked == (decided.runs[0].key,)
+    assert await services.store.get_run(decided.runs[0].key) == decided.runs[0]
 
 
 async def test_a_changed_schedule_is_planned_from_now(services):
@@ -252,7 +252,7 @@ async def test_a_quarantined_job_says_how_to_run_it_again(services):
 async def test_a_checked_change_ends_a_quarantine(services):
     job = await made(services)
     bad = msgspec.structs.replace(job, quarantined="its schedule can't be read")
-    bad, _ = await services.store.change_job(bad, job.version, services.clock.us)
+    bad = await services.store.change_job(bad, job.version, services.clock.us)
     services.clock.us = T0 + 3 * MINUTE + 1
     fixed = await jobs.change(services, LOCAL, job.id, edited(description="fixed"))
     assert (fixed.quarantined, fixed.next_slot_us) == ("", T0 + 4 * MINUTE)

@@ -326,7 +326,7 @@ async def test_a_hold_of_everything_that_an_earlier_version_made_can_be_released
     path = tmp_path / "everbell.db"
     store = await SqliteStore.open(path)
     job = await add_job(store)
-    held, _ = await store.add_hold(hold())
+    held = await store.add_hold(hold())
     with apsw.Connection(str(path)) as db:
         db.execute("UPDATE jobs SET held = 1")
     assert await store.due(NOW, 9) == []

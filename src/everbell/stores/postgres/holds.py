@@ -1,4 +1,4 @@
-"""Holds, and the claims that they withdraw."""
+"""Holds and their releases."""
 
 from __future__ import annotations
 
@@ -6,22 +6,11 @@ import asyncpg
 
 from everbell.domain.errors import ConflictError, no_such
 from everbell.domain.records import Hold, ReleaseChoice
-from everbell.ports.store import Revoked
 from everbell.stores import rows
-from everbell.stores.postgres import arrays, locks
-from everbell.stores.postgres.jobs import withdraw
+from everbell.stores.postgres import locks
 from everbell.stores.postgres.session import Sql
 
 _SCOPE = {"all": "$1::bigint = 0", "project": "project_id = $1", "job": "(id = $1 OR copy_of = $1)"}
-_CLAIMED = (
-    "SELECT id FROM jobs WHERE {} AND id IN"
-    f" (SELECT job_id FROM runs WHERE state IN {rows.ACTIVE_STATES}) ORDER BY id FOR NO KEY UPDATE"
-)
-_REWIND_CURSORS = (
-    "UPDATE jobs SET next_slot_us = least(next_slot_us, a.slot)"
-    " FROM (SELECT job, min(slot) AS slot FROM unnest($1::bigint[], $2::bigint[]) AS u (job, slot)"
-    " GROUP BY job) a WHERE id = a.job"
-)
 
 
 async def _count_holds(sql: Sql, hold: Hold) -> None:
@@ -36,7 +25,7 @@ async def _count_holds(sql: Sql, hold: Hold) -> None:
     )
 
 
-async def add_hold(sql: Sql, hold: Hold) -> tuple[Hold, Revoked]:
+async def add_hold(sql: Sql, hold: Hold) -> Hold:
     """See DefinitionStore.add_hold."""
     await locks.lock_definitions(sql)
     [new_id] = await locks.new_ids(sql, "holds")
@@ -56,20 +45,12 @@ async def add_hold(sql: Sql, hold: Hold) -> tuple[Hold, Revoked]:
     except asyncpg.UniqueViolationError as error:
         message = f"this is held already ({hold.scope} {hold.target_id or ''})".replace(" )", ")")
         raise ConflictError(message, hint="release it first, or leave it") from error
-    claimed_jobs = _CLAIMED.format(_SCOPE[hold.scope])
     if hold.scope == "all":
-        # Lock the jobs before claims of all nodes are stopped: this may wait for another session.
-        await sql.rows(claimed_jobs, hold.target_id)
         await locks.stop_claims(sql)
     else:
         await _count_holds(sql, hold)
-    claimed = await sql.rows(claimed_jobs, hold.target_id)
-    keys = await withdraw(sql, [row[0] for row in claimed], hold.created_us)
-    back = [(key.job_id, key.slot_us) for key in keys if not key.trigger_id]
-    if back:
-        await sql.change(_REWIND_CURSORS, *arrays.columns(back, 2))
-    sql.withdraws = True
-    return rows.hold(row), Revoked(keys=tuple(keys))
+    sql.affects_claims = True
+    return rows.hold(row)
 
 
 async def list_holds(sql: Sql) -> list[Hold]:
@@ -95,5 +76,5 @@ async def release(sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int) ->
         now_us,
         choice,
     )
-    sql.withdraws = True
+    sql.affects_claims = True
     return hold

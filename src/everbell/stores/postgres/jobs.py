@@ -1,4 +1,4 @@
-"""Jobs, and the claims that a change withdraws."""
+"""Jobs and their versions."""
 
 from __future__ import annotations
 
@@ -19,10 +19,9 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.run import Run, RunKey
-from everbell.domain.run_rules import cursor_after, may_withdraw
 from everbell.domain.sharing import needs_worker
 from everbell.domain.stored import encode, fitting, outline, placeholder
-from everbell.ports.store import JobFilter, NewJob, Page, Revoked
+from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.postgres import arrays, limits, locks, queue, run_tables
 from everbell.stores.postgres.claims import jobs_with_overlaps, marked, reach
@@ -58,17 +57,6 @@ _CHANGE = (
     " ranged_until_us = greatest(ranged_until_us, $9), needs_worker = $10, run_on = $11"
     " WHERE id = $1"
 )
-_CLAIMED = (
-    f"SELECT {rows.RUN} FROM runs WHERE job_id = ANY ($1::bigint[])"
-    f" AND state IN {rows.ACTIVE_STATES} AND state = 'claimed'"
-)
-# Guarded by token and state, because the node may have started the run meanwhile.
-_GIVEN = (
-    "unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[], $5::bigint[])"
-    f" AS a (slot, job, trigger, attempt, token) WHERE {arrays.BY_FENCE}"
-    " AND r.state || '' = 'claimed' RETURNING r.slot_us, r.job_id, r.trigger_id"
-)
-_DROP = f"DELETE FROM runs r USING {_GIVEN}"
 
 
 async def add_jobs(
@@ -215,7 +203,7 @@ async def change_job(
     expected_version: int,
     now_us: int,
     left_behind: UndecidedSlots | None = None,
-) -> tuple[Job, Revoked]:
+) -> Job:
     """See DefinitionStore.change_job."""
     await locks.lock_definitions(sql)
     await sql.value("SELECT 1 FROM jobs WHERE id = $1 FOR NO KEY UPDATE", job.id)
@@ -233,17 +221,13 @@ async def change_job(
     text = encode(job.definition)
     if text != stored and job.definition == placeholder(name):
         raise unreadable_definition()
-    revoked = await withdraw(sql, [job.id], now_us)
-    cursor = job.next_slot_us
-    if text == stored and job.enabled:
-        cursor = cursor_after(cursor, revoked, job.id)
     ranged_us = reach(left_behind.marks) if left_behind is not None else 0
-    await _store_change(sql, job, text, (cursor, now_us, ranged_us))
+    await _store_change(sql, job, text, now_us, ranged_us)
     await queue.skip_of_disabled(sql, [job.id], now_us)
     if text != stored:
         await limits.name_limits(sql, [(job.id, job.project_id, job.definition.limits)])
-    sql.withdraws = True
-    return await get_job(sql, job.id), Revoked(keys=tuple(revoked))
+    sql.affects_claims = True
+    return await get_job(sql, job.id)
 
 
 def _check_version(job_id: int, version: int, expected: int | None) -> None:
@@ -276,10 +260,7 @@ async def _mark_undecided(
         await run_tables.insert(sql, made)
 
 
-async def _store_change(
-    sql: Sql, job: Job, text: str, moments: tuple[int | None, int, int]
-) -> None:
-    cursor, now_us, ranged_us = moments
+async def _store_change(sql: Sql, job: Job, text: str, now_us: int, ranged_us: int) -> None:
     definition = job.definition
     await sql.change(
         _CHANGE,
@@ -289,7 +270,7 @@ async def _store_change(
         job.quarantined,
         job.failures,
         definition.active_limit,
-        cursor,
+        job.next_slot_us,
         now_us,
         ranged_us,
         needs_worker(definition),
@@ -308,35 +289,19 @@ async def _store_change(
     await sql.change(_VERSIONS, [job.id], [encode(outline(definition))])
 
 
-async def withdraw(sql: Sql, job_ids: Sequence[int], now_us: int) -> list[RunKey]:
-    """Withdraw claims of locked jobs, as ``may_withdraw`` allows; return their keys."""
-    found = [rows.run(row) for row in await sql.rows(_CLAIMED, job_ids)]
-    runs = [run for run in found if may_withdraw(run, now_us)]
-    if not runs:
-        return []
-    return sorted(rows.key(row) for row in await sql.returning(_DROP, *arrays.fences(runs)))
-
-
-async def delete_job(
-    sql: Sql, job_id: int, now_us: int, expected_version: int | None = None
-) -> Revoked:
+async def delete_job(sql: Sql, job_id: int, expected_version: int | None = None) -> None:
     """See DefinitionStore.delete_job."""
     await locks.lock_definitions(sql)
     version = await sql.value("SELECT version FROM jobs WHERE id = $1 FOR UPDATE", job_id)
     if version is None:
         raise no_such("job", job_id)
     _check_version(job_id, version, expected_version)
-    gone = await sql.returning(
-        f"DELETE FROM runs WHERE job_id = $1 RETURNING {rows.KEY}, state, due_us", job_id
-    )
-    # Runs that ended meanwhile have been moved by now.
-    for table in ("ended_runs", "output", "attempts"):
+    # Active runs first: those that end meanwhile are moved to the next table.
+    for table in ("runs", "ended_runs", "output", "attempts"):
         await sql.change(f"DELETE FROM {table} WHERE job_id = $1", job_id)
     await sql.change("DELETE FROM holds WHERE scope = 'job' AND target_id = $1", job_id)
     await sql.change("DELETE FROM jobs WHERE id = $1", job_id)
-    sql.withdraws = True
-    claimed = [rows.key(row) for row in gone if row[3] == "claimed" and row[4] > now_us]
-    return Revoked(keys=tuple(sorted(claimed)))
+    sql.affects_claims = True
 
 
 async def has_several_projects(sql: Sql) -> bool:

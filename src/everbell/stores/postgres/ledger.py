@@ -60,12 +60,12 @@ async def request_cancel(sql: Sql, key: RunKey, now_us: int) -> Run:
     while (run := await get_run(sql, key)).state not in FINAL:
         change = "cancel_requested = true"
         values: list[object] = [*rows.key_of(run), run.state, run.token, run.due_us]
-        if may_cancel(run, now_us):
+        if may_cancel(run):
             change += ", state = 'cancelled', finished_us = $7, reason = $8"
             values += [now_us, cancel_reason(run)]
         unchanged = f"({rows.KEY}, state, token, due_us) = ($1, $2, $3, $4, $5, $6)"
         if await sql.change(f"UPDATE runs SET {change} WHERE {unchanged}", *values):
-            sql.withdraws = True
+            sql.affects_claims = True
             return await get_run(sql, key)
     return run
 

@@ -40,18 +40,18 @@ FAILURES = (
 class Sql:
     """One transaction. ``changed``: whether it wrote anything.
 
-    ``withdraws`` is set by operations that withdraw claims. The commit then increases the change
+    ``affects_claims`` is set by operations that affect claims. The commit then increases the change
     counter, so that nodes check their claims at once. ``timeout_s`` limits each statement; None =
     the connection's limit.
     """
 
-    __slots__ = ("_con", "_timeout_s", "changed", "withdraws")
+    __slots__ = ("_con", "_timeout_s", "affects_claims", "changed")
 
     def __init__(self, con: Any, timeout_s: float | None = None) -> None:
         self._con = con
         self._timeout_s = timeout_s
         self.changed = False
-        self.withdraws = False
+        self.affects_claims = False
 
     async def rows(self, query: str, *values: Any) -> list[Any]:
         """Return all rows of a query."""
@@ -278,7 +278,7 @@ class Session:
             answer = await operation(sql)
             committing = True
             await con.execute(
-                _COMMIT_AND_COUNT if sql.withdraws else "COMMIT", timeout=self._quick_s
+                _COMMIT_AND_COUNT if sql.affects_claims else "COMMIT", timeout=self._quick_s
             )
         except FAILURES as error:
             lost = is_lost(error, closed=con.is_closed())

@@ -118,7 +118,7 @@ class RqliteStore(SqlStore):
         raise StoreUnavailable(message, hint="try again")
 
     def _note_claims(self, runs: Sequence[Run], now_us: int) -> None:
-        """Note until when this process has claims that others can withdraw."""
+        """Note until when this process has claims that others can cancel."""
         if runs:
             ahead_s = max(run.due_us - now_us for run in runs) / 1_000_000
             until_s = self._client.clock.monotonic() + ahead_s
@@ -142,7 +142,7 @@ class RqliteStore(SqlStore):
             with translated(self._client.where):
                 stored = await batches.finish(self._client, batch, now_us)
             for it, answer in zip(batch, stored, strict=True):
-                # SQLite's operation handles runs that were cancelled, withdrawn or ended before.
+                # SQLite's operation handles runs that were cancelled, deleted or ended before.
                 answers += [answer] if answer else await self._finish_one(it, now_us)
         return answers
 

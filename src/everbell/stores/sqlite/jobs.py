@@ -1,4 +1,4 @@
-"""Jobs and holds, and the claims that a change withdraws."""
+"""Jobs and holds."""
 
 from __future__ import annotations
 
@@ -20,11 +20,9 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.records import Hold, ReleaseChoice
-from everbell.domain.run import RunKey
-from everbell.domain.run_rules import cursor_after, may_withdraw
 from everbell.domain.sharing import needs_worker
 from everbell.domain.stored import encode, fitting, outline, placeholder
-from everbell.ports.store import JobFilter, NewJob, Page, Revoked
+from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.sqlite import limits, marks
 
@@ -169,7 +167,7 @@ def change_job(
     expected_version: int,
     now_us: int,
     left_behind: UndecidedSlots | None = None,
-) -> tuple[Job, Revoked]:
+) -> Job:
     """See DefinitionStore.change_job."""
     row = sql.execute(
         "SELECT version, name, definition, next_slot_us FROM jobs"
@@ -192,21 +190,14 @@ def change_job(
     text = encode(job.definition)
     if text != stored and job.definition == placeholder(name):
         raise unreadable_definition()
-    revoked = _withdraw(sql, "job_id = ?", job.id, now_us)
-    cursor = job.next_slot_us
-    if text == stored and job.enabled:
-        cursor = cursor_after(cursor, revoked, job.id)
-    _store_change(sql, job, text, (cursor, now_us))
+    _store_change(sql, job, text, now_us)
     marks.skip_of_disabled(sql, job.id, now_us)
     if text != stored:
         limits.name_limits(sql, job.id, job.project_id, job.definition.limits)
-    return get_job(sql, job.id), Revoked(keys=tuple(revoked))
+    return get_job(sql, job.id)
 
 
-def _store_change(
-    sql: apsw.Cursor, job: Job, text: str, cursor_and_now: tuple[int | None, int]
-) -> None:
-    cursor, now_us = cursor_and_now
+def _store_change(sql: apsw.Cursor, job: Job, text: str, now_us: int) -> None:
     definition = job.definition
     try:
         sql.execute(
@@ -223,7 +214,7 @@ def _store_change(
                 definition.active_limit,
                 needs_worker(definition),
                 definition.run_on,
-                cursor,
+                job.next_slot_us,
                 now_us,
                 job.id,
             ),
@@ -237,43 +228,17 @@ def _store_change(
     )
 
 
-def _withdraw(sql: apsw.Cursor, of_jobs: str, target_id: int, now_us: int) -> list[RunKey]:
-    """Withdraw claims of the jobs that ``of_jobs`` selects, as ``may_withdraw`` allows.
-
-    The runs are deleted. Returns their keys.
-    """
-    found = sql.execute(
-        f"SELECT {rows.RUN} FROM runs WHERE state IN {rows.ACTIVE_STATES} AND state = 'claimed'"
-        f" AND {of_jobs}",
-        (target_id,),
-    ).fetchall()
-    keys = sorted(run.key for run in map(rows.run, found) if may_withdraw(run, now_us))
-    sql.executemany(
-        "DELETE FROM runs WHERE slot_us = ? AND job_id = ? AND trigger_id = ''",
-        [(key.slot_us, key.job_id) for key in keys],
-    )
-    return keys
-
-
-def delete_job(
-    sql: apsw.Cursor, job_id: int, now_us: int, expected_version: int | None = None
-) -> Revoked:
+def delete_job(sql: apsw.Cursor, job_id: int, expected_version: int | None = None) -> None:
     """See DefinitionStore.delete_job."""
     version = sql.execute("SELECT version FROM jobs WHERE id = ?", (job_id,)).get
     if version is None:
         raise no_such("job", job_id)
     if expected_version is not None and version != expected_version:
         raise job_changed(job_id, version, expected_version)
-    claimed = sql.execute(
-        "SELECT slot_us, job_id, trigger_id FROM runs WHERE job_id = ?"
-        f" AND state IN {rows.ACTIVE_STATES} AND state = 'claimed' AND due_us > ?",
-        (job_id, now_us),
-    ).fetchall()
     for table in ("output", "attempts", "runs"):
         sql.execute(f"DELETE FROM {table} WHERE job_id = ?", (job_id,))
     sql.execute("DELETE FROM holds WHERE scope = 'job' AND target_id = ?", (job_id,))
     sql.execute("DELETE FROM jobs WHERE id = ?", (job_id,))
-    return Revoked(keys=tuple(sorted(rows.key(row) for row in claimed)))
 
 
 def has_several_projects(sql: apsw.Cursor) -> bool:
@@ -292,7 +257,7 @@ def job_versions(sql: apsw.Cursor, job_id: int) -> list[JobVersion]:
     return [rows.version(row) for row in found]
 
 
-def add_hold(sql: apsw.Cursor, hold: Hold) -> tuple[Hold, Revoked]:
+def add_hold(sql: apsw.Cursor, hold: Hold) -> Hold:
     """See DefinitionStore.add_hold."""
     try:
         row = sql.execute(
@@ -312,14 +277,7 @@ def add_hold(sql: apsw.Cursor, hold: Hold) -> tuple[Hold, Revoked]:
         message = f"this is held already ({hold.scope} {hold.target_id or ''})".replace(" )", ")")
         raise ConflictError(message, hint="release it first, or leave it") from error
     _count_holds(sql, hold)
-    scope = _SCOPE[hold.scope]
-    of_jobs = "?1 = 0" if hold.scope == "all" else f"job_id IN (SELECT id FROM jobs WHERE {scope})"
-    keys = _withdraw(sql, of_jobs, hold.target_id, hold.created_us)
-    sql.executemany(
-        "UPDATE jobs SET next_slot_us = min(coalesce(next_slot_us, ?1), ?1) WHERE id = ?2",
-        [(key.slot_us, key.job_id) for key in keys if not key.trigger_id],
-    )
-    return rows.hold(row), Revoked(keys=tuple(keys))
+    return rows.hold(row)
 
 
 def _count_holds(sql: apsw.Cursor, hold: Hold) -> None:

@@ -20,7 +20,7 @@ from everbell.stores.sqlite.claims import TAKEABLE, Tokens, follow
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
 _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 _FENCE = f"{_KEY} AND attempt = ? AND token = ?"
-# A claim that was withdrawn to the queue but ran anyway keeps its token, so it counts too.
+# A claim that was returned to the queue but ran anyway keeps its token, so it counts too.
 _END = (
     "UPDATE runs SET state = ?, started_us = coalesce(?, started_us), finished_us = ?, code = ?,"
     " error = ?, reason = CASE ? WHEN '' THEN reason ELSE ? END, output_bytes = ?, truncated = ?,"
@@ -117,9 +117,9 @@ def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished]
 
 def _finish(sql: apsw.Cursor, it: Finish, now_us: int) -> Finished:
     if it.next_due_us is None:
-        run = _end(sql, it) or _end_of_withdrawn(sql, it)
+        run = _end(sql, it) or _end_without_row(sql, it)
     else:
-        run = _retry(sql, it, now_us) or _end_of_withdrawn(sql, it)
+        run = _retry(sql, it, now_us) or _end_without_row(sql, it)
     if run is None:
         return _repeated_finish(sql, it)
     if it.failures != "keep":
@@ -163,8 +163,8 @@ def clean(text: str) -> str:
     return text.encode("utf-8", "replace").decode()
 
 
-def _end_of_withdrawn(sql: apsw.Cursor, it: Finish) -> Run | None:
-    """Record the end of a claim that was withdrawn before its start but ran anyway."""
+def _end_without_row(sql: apsw.Cursor, it: Finish) -> Run | None:
+    """Record the end of a claim that the database has lost, as in a failover."""
     run = it.run
     if run.attempt != 1 or run.key.trigger_id or not run.token:
         return None
@@ -279,7 +279,7 @@ def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int) -> Run:
     """See RunStore.request_cancel."""
     run = get_run(sql, key)
     values = key_of(run)
-    if may_cancel(run, now_us):
+    if may_cancel(run):
         sql.execute(
             "UPDATE runs SET state = 'cancelled', cancel_requested = 1, finished_us = ?,"
             f" reason = ? WHERE {_KEY}",

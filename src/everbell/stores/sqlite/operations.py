@@ -41,8 +41,8 @@ class Runner(Protocol):
 class Connected:
     """A store whose methods run operations.
 
-    ``_entry``: the audit entry that is stored with each change. ``_withdrawals``: how many changes
-    by this process may have withdrawn claims, in a list that all copies of the store share.
+    ``_entry``: the audit entry that is stored with each change. ``_own_changes``: how many changes
+    by this process may have affected claims, in a list that all copies of the store share.
     """
 
     _entry: AuditEntry | None = None
@@ -50,7 +50,7 @@ class Connected:
     def __init__(self, writer: Runner, reader: Runner) -> None:
         self._writer = writer
         self._reader = reader
-        self._withdrawals = [0]
+        self._own_changes = [0]
 
 
 def reads(
@@ -67,20 +67,20 @@ def reads(
 def writes(
     operation: Callable[Concatenate[apsw.Cursor, P], T],
     *,
-    withdraws: bool = False,
+    affects_claims: bool = False,
     erases: bool = False,
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
     """Return a method for an operation that changes something.
 
-    ``withdraws``: it may withdraw claims. ``erases``: it deletes or replaces passwords, like
-    operations that withdraw claims; the log is emptied soon afterwards.
+    ``affects_claims``: nodes must check theirs. ``erases``: it deletes or replaces passwords, like
+    operations that affect claims; the log is emptied soon afterwards.
     """
 
     async def call(self: Connected, /, *args: P.args, **named: P.kwargs) -> T:
         def change(sql: apsw.Cursor) -> T:
-            if withdraws:
-                self._withdrawals[0] += 1
-            if withdraws or erases:
+            if affects_claims:
+                self._own_changes[0] += 1
+            if affects_claims or erases:
                 self._writer.has_traces = True
             return operation(sql, *args, **named)
 

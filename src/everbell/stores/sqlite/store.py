@@ -201,7 +201,7 @@ class SqliteStore(SqlStore):
 
     async def change_counter(self) -> int:
         """See ClusterStore. Combines ``PRAGMA data_version`` of the writer with our own counter."""
-        # Read both in the writing thread: a withdrawal that isn't committed yet must not count.
+        # Read both in the writing thread: a change that isn't committed yet must not count.
         return await self._writer.call(
-            lambda sql: cluster.change_counter(sql) + self._withdrawals[0], plain=True
+            lambda sql: cluster.change_counter(sql) + self._own_changes[0], plain=True
         )

@@ -1,4 +1,4 @@
-"""What a change, a disable, a hold or a delete withdraws."""
+"""What a change, a disable, a hold or a delete does to slots and claims."""
 
 from __future__ import annotations
 
@@ -12,14 +12,12 @@ from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
 from everbell.domain.job import NotifyAction
 from everbell.domain.records import Hold
 from everbell.domain.run import RunKey
-from everbell.domain.run_rules import NOTICE_US
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from support.contracts.making import (
     NOW,
     SEC,
     add_job,
     add_jobs,
-    claim,
     claimed,
     decision,
     definition,
@@ -35,83 +33,28 @@ Choice = Literal["skip", "once", "each"]
 AHEAD = NOW + 3 * SEC
 
 
-class WithdrawalContract:
+class ChangesContract:
     """Claims made in advance, and holds."""
 
-    async def _change(self, store: Store, job_id: int, **values: Any) -> tuple[RunKey, ...]:
+    async def _change(self, store: Store, job_id: int, **values: Any) -> None:
         job = replace(await store.get_job(job_id), **values)
-        _, revoked = await store.change_job(job, job.version, NOW)
-        return revoked.keys
+        await store.change_job(job, job.version, NOW)
 
-    @pytest.mark.parametrize("how", ["disable", "hold all", "hold project", "hold job"])
-    async def test_claims_ahead_vanish_and_the_cursor_goes_back(
-        self, store: Store, how: str
-    ) -> None:
+    @pytest.mark.parametrize("how", ["change", "disable", "all", "project", "job"])
+    async def test_a_claim_stays_with_its_node(self, store: Store, how: Any) -> None:
+        """It may have started, whatever the clock of the process that makes the change says."""
         job = await add_job(store, cursor=AHEAD)
-        slots = (claim(AHEAD), claim(AHEAD + SEC))
-        await store.decide("n1", [decision(job, claims=slots, next_us=AHEAD + 2 * SEC)], NOW)
-        if how == "disable":
-            keys = await self._change(store, job.id, enabled=False)
-        elif how == "hold all":
-            keys = (await store.add_hold(hold()))[1].keys
-        elif how == "hold project":
-            keys = (await store.add_hold(hold("project", job.project_id)))[1].keys
+        run = await claimed(store, job)
+        cursor = (await store.get_job(job.id)).next_slot_us
+        if how == "change":
+            cursor = AHEAD + 7
+            await self._change(store, job.id, definition=definition("new"), next_slot_us=cursor)
+        elif how == "disable":
+            await self._change(store, job.id, enabled=False)
         else:
-            keys = (await store.add_hold(hold("job", job.id)))[1].keys
-        assert keys == (RunKey(AHEAD, job.id), RunKey(AHEAD + SEC, job.id))
-        assert await store.list_runs(RunFilter(), 10) == []
-        back = AHEAD + 2 * SEC if how == "disable" else AHEAD
-        assert (await store.get_job(job.id)).next_slot_us == back
-
-    async def test_the_last_slot_of_a_job_comes_back_too(self, store: Store) -> None:
-        job = await add_job(store, cursor=AHEAD)
-        last = replace(decision(job), next_slot_us=None)
-        await store.decide("n1", [last], NOW)
-        assert (await store.get_job(job.id)).next_slot_us is None
-        await store.add_hold(hold())
-        assert (await store.get_job(job.id)).next_slot_us == AHEAD
-
-    async def test_a_change_of_definition_sets_the_cursor_itself(self, store: Store) -> None:
-        job = await add_job(store, cursor=AHEAD)
-        run = await claimed(store, job)
-        keys = await self._change(
-            store, job.id, definition=definition("new"), next_slot_us=AHEAD + 7
-        )
-        assert keys == (run.key,)
-        assert (await store.get_job(job.id)).next_slot_us == AHEAD + 7
-
-    async def test_a_delete_returns_the_claims_ahead(self, store: Store) -> None:
-        job = await add_job(store, cursor=AHEAD)
-        run = await claimed(store, job)
-        assert (await store.delete_job(job.id, NOW)).keys == (run.key,)
-
-    async def test_what_is_due_or_started_or_marked_stays(self, store: Store) -> None:
-        job = await add_job(store)
-        marks = (mark(NOW + 9 * SEC, "skipped"),)
-        await store.decide("n1", [decision(job, marks=marks, claims=(claim(NOW),))], NOW)
-        begun = await claimed(store, await add_job(store, "begun", cursor=AHEAD))
-        await store.mark_running([(begun, NOW)], NOW)
-        before = await store.list_runs(RunFilter(), 10)
-        _, revoked = await store.add_hold(hold())
-        assert revoked.keys == ()
-        assert await store.list_runs(RunFilter(), 10) == before
-
-    async def test_a_claim_that_is_due_soon_stays(self, store: Store) -> None:
-        soon = NOW + NOTICE_US
-        job = await add_job(store, cursor=soon)
-        slots = (claim(soon), claim(soon + 1))
-        await store.decide("n1", [decision(job, claims=slots, next_us=AHEAD)], NOW)
-        assert await self._change(store, job.id) == (RunKey(soon + 1, job.id),)
-        assert [run.key.slot_us for run in await store.list_runs(RunFilter(), 10)] == [soon]
-        assert (await store.get_job(job.id)).next_slot_us == soon + 1
-
-    async def test_a_claim_that_was_due_when_it_was_made_stays_though_the_clock_was_set_back(
-        self, store: Store
-    ) -> None:
-        job = await add_job(store, cursor=AHEAD)
-        await claimed(store, job, now_us=AHEAD)
-        assert await self._change(store, job.id) == ()
-        assert [run.state for run in await store.list_runs(RunFilter(), 10)] == ["claimed"]
+            await store.add_hold(hold(how, {"project": job.project_id, "job": job.id}.get(how, 0)))
+        assert await store.list_runs(RunFilter(), 10) == [run]
+        assert (await store.get_job(job.id)).next_slot_us == cursor
 
     async def test_slots_left_behind_are_marked_under_the_old_version(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW - 3 * SEC)
@@ -161,36 +104,20 @@ class WithdrawalContract:
             await store.change_job(replace(job, enabled=False), 2, NOW, behind)
         assert len(await store.list_runs(RunFilter(), 10)) == 1
 
-    async def test_withdrawals_change_the_change_counter(self, store: Store) -> None:
+    async def test_changes_move_the_change_counter(self, store: Store) -> None:
         job = await add_job(store)
         counters = [await store.change_counter()]
         await self._change(store, job.id)
         counters.append(await store.change_counter())
         await store.add_hold(hold())
         counters.append(await store.change_counter())
-        await store.delete_job(job.id, NOW)
+        await store.delete_job(job.id)
         counters.append(await store.change_counter())
         assert len(set(counters)) == 4
 
-    async def test_a_retry_that_waits_stays(self, store: Store) -> None:
+    async def test_the_end_of_a_claim_that_the_database_lost_is_stored(self, store: Store) -> None:
         job = await add_job(store)
-        run = await claimed(store, job)
-        [retry] = await store.finish([end(run, state="failed", next_due_us=AHEAD)], NOW)
-        _, revoked = await store.add_hold(hold())
-        assert revoked.keys == ()
-        assert await store.get_run(run.key) == retry.run
-
-    async def test_a_manual_run_taken_during_a_slow_change_stays(self, store: Store) -> None:
-        job = await add_job(store)
-        await store.enqueue(new_run(job, due=AHEAD), NOW)
-        [run] = await store.take_queued("n1", AHEAD, 10)
-        assert await self._change(store, job.id) == ()
-        assert await store.get_run(run.key) == run
-
-    async def test_a_withdrawn_claim_that_ran_nevertheless_is_recorded(self, store: Store) -> None:
-        job = await add_job(store, cursor=AHEAD)
-        run = await claimed(store, job)
-        await store.add_hold(hold())
+        run = replace(await claimed(store, job), key=RunKey(AHEAD, job.id))
         [answer] = await store.finish([end(run, code=3, state="failed")], NOW)
         assert answer.outcome == "stored"
         assert answer.run == await store.get_run(run.key)
@@ -198,28 +125,24 @@ class WithdrawalContract:
 
     async def test_not_if_the_slot_was_claimed_again(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
-        run = await claimed(store, job)
-        held, _ = await store.add_hold(hold())
-        await store.release(held.id, "each", NOW)
         again = await claimed(store, job, "n2")
-        assert (again.key, again.token > run.token) == (run.key, True)
-        [answer] = await store.finish([end(run)], NOW)
+        [answer] = await store.finish([end(replace(again, node="n1", token=again.token + 9))], NOW)
         assert answer.outcome == "stale"
-        assert await store.get_run(run.key) == again
+        assert await store.get_run(again.key) == again
 
     async def test_not_if_the_job_is_gone(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
         run = await claimed(store, job)
-        await store.delete_job(job.id, NOW)
+        await store.delete_job(job.id)
         assert [it.outcome for it in await store.finish([end(run)], NOW)] == ["stale"]
         assert await store.list_runs(RunFilter(), 10) == []
 
     async def test_a_scope_is_held_once(self, store: Store) -> None:
         await store.add_project(project())
-        first, _ = await store.add_hold(hold("project", 1))
+        first = await store.add_hold(hold("project", 1))
         with pytest.raises(ConflictError):
             await store.add_hold(hold("project", 1))
-        second, _ = await store.add_hold(hold())
+        second = await store.add_hold(hold())
         assert await store.list_holds() == [first, second]
         assert first == replace(hold("project", 1), id=1)
         with pytest.raises(NotFoundError):
@@ -249,8 +172,8 @@ class WithdrawalContract:
 
     async def test_two_holds_over_a_job_need_two_releases(self, store: Store) -> None:
         job = await add_job(store)
-        everything, _ = await store.add_hold(hold())
-        one, _ = await store.add_hold(hold("job", job.id))
+        everything = await store.add_hold(hold())
+        one = await store.add_hold(hold("job", job.id))
         await store.release(everything.id, "skip", NOW)
         assert await store.due(NOW, 10) == []
         assert await store.next_due_us() is None
@@ -270,7 +193,7 @@ class WithdrawalContract:
         )
         for turn, (one, choice) in enumerate(ends):
             began_us = NOW + 2 * turn * SEC
-            held, _ = await store.add_hold(replace(one, created_us=began_us))
+            held = await store.add_hold(replace(one, created_us=began_us))
             await store.release(held.id, choice, began_us + SEC)
         due = await store.due(NOW, 10)
         assert [[one.choice for one in job.releases] for job in due] == [
@@ -286,7 +209,7 @@ class WithdrawalContract:
         self, store: Store
     ) -> None:
         jobs = await add_jobs(store, new_job("a"), new_job("b", cursor=NOW + 1))
-        held, _ = await store.add_hold(hold())
+        held = await store.add_hold(hold())
         await store.release(held.id, "once", NOW + SEC)
         await store.decide("n1", [decision(jobs[0], next_us=NOW + SEC)], NOW)
         due = await store.due(NOW + SEC, 10)
@@ -296,7 +219,7 @@ class WithdrawalContract:
         self, store: Store
     ) -> None:
         job = await add_job(store)
-        held, _ = await store.add_hold(hold())
+        held = await store.add_hold(hold())
         await store.release(held.id, "once", NOW + SEC)
         await store.purge(NOW + 9 * SEC, 10)
         assert len((await store.due(NOW, 10))[0].releases) == 1
@@ -311,12 +234,12 @@ class WithdrawalContract:
 
     async def test_a_hold_keeps_when_it_ends_and_how(self, store: Store) -> None:
         timed = replace(hold(), until_us=NOW + SEC, then="each")
-        added, _ = await store.add_hold(timed)
+        added = await store.add_hold(timed)
         assert await store.list_holds() == [replace(timed, id=added.id)] == [added]
 
     async def test_deleting_a_job_ends_its_hold(self, store: Store) -> None:
         job = await add_job(store)
         await store.add_hold(hold("job", job.id))
-        await store.delete_job(job.id, NOW)
+        await store.delete_job(job.id)
         assert await store.list_holds() == []
         assert await store.list_projects(None, Page(limit=0)) == ([], 1)
