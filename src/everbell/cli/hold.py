@@ -14,7 +14,7 @@ from everbell.cli.messages import say
 from everbell.cli.output import Column, print_answer, print_record
 from everbell.cli.values import TIME, default_help
 from everbell.client.errors import ApiError
-from everbell.domain.records import Hold, ReleaseChoice
+from everbell.domain.records import Hold, ReleaseChoice, hold_targets
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -111,12 +111,14 @@ def release(hold_id: str, missed: str) -> None:
     released = api.call("holds_release", hold_id, body={"missed": missed})["data"]
     say(f"hold {hold_id} released; missed runs: {missed}")
     with contextlib.suppress(ApiError):  # the credential may not read, or the job is gone
-        covers = [("all", 0)]
         if released["scope"] == "job":
             found = api.call("jobs_get", released["target_id"])["data"]
-            covers.append(("project", found["project_id"]))
+            is_alert = found["action"]["kind"] == "notify"
+            targets = hold_targets(found["project_id"], is_alert=is_alert)
+        else:
+            targets = hold_targets(released["target_id"])
         for other in api.call("holds_list")["data"]:
-            if (other["scope"], other["target_id"]) in covers:
+            if (other["scope"], other["target_id"]) in targets:
                 what = "everything" if other["scope"] == "all" else "the project"
                 say(f"hold {other['id']} still pauses {what}; its release decides on missed runs")
                 return

@@ -31,6 +31,7 @@ from everbell.client.records import Hold, Job, Node, NotifyAction
 from everbell.client.sync.client import Client
 from everbell.config.secrets import Secrets
 from everbell.django import conf
+from everbell.domain.records import hold_targets
 
 if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program
@@ -94,8 +95,8 @@ def hold_all(client: Client, reason: str = "") -> Hold:
 def held_by(client: Client, job: Job | None = None) -> list[Hold]:
     """Return the holds that pause all jobs of this project or, with ``job``, this one."""
     project = client.projects.get(conf.named().project)
-    covers = [("all", 0), ("project", project.id), *([("job", job.id)] if job is not None else [])]
-    return [one for one in client.holds.list() if (one.scope, one.target_id) in covers]
+    targets = hold_targets(project.id, None if job is None else job.id)
+    return [one for one in client.holds.list() if (one.scope, one.target_id) in targets]
 
 
 def can_release(hold: Hold) -> bool:

@@ -93,10 +93,22 @@ class Hold(Record, frozen=True):
     then: ReleaseChoice = "skip"
 
     def covers(self, job: Job) -> bool:
-        """Return whether the hold applies to the job. Messages to people have only their own."""
-        if self.scope != "job" and isinstance(job.definition.action, NotifyAction):
-            return False
-        return self.target_id == {"all": 0, "project": job.project_id, "job": job.id}[self.scope]
+        """Return whether the hold applies to the job."""
+        is_alert = isinstance(job.definition.action, NotifyAction)
+        return (self.scope, self.target_id) in hold_targets(
+            job.project_id, job.id, is_alert=is_alert
+        )
+
+
+def hold_targets(
+    project_id: int, job_id: int | None = None, *, is_alert: bool = False
+) -> list[tuple[str, int]]:
+    """Return the scope and target id of every hold that would pause a project, or one of its jobs.
+
+    An alert is paused only by its own hold.
+    """
+    own = [] if job_id is None else [("job", job_id)]
+    return own if is_alert else [("all", 0), ("project", project_id), *own]
 
 
 LIVING = frozenset({"up", "draining", "throttled"})

@@ -30,8 +30,12 @@ class SystemClock:
         """Return the wall clock in microseconds since the epoch, UTC."""
         return time.time_ns() // 1000
 
-    monotonic = staticmethod(partial(time.clock_gettime, time.CLOCK_BOOTTIME))
-    """Return seconds of a clock that never goes back and continues while the machine sleeps."""
+    monotonic = staticmethod(
+        partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+        if hasattr(time, "CLOCK_BOOTTIME")
+        else time.monotonic
+    )
+    """Return monotonic seconds. On Linux, they include the time that the machine is suspended."""
 
     def is_synchronized(self) -> bool:
         """Return whether the kernel's clock is synchronized. False if this process sees another."""

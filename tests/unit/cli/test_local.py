@@ -156,6 +156,15 @@ def test_holds(ready):
     assert "still pauses" not in cli.err
 
 
+def test_a_released_alert_is_not_reported_as_paused_by_a_wider_hold(ready):
+    cli = ready
+    assert cli("alert", "create", "ops", "--to", "https://example.com/hook") == 0
+    assert cli("hold", "job", "ops") == 0
+    assert cli("hold", "all") == 0
+    assert cli("hold", "release", "1", "--missed", "skip") == 0
+    assert "still pauses" not in cli.err
+
+
 def test_scripts_and_imports(ready):
     cli = ready
     Path("s.sh").write_text("echo from script\n")
