@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 from starlette.requests import Request
 
 from everbell.api.problems import JsonError, MediaTypeError, SlowBody
-from everbell.domain.errors import LimitError
+from everbell.domain.budget import check_budget
+from everbell.domain.errors import LimitError, ValidationError
+from everbell.shapes.job import Draft
 from everbell.shapes.reading import MAX_SHOWN, convert
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -164,3 +166,34 @@ def _bad_json(body: bytes, message: str) -> JsonError:
         where = f" at line {line}, column {column}"
     reason = _BYTE.sub("", message).removeprefix("JSON is malformed: ").strip(" :")
     return JsonError(f"the body is not JSON{where}: {reason}", hint="check quotes and commas")
+
+
+def read_jobs(
+    bodies: list[Any], limit: int, read_job: Callable[[Any, int], tuple[Draft, Sequence[str]]]
+) -> tuple[list[Draft], list[str]]:
+    """Return the drafts and notes of a request's jobs. ``read_job`` gets each body and its index.
+
+    Raises LimitError for more than ``limit`` jobs, and one ValidationError for all invalid jobs.
+    """
+    if len(bodies) > limit:
+        hint = f"at most {limit} (setting api.max_batch); if you split a file, give each part"
+        raise LimitError(f"{len(bodies)} jobs in one request", hint=f"{hint} its own owner")
+    drafts: list[Draft] = []
+    notes: list[str] = []
+    invalid: list[ValidationError] = []
+    for index, body in enumerate(bodies):
+        check_budget(f"job {index + 1} of {len(bodies)}")
+        try:
+            draft, job_notes = read_job(body, index)
+        except ValidationError as error:
+            invalid.append(error)
+            continue
+        drafts.append(draft)
+        notes += [one for one in job_notes if one not in notes]
+    if len(invalid) == 1:
+        raise invalid[0]
+    if invalid:
+        problems = tuple(problem for error in invalid for problem in error.problems)
+        message = f"{len(invalid)} jobs are invalid; nothing was changed"
+        raise ValidationError(message, hint=problems[0].hint, problems=problems[:100])
+    return drafts, notes

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from starlette.responses import Response
 
 from everbell import compat
+from everbell.api.bodies import read_jobs
 from everbell.api.call import Call, Endpoint, answer
-from everbell.domain.budget import check_budget
 from everbell.domain.changes import FieldChange
-from everbell.domain.errors import FieldProblem, LimitError, ValidationError
+from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.masking import masked_addresses, masked_values
 from everbell.domain.schedule_diff import EditGap, Load, Moves
 from everbell.services.apply import ApplyRequest, Planned, Step, apply, plan
@@ -68,40 +69,20 @@ def _drafts(
     call: Call, bodies: list[Any]
 ) -> tuple[tuple[Draft, ...], tuple[frozenset[str], ...], list[str]]:
     """Return drafts, the fields that each body sets, and notes."""
-    limit = call.services.settings.api.max_batch
-    if len(bodies) > limit:
-        hint = f"at most {limit} (setting api.max_batch): use several files, each with its owner"
-        raise LimitError(f"{len(bodies)} jobs in one request", hint=hint)
-    drafts: list[Draft] = []
-    fields: list[frozenset[str]] = []
-    notes: list[str] = []
-    invalid: list[ValidationError] = []
-    for index, body in enumerate(bodies):
-        check_budget(f"job {index + 1} of {len(bodies)}")
-        pointer = f"/jobs/{index}"
-        try:
-            draft, ignored = to_draft(body, pointer)
-        except ValidationError as error:
-            invalid.append(error)
-            continue
-        if draft.definition.owner:
-            hint = "set one owner for all jobs, next to `jobs`"
-            invalid.append(_one(FieldProblem(f"{pointer}/owner", "is not set by a job", hint=hint)))
-        drafts.append(draft)
-        fields.append(frozenset(compat.job_in_own_names(body, pointer).body))
-        notes += [one for one in ignored if one not in notes]
-    if len(invalid) == 1:
-        raise invalid[0]
-    if invalid:
-        problems = tuple(problem for error in invalid for problem in error.problems)
-        message = f"{len(invalid)} jobs are invalid; nothing was changed"
-        raise ValidationError(message, hint=problems[0].hint, problems=problems[:100])
-    return tuple(drafts), tuple(fields), notes
+    drafts, notes = read_jobs(bodies, call.services.settings.api.max_batch, _read_job)
+    fields = tuple(frozenset(compat.job_in_own_names(body).body) for body in bodies)
+    return tuple(drafts), fields, notes
 
 
-def _one(problem: FieldProblem) -> ValidationError:
-    message = f"{problem.pointer} {problem.message}"
-    return ValidationError(message, hint=problem.hint, problems=(problem,))
+def _read_job(body: Any, index: int) -> tuple[Draft, Sequence[str]]:
+    draft, notes = to_draft(body, f"/jobs/{index}")
+    if draft.definition.owner:
+        hint = "set one owner for all jobs, next to `jobs`"
+        problem = FieldProblem(f"/jobs/{index}/owner", "is not set by a job", hint=hint)
+        raise ValidationError(
+            f"{problem.pointer} {problem.message}", hint=hint, problems=(problem,)
+        )
+    return draft, notes
 
 
 # --- answers -------------------------------------------------------------------------------------

@@ -29,7 +29,6 @@ from everbell.shapes.records import (
 )
 from everbell.shapes.times import TIME_HINT
 
-MAX_SLOTS = 100
 READY_S = 0.8
 """How long the database may take to answer, because probes often only wait for one second."""
 _NODE = Param("id", "Id or name of the node.")
@@ -134,9 +133,6 @@ async def show_cluster(call: Call) -> Response:
 async def preview_schedule(call: Call) -> Response:
     """Explain a schedule and list its next times."""
     given = await call.body(PreviewIn)
-    if not 1 <= given.n <= MAX_SLOTS:
-        problem = FieldProblem("/n", f"is {given.n}", hint=f"1 to {MAX_SLOTS}")
-        raise ValidationError("n is out of range", problems=(problem,))
     problems: list[FieldProblem] = []
 
     def instant(name: str, text: str | None) -> int | None:

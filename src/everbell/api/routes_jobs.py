@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.api import views
-from everbell.api.bodies import decode
+from everbell.api.bodies import decode, read_jobs
 from everbell.api.call import (
     NAMED,
     PAGED,
@@ -25,13 +25,11 @@ from everbell.api.call import (
     no_content,
     raw_answer,
 )
-from everbell.domain.budget import check_budget
 from everbell.domain.errors import (
     ConflictError,
-    LimitError,
     NotFoundError,
-    ValidationError,
 )
+from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
 from everbell.domain.run_input import RunInput
@@ -106,35 +104,12 @@ def _read_drafts(call: Call, raw: bytes) -> tuple[list[Draft], list[str], bool]:
     """Return drafts and notes, and whether the body is an array."""
     body = decode(raw, call.request.headers.get("content-type"))
     many = isinstance(body, list)
-    return *_drafts(call, body if many else [body], many=many), many
-
-
-def _drafts(call: Call, bodies: list[Any], *, many: bool) -> tuple[list[Draft], list[str]]:
-    limit = call.services.settings.api.max_batch
-    if len(bodies) > limit:
-        raise LimitError(
-            f"{len(bodies)} jobs in one request", hint=f"at most {limit} (setting api.max_batch)"
-        )
-    drafts: list[Draft] = []
-    notes: list[str] = []
-    invalid: list[ValidationError] = []
-    for index, body in enumerate(bodies):
-        check_budget(f"job {index + 1} of {len(bodies)}")
-        try:
-            draft, job_notes = to_draft(body, f"/{index}" if many else "")
-        except ValidationError as error:
-            invalid.append(error)
-            continue
-        drafts.append(draft)
-        notes += [one for one in job_notes if one not in notes]
-    if len(invalid) == 1:
-        raise invalid[0]
-    if invalid:
-        problems = tuple(problem for error in invalid for problem in error.problems)
-        raise ValidationError(
-            f"{len(invalid)} jobs are invalid; none was stored", problems=problems[:100]
-        )
-    return drafts, notes
+    drafts, notes = read_jobs(
+        body if many else [body],
+        call.services.settings.api.max_batch,
+        lambda job, index: to_draft(job, f"/{index}" if many else ""),
+    )
+    return drafts, notes, many
 
 
 async def _create(
@@ -315,14 +290,17 @@ async def hold_job(call: Call) -> Response:
     "GET /jobs/{id}/next",
     "jobs_next",
     "read",
-    query=(*_ONE, Param("n", "How many.", {"type": "integer", "minimum": 1, "maximum": 100})),
+    query=(
+        *_ONE,
+        Param("n", "How many.", {"type": "integer", "minimum": 1, "maximum": NEXT_SLOTS.maximum}),
+    ),
     answer=list[SlotOut],
     errors=(413,),
 )
 async def next_slots(call: Call) -> Response:
     """Show the next planned times of a job."""
     job = await _found(call)
-    count = call.integer("n", 5, 1, 100)
+    count = call.integer("n", NEXT_SLOTS.default, 1, NEXT_SLOTS.maximum)
     zone, slots = await job_slots(call.services, job, count)
     return answer([views.slot(one, zone) for one in slots])
 

@@ -18,10 +18,10 @@ from everbell.api.call import (
     listing,
     no_content,
 )
+from everbell.domain.fields import MAX_SHARED_LIMIT
 from everbell.domain.records import Limit
 from everbell.services import limits
 from everbell.services.context import Services
-from everbell.services.limits import MOST_MAX
 from everbell.services.projects import by_ids
 from everbell.shapes.forms import In, Out
 
@@ -29,7 +29,7 @@ from everbell.shapes.forms import In, Out
 class LimitIn(In, frozen=True, kw_only=True):
     """How many runs of jobs that use the limit may be active at the same time."""
 
-    most: Annotated[int, Meta(extra_json_schema={"minimum": 1, "maximum": MOST_MAX})]
+    most: Annotated[int, Meta(extra_json_schema={"minimum": 1, "maximum": MAX_SHARED_LIMIT})]
 
 
 class LimitOut(Out, frozen=True, kw_only=True):

@@ -22,6 +22,7 @@ from everbell.api.call import (
     tag_of,
 )
 from everbell.domain.errors import ConflictError, FieldProblem, NotFoundError, ValidationError
+from everbell.domain.fields import YEAR_S
 from everbell.domain.job import US
 from everbell.domain.records import Credential, Project
 from everbell.services import credentials, idempotency, projects
@@ -39,7 +40,6 @@ from everbell.shapes.records import (
 from everbell.shapes.times import TIME_HINT
 
 REPLAYED = {"idempotent-replayed": "true"}
-YEAR_S = 366 * 86_400
 
 
 @Endpoint(
@@ -111,16 +111,7 @@ async def get_project(call: Call) -> Response:
 )
 async def put_project(call: Call) -> Response:
     """Replace the name and description of a project."""
-    given = await call.body(ProjectIn)
-    changed = await projects.change(
-        call.services,
-        call.actor,
-        call.key,
-        name=given.name,
-        description=given.description,
-        expected_us=await _expected(call),
-    )
-    return _shown(changed, call)
+    return await _change(call, await call.body(ProjectIn))
 
 
 @Endpoint(
@@ -134,7 +125,10 @@ async def put_project(call: Call) -> Response:
 )
 async def patch_project(call: Call) -> Response:
     """Change the name or description of a project."""
-    given = await call.body(ProjectPatch)
+    return await _change(call, await call.body(ProjectPatch))
+
+
+async def _change(call: Call, given: ProjectIn | ProjectPatch) -> Response:
     changed = await projects.change(
         call.services,
         call.actor,

@@ -19,8 +19,10 @@ from everbell.cli.base import Command, project_option, state, yes_option
 from everbell.cli.connection import connect
 from everbell.cli.messages import EXIT_PENDING, UsageError, confirm, note, plain_json, say
 from everbell.cli.output import count, local_time, print_json
+from everbell.cli.values import count_option
 from everbell.client.errors import ApiError
 from everbell.config.toml import syntax_hint
+from everbell.domain.fields import PLAN_DAYS
 
 MAX_BYTES = 32 * 1_048_576
 KEYS = ("project", "owner", "jobs")
@@ -36,9 +38,7 @@ SHOWN_TIMES = 3
 @click.option(
     "--days",
     metavar="N",
-    type=click.IntRange(1, 366),
-    default=7,
-    show_default=True,
+    **count_option(PLAN_DAYS),
     help="How many days ahead to compare scheduled times.",
 )
 @click.option(

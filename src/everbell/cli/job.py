@@ -18,7 +18,8 @@ from everbell.cli.base import (
 from everbell.cli.connection import connect, get_job
 from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
-from everbell.cli.values import DURATION, read_data, read_json, read_pairs, time_in
+from everbell.cli.values import DURATION, count_option, read_data, read_json, read_pairs, time_in
+from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.times import duration_text
 
 if TYPE_CHECKING:
@@ -291,9 +292,7 @@ def _show_run(run: dict[str, Any]) -> None:
 @job.command("next")
 @job_argument
 @project_option
-@click.option(
-    "-n", "--n", "number", metavar="N", type=click.IntRange(1, 100), default=5, show_default=True
-)
+@click.option("-n", "--n", "number", metavar="N", **count_option(NEXT_SLOTS))
 def next_(key: str, project: str | None, number: int) -> None:
     """Show the next scheduled runs of a job."""
     api = connect(state(), reads=True)

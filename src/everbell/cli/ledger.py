@@ -22,7 +22,8 @@ from everbell.cli.output import (
     print_wrapped,
     short_time,
 )
-from everbell.cli.values import DURATION, TIME, time_in
+from everbell.cli.values import DURATION, TIME, count_option, time_in
+from everbell.domain.fields import BACKFILL_RUNS
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -284,7 +285,7 @@ BACKFILL: list[Column] = [
 @click.option("--from", "from_", metavar="TIME", required=True, help="First time, as in `2d ago`.")
 @click.option("--to", metavar="TIME", default="now", show_default=True, help="Last time.")
 @click.option(
-    "--max", "most", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True
+    "--max", "most", metavar="N", **count_option(BACKFILL_RUNS), help="Maximum number of runs."
 )
 @click.option("--dry-run", is_flag=True, help="Only list what would run.")
 @click.option("--reason", default="", help="Why; stored with the runs.")

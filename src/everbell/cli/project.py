@@ -10,6 +10,7 @@ from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_project
 from everbell.cli.messages import UsageError, confirm, say
 from everbell.cli.output import Column, print_answer, print_record
+from everbell.domain.fields import MAX_SHARED_LIMIT
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -116,7 +117,7 @@ def get_limit(name: str, project: str | None) -> None:
 
 @limit.command("set")
 @click.argument("name")
-@click.argument("most", metavar="N", type=click.IntRange(1, 10_000))
+@click.argument("most", metavar="N", type=click.IntRange(1, MAX_SHARED_LIMIT))
 @project_option
 def set_limit(name: str, most: int, project: str | None) -> None:
     """Allow up to N active runs at a time for the jobs that share limit NAME.

@@ -14,6 +14,7 @@ import click
 from msgspec import Struct
 
 from everbell.cli.messages import UsageError
+from everbell.domain.fields import Count
 from everbell.domain.times import duration_text, parse_duration, parse_time
 from everbell.telemetry.clock import SystemClock
 
@@ -25,6 +26,15 @@ def field_type(record: type, name: str) -> click.ParamType[Any]:
         return click.Choice([word.replace("_", "-") for word in get_args(declared)])
     _, rule = get_args(declared)
     return click.IntRange(rule.meta.ge, rule.meta.le)
+
+
+def count_option(count: Count) -> dict[str, Any]:
+    """Return the arguments of ``click.option`` for a number with the API's range and default."""
+    return {
+        "type": click.IntRange(1, count.maximum),
+        "default": count.default,
+        "show_default": True,
+    }
 
 
 def field_default(record: type[Struct], name: str) -> Any:

@@ -215,6 +215,11 @@ class Bug(EverbellError):
     code = "bug"
 
 
+def invalid_fields_text(count: int) -> str:
+    """Return the summary of a ValidationError with this many problems."""
+    return "1 field is invalid" if count == 1 else f"{count} fields are invalid"
+
+
 def too_many_jobs(count: int, most: int) -> LimitError:
     """Return the error for a project that would have too many jobs."""
     return LimitError(

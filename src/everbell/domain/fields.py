@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec import Meta
 
@@ -29,6 +29,23 @@ def duration(**bounds: float) -> Rule:
     """Declare a duration in seconds, which can also be a text such as ``5m``."""
     return Rule("Seconds, or a text such as 5m or 1h30m", {"format": "everbell-duration"}, **bounds)
 
+
+class Count(NamedTuple):
+    """A number in a request, from 1 to ``maximum``. The API and the command line share it."""
+
+    default: int
+    maximum: int
+
+    @property
+    def meta(self) -> Meta:
+        """The bounds, for ``Annotated[int, ...]``."""
+        return Meta(ge=1, le=self.maximum)
+
+
+BACKFILL_RUNS = Count(default=100, maximum=1000)
+PLAN_DAYS = Count(default=7, maximum=366)
+NEXT_SLOTS = Count(default=5, maximum=100)
+MAX_SHARED_LIMIT = 10_000
 
 DAY_S = 86_400.0
 YEAR_S = 366 * DAY_S

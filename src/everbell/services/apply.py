@@ -23,6 +23,7 @@ from everbell.domain.errors import (
     ScheduleError,
     ValidationError,
 )
+from everbell.domain.fields import PLAN_DAYS
 from everbell.domain.job import US, CommandAction, Job, Record, compile_schedule, settle_override
 from everbell.domain.masking import unmasked
 from everbell.domain.records import Project
@@ -59,7 +60,7 @@ class ApplyRequest(Record, frozen=True):
     project: int | str | None = None
     prune: bool = False
     take_over: bool = False
-    days: int = 7
+    days: int = PLAN_DAYS.default
     uuids: Mapping[str, str] = {}
 
 

@@ -11,6 +11,7 @@ from everbell.domain.errors import (
     ScheduleError,
     ValidationError,
 )
+from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.job import US, Job, Record, compile_schedule
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.schedule import Schedule
@@ -21,7 +22,6 @@ from everbell.services.context import Actor, Services
 
 NAME = "backfill"
 """Start of the trigger id of a run; a number follows, so that a repeated request adds no run."""
-MOST = 1_000
 SLOTS_MAX = 100_000
 PAGE_ROWS = 1_000
 TRIES_MAX = 100
@@ -53,7 +53,7 @@ class BackfillRequest(Record, frozen=True):
 
     from_us: int
     to_us: int
-    most: int = 100
+    most: int = BACKFILL_RUNS.default
     dry_run: bool = False
     reason: str = ""
 
@@ -117,9 +117,7 @@ def _sorted(
 def _check_range(services: Services, request: BackfillRequest) -> None:
     now_us = services.clock.now_us()
     days = services.settings.engine.history_days
-    if not 1 <= request.most <= MOST:
-        problem = FieldProblem("/max", f"is {request.most}", hint=f"1 to {MOST}")
-    elif request.to_us < request.from_us:
+    if request.to_us < request.from_us:
         problem = FieldProblem("/to", "is before `from`")
     elif request.to_us > now_us:
         problem = FieldProblem("/to", "is in the future", hint="use the current time or earlier")

@@ -19,6 +19,7 @@ from everbell.domain.errors import (
     StoreConflict,
     UserError,
     ValidationError,
+    invalid_fields_text,
 )
 from everbell.domain.job import Definition, Job, compile_schedule, settle_override
 from everbell.domain.job_rules import schedule_field, schedule_problem
@@ -369,8 +370,7 @@ def _refusal(problems: list[FieldProblem], schedule: ScheduleError | None) -> Us
     if schedule is not None and len(problems) == 1:
         schedule.problems = tuple(problems)
         return schedule
-    count = len(problems)
-    detail = "1 field is invalid" if count == 1 else f"{count} fields are invalid"
+    detail = invalid_fields_text(len(problems))
     return ValidationError(detail, hint=problems[0].hint, problems=tuple(problems[:100]))
 
 

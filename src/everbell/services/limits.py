@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
+from everbell.domain.fields import MAX_SHARED_LIMIT
 from everbell.domain.job import LIMIT_NAME
 from everbell.domain.records import Limit, Project
 from everbell.ports.observer import Change
@@ -10,8 +11,6 @@ from everbell.ports.store import Page
 from everbell.services import projects
 from everbell.services.audit import noted
 from everbell.services.context import Actor, Services, missing
-
-MOST_MAX = 10_000
 
 
 async def list_all(
@@ -86,7 +85,7 @@ def _check(name: str, most: int) -> None:
     if not LIMIT_NAME.fullmatch(name):
         hint = "1 to 64 letters, digits, and . _ -"
         problems.append(FieldProblem("", f"the name is {name[:40]!r}", hint=hint))
-    if not 1 <= most <= MOST_MAX:
-        problems.append(FieldProblem("/most", f"is {most}", hint=f"1 to {MOST_MAX}"))
+    if not 1 <= most <= MAX_SHARED_LIMIT:
+        problems.append(FieldProblem("/most", f"is {most}", hint=f"1 to {MAX_SHARED_LIMIT}"))
     if problems:
         raise ValidationError("the limit can't be stored", problems=tuple(problems))

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from everbell.domain.fields import BACKFILL_RUNS, PLAN_DAYS
 from everbell.domain.job_rules import UUID
 from everbell.shapes.forms import In, Out, Time, TimeIn
 from everbell.shapes.reading import Key
@@ -125,7 +126,7 @@ class BackfillIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):
 
     from_: TimeIn
     to: TimeIn
-    max: Annotated[int, Meta(ge=1, le=1000)] = 100
+    max: Annotated[int, BACKFILL_RUNS.meta] = BACKFILL_RUNS.default
     dry_run: bool = False
     reason: Reason = ""
 
@@ -215,7 +216,7 @@ class ApplyIn(In, frozen=True, kw_only=True):
     prune: bool | None = None
     take_over: bool = False
     plan: bool = False
-    days: Annotated[int, Meta(ge=1, le=366)] = 7
+    days: Annotated[int, PLAN_DAYS.meta] = PLAN_DAYS.default
     uuids: dict[str, Annotated[str, Meta(pattern=_UUID)]] = msgspec.field(default_factory=dict)
 
 

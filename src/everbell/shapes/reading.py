@@ -9,7 +9,7 @@ from typing import Any, Literal, TypeVar, get_args, get_origin
 
 import msgspec
 
-from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.errors import FieldProblem, ValidationError, invalid_fields_text
 
 T = TypeVar("T", bound=msgspec.Struct)
 Key = int | str
@@ -76,8 +76,7 @@ def convert(value: Any, kind: type[T], pointer: str = "", given: Mapping[str, st
             problems.append(_problem(str(error), f"/{name}", field.type))
     if problems:
         problems = [_placed(one, pointer, given) for one in problems]
-        count = len(problems)
-        detail = "1 field is invalid" if count == 1 else f"{count} fields are invalid"
+        detail = invalid_fields_text(len(problems))
         first = problems[0]
         raise ValidationError(
             f"{detail}: {first.pointer} {first.message}",

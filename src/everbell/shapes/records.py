@@ -15,6 +15,7 @@ from everbell.domain.fields import (
     EXCLUSIONS,
     LABEL,
     NAME,
+    NEXT_SLOTS,
     OWNER,
     SCHEDULE,
     TEXT,
@@ -178,7 +179,7 @@ class PreviewIn(In, frozen=True, kw_only=True):
 
     schedule: Cron
     timezone: Zone = "UTC"
-    n: Annotated[int, Meta(ge=1, le=100)] = 5
+    n: Annotated[int, NEXT_SLOTS.meta] = NEXT_SLOTS.default
     after: str | None = None
     start_at: str | None = None
     end_at: str | None = None

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
-from everbell.domain.run import ACTIVE, UNFINISHED, Attempt, Run, RunKey
+from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
 from everbell.domain.stored import decode
 from everbell.ports.store import Finish, JobFilter, OutputChunk
 
@@ -24,6 +24,7 @@ MAX_ID = 2**63 - 1
 # SQL lists. SQLite uses a partial index only if a query lists the states in the index's order.
 ACTIVE_STATES = repr(ACTIVE)
 UNFINISHED_STATES = repr(UNFINISHED)
+FINAL_STATES = repr(tuple(sorted(FINAL)))
 
 PROJECT = "id, uuid, name, description, created_us, updated_us"
 CREDENTIAL = (

@@ -13,7 +13,6 @@ from everbell.stores.postgres.days import Days
 from everbell.stores.postgres.session import Session, Sql
 
 _KEY = f"({rows.KEY}) = ($1, $2, $3)"
-_FINAL = "('succeeded', 'failed', 'timed_out', 'cancelled', 'skipped', 'missed', 'lost')"
 _NEWEST = (
     f"SELECT {arrays.RUN_OF} FROM unnest($1::bigint[]) AS a (job) CROSS JOIN LATERAL"
     " (SELECT * FROM ledger WHERE job_id = a.job AND state {}"
@@ -23,7 +22,7 @@ _SKIPPED = _NEWEST.format("= 'skipped'")
 _BEGUN = _NEWEST.format("IN ('running', 'succeeded', 'failed', 'timed_out', 'cancelled', 'lost')")
 _PURGE = (
     f"WITH old AS MATERIALIZED (SELECT {rows.KEY} FROM ledger WHERE slot_us < $1"
-    f" AND state IN {_FINAL} ORDER BY {rows.KEY} LIMIT $2)"
+    f" AND state IN {rows.FINAL_STATES} ORDER BY {rows.KEY} LIMIT $2)"
     + "".join(
         f", no_{name} AS (DELETE FROM {name} t USING old WHERE t.slot_us < $1 AND (t.slot_us,"
         " t.job_id, t.trigger_id) = (old.slot_us, old.job_id, old.trigger_id) RETURNING 1)"

@@ -17,7 +17,6 @@ _UNFINISHED = (
     f"runs INDEXED BY runs_active WHERE state IN {rows.ACTIVE_STATES}",
     "runs INDEXED BY runs_waiting WHERE state = 'queued'",
 )
-_FINAL = "('succeeded', 'failed', 'timed_out', 'cancelled', 'skipped', 'missed', 'lost')"
 
 
 def attempts(sql: apsw.Cursor, key: RunKey) -> list[Attempt]:
@@ -89,7 +88,7 @@ def _newest(sql: apsw.Cursor, job_ids: Sequence[int], states: str) -> dict[int, 
 def purge(sql: apsw.Cursor, before_us: int, limit: int) -> int:
     """See RunStore.purge."""
     found = sql.execute(
-        f"SELECT slot_us, job_id, trigger_id FROM runs WHERE slot_us < ? AND state IN {_FINAL}"
+        f"SELECT slot_us, job_id, trigger_id FROM runs WHERE slot_us < ? AND state IN {rows.FINAL_STATES}"
         " ORDER BY slot_us, job_id, trigger_id LIMIT ?",
         (before_us, limit),
     ).fetchall()
