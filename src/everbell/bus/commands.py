@@ -18,7 +18,7 @@ from everbell.api.refusals import Refusals
 from everbell.bus.connections import Connection
 from everbell.bus.events import RunEvents, Subscriber
 from everbell.bus.requests import Caller, ProblemAnswer, call_api
-from everbell.compat.keiji import files_of_task
+from everbell.compat import keiji
 from everbell.domain.errors import AuthenticationError, EverbellError, NotFoundError, UserError
 from everbell.domain.job import CommandAction
 from everbell.domain.job_rules import UUID
@@ -36,8 +36,6 @@ ALIVE_S = 5.0
 MOST_ERRORS = 100
 """After so many refused lines in a row, a connection is closed."""
 
-KEIJI = ("stop", "disable", "delete")
-"""The commands of keiji, which need no credential."""
 
 ROUTES = {
     "disable": "POST /jobs/{}/disable",
@@ -63,7 +61,7 @@ class _Command(NamedTuple):
 
 def _read(message: dict[str, Any]) -> _Command:
     """Return the command in a message, without its credential. Raises UserError."""
-    known = sorted({*KEIJI, *ROUTES, "release", "subscribe"})
+    known = sorted({*keiji.COMMANDS, *ROUTES, "release", "subscribe"})
     name, job = message.pop("cmd", None), str(message.pop("job", ""))
     if name not in known:
         raise UserError(f"unknown command {name!r:.80}", hint=f"`cmd` is {', '.join(known)}")
@@ -153,7 +151,7 @@ class Commands:
         job_id = job["data"]["id"]
         if command.name == "subscribe":
             return await self._follow(job_id, client)
-        if command.name in KEIJI:
+        if command.name in keiji.COMMANDS:
             actor = await self._actor(client)
             ended = await self._perform(command.name, job_id, actor, call)
             return {"data": ended, "success": True}
@@ -194,7 +192,7 @@ class Commands:
         UserError.
         """
         command, uuid = message.get("cmd", ""), message.get("taskID", "").lower()
-        if command not in KEIJI or not self._is_local:
+        if command not in keiji.COMMANDS or not self._is_local:
             raise AuthenticationError("this command needs a credential")
         now_s = self._services.clock.monotonic()
         async with self._refusals.turn(client.address, now_s):
@@ -209,7 +207,7 @@ class Commands:
         await self._perform(command, job.id, actor, partial(call_api, self._app, caller))
         action = job.definition.action
         if command == "delete" and isinstance(action, CommandAction):
-            for file in files_of_task(action.argv[0], Path.home()):
+            for file in keiji.files_of_task(action.argv[0], Path.home()):
                 with contextlib.suppress(OSError):
                     file.unlink()
 

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import pwd
-import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -21,17 +18,14 @@ from everbell.cli.output import count, print_answer, print_json
 from everbell.cli.values import DURATION, field_type, local_zone
 from everbell.client.errors import Conflict, Invalid, NotFound
 from everbell.compat.crontab import (
-    STDIN,
     Choices,
     Crontab,
     Finding,
     Line,
-    Names,
     Owner,
-    Source,
     Stored,
+    files,
     job_bodies,
-    parse_crontab,
     settle_names,
 )
 from everbell.config.addresses import is_shared
@@ -41,10 +35,8 @@ from everbell.domain.job import Definition, Misfire
 from everbell.domain.machines import ALONE, commands_user, is_apart
 from everbell.telemetry.clock import SystemClock
 
-# After Debian's cron: other names in /etc/cron.d are skipped, as backups of editors and packages.
-PART = 500
+BATCH_SIZE = 500
 """How many jobs of Scheduler0 are sent in one request."""
-_CRON_D_NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
 
 
 @click.group("import", cls=LazyGroup)
@@ -100,7 +92,8 @@ def crontab(
     Importing the same file again changes nothing. Jobs belong to this host, user and path, so an
     import never changes the jobs of another crontab. In a cluster, they run on this machine.
     """
-    read, skipped = _read(file, tz or local_zone(), prefix, system=system)
+    zone, now_us = tz or local_zone(), SystemClock().now_us()
+    read, skipped = files.read_crontabs(file, read_text, zone, prefix, now_us, system=system)
     bad = [one for found in read for one in found.errors]
     table = state().form == "table"
     if table or bad:
@@ -113,7 +106,7 @@ def crontab(
         user=user,
         as_node=as_node,
         cwd=cwd,
-        homes=_homes(read, user or _user_of(file)),
+        homes=files.home_directories(read, user or files.user_of(file)),
         misfire=misfire,
         overlap=overlap,
         timeout_s=timeout,
@@ -125,11 +118,11 @@ def crontab(
     if not bodies:
         _check_empty(file, read, prune=prune)
     api = connect(state())
-    owner = _owner(file, user)
+    owner = files.owner_of(file, state().host(), user)
     nodes = api.call("nodes_list")["data"]
     _bind(nodes, bodies, owner.host)
     if not as_node:
-        _keep_user(nodes, bodies, owner.host, user or _user_of(file))
+        _keep_user(nodes, bodies, owner.host, user or files.user_of(file))
     body = {"jobs": bodies, "owner": str(owner), "prune": prune, "plan": dry_run}
     body["take_over"] = _rename(api, bodies, owner, project, take_over=take_over)
     if project:
@@ -162,28 +155,22 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
 
     Jobs keep the IDs of their tasks, so that keiji's programs can still control them.
     """
-    from everbell.compat import keiji as its
+    from everbell.compat import keiji as importer
 
-    file = Path.home() / its.SETTINGS
-    settings = its.read_settings(read_text(str(file))) if file.exists() else {}
-    source = database or settings.get("DB_URL", "default")
-    if source == "default":
-        source = str(Path.home() / its.DATABASE)
-    tasks = _rows(source, its.TASKS)
+    file = Path.home() / importer.SETTINGS
+    settings = importer.read_settings(read_text(str(file))) if file.exists() else {}
+    tasks = _rows(importer.database_url(database, settings, Path.home()), importer.TASKS)
     if not tasks:
         raise UsageError("keiji has no tasks", hint="`keiji task --get` lists them")
     api = connect(state())
     names = {job["uuid"]: job["name"] for job in _jobs(api, project or "default")}
-    bodies = []
-    for task in tasks:
-        try:
-            body = its.job_body(task, tz or settings.get("TIME_ZONE", its.TIMEZONE))
-        except ValueError as error:
-            raise UsageError(f"task `{task['name']}`: {error}") from None
-        # A job that was renamed since the last import keeps its name.
-        bodies.append({**body, "name": names.get(task["task_id"], body["name"])})
+    try:
+        bodies, uuids = importer.job_bodies(
+            tasks, tz or settings.get("TIME_ZONE", importer.TIMEZONE), names
+        )
+    except ValueError as error:
+        raise UsageError(str(error)) from None
     _bind(api.call("nodes_list")["data"], bodies, state().host())
-    uuids = {body["name"]: task["task_id"] for body, task in zip(bodies, tasks, strict=True)}
     body = {"jobs": bodies, "owner": f"keiji:{state().host()}", "prune": False, "plan": dry_run}
     body |= {"uuids": uuids} | ({"project": project} if project else {})
     answer = send(api, body, [f"task `{task['name']}`" for task in tasks])
@@ -207,33 +194,22 @@ def scheduler0(directory: str, tz: str | None, *, dry_run: bool) -> None:
 
     Importing the same directory again changes nothing.
     """
-    from everbell.compat.scheduler0 import database as its
+    from everbell.compat.scheduler0 import database as importer
 
-    found = [file for pattern in its.FILES for file in sorted(Path(directory).glob(pattern))]
+    found = [file for pattern in importer.FILES for file in sorted(Path(directory).glob(pattern))]
     if not found:
         hint = "name the directory with `config.yml`; the database is `db.db` in a directory below"
         raise UsageError(f"{directory} has no database of Scheduler0", hint=hint)
-    projects, rows, credentials = [_rows(str(found[0]), query) for query in its.QUERIES]
+    projects, rows, credentials = [_rows(str(found[0]), query) for query in importer.QUERIES]
     if any("callback_url" not in row for row in rows):
         message = f"{found[0]} is from a version of Scheduler0 that can't be imported"
         raise UsageError(message, hint="read the jobs with its API, and create them here with ours")
     api = connect(state())
     names = _make_projects(api, projects, dry_run=dry_run)
     stored = {job["uuid"]: job["name"] for job in _jobs(api, None)}
-    bodies, uuids = [], {}
-    for row in rows:
-        body, uuid = its.job_body(row, tz or local_zone()), its.job_uuid(row)
-        # A job that was renamed since the last import keeps its name.
-        body["name"] = stored.get(uuid, body["name"])
-        uuids[body["name"]] = uuid
-        if project := names.get(row["project_id"]):
-            body["project"] = project
-        bodies.append(body)
-        if body["schedule"] != row["spec"].strip():
-            why = f"Scheduler0 reads `{row['spec']}` with seconds first, so it is"
-            note(f"`{body['name']}`: {why} `{body['schedule']}` here")
+    bodies, uuids = importer.job_bodies(rows, tz or local_zone(), names, stored, note)
     total = _apply_valid(api, bodies, uuids, dry_run=dry_run)
-    keys = 0 if dry_run else sum(_add_key(api, one) for one in credentials if not one["archived"])
+    keys = 0 if dry_run else sum(_add_key(api, *one) for one in importer.api_keys(credentials))
     if state().form != "table":
         print_json({"data": {**total, "jobs": bodies, "api_keys": keys}, "success": True})
         return
@@ -264,7 +240,7 @@ def _apply_valid(
     total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
     waiting = list(bodies)
     while waiting:
-        part = waiting[:PART]
+        part = waiting[:BATCH_SIZE]
         given = {body["name"]: uuids[body["name"]] for body in part}
         body = {"jobs": part, "owner": "scheduler0", "prune": False, "uuids": given}
         try:
@@ -284,20 +260,18 @@ def _apply_valid(
             continue
         for name in total.keys() - {"applied"}:
             total[name] += data[name]
-        del waiting[:PART]
+        del waiting[:BATCH_SIZE]
     return total
 
 
-def _add_key(api: Api, row: Mapping[str, Any]) -> bool:
+def _add_key(api: Api, old_id: int, body: dict[str, Any]) -> bool:
     """Keep an API key that programs use. Return whether it is new here."""
-    body = {"api_key": row["api_key"], "api_secret": row["api_secret"]}
-    body |= {"name": f"scheduler0-{row['id']}", "scopes": ["read", "run", "write"]}
     try:
         api.call("credentials_create", body=body)
     except Conflict:
         return False
     except Invalid as error:
-        note(f"not imported: API key {row['id']}: {error.message}")
+        note(f"not imported: API key {old_id}: {error.message}")
         return False
     return True
 
@@ -377,18 +351,6 @@ def _bind(nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str) -> 
         one["run_on"] = f"host={host}"
 
 
-def _user_of(file: str) -> str:
-    """Return whose crontab a file is: that of its owner, unless it is where cron keeps them."""
-    path = Path(file).absolute()
-    if path.parent in {Path("/var/spool/cron/crontabs"), Path("/var/spool/cron")}:
-        return path.name
-    uid = os.getuid() if file == "-" else path.stat().st_uid
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return pwd.getpwuid(os.getuid()).pw_name
-
-
 def _keep_user(
     nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str, user: str
 ) -> None:
@@ -410,18 +372,6 @@ def _keep_user(
         action["user"] = user
     other = "a separate user for each project" if node_user == "per-project" else node_user
     note(f"the jobs run as {user}, like the crontab; with --as-node, they run as {other}")
-
-
-def _owner(file: str, user: str | None) -> Owner:
-    """Return the owner of a crontab. Without a path (stdin), the user identifies it."""
-    if file == "-":
-        return Owner(state().host(), user or pwd.getpwuid(os.getuid()).pw_name, STDIN)
-    return Owner(state().host(), user or "", _full_path(file))
-
-
-def _full_path(file: str) -> str:
-    """Return the absolute path. Links stay: the file behind them may change with each release."""
-    return os.path.abspath(file)  # noqa: PTH100
 
 
 def _rename(
@@ -467,43 +417,6 @@ def _jobs(api: Api, project: str | None) -> list[Any]:
         return list(api.pages("jobs_list", {"project": project}, 1_000_000)["data"])
     except NotFound:
         return []  # the import creates the default project, or reports that there is no such one
-
-
-def _read(
-    file: str, zone: str, prefix: str | None, *, system: bool
-) -> tuple[list[Crontab], list[str]]:
-    """Return the crontabs of a file or directory, and the names that cron would skip."""
-    path = Path(file)
-    names, now_us = Names(), SystemClock().now_us()
-    if file == "-" or not path.is_dir():
-        in_cron_d = path.absolute().parent.name == "cron.d"
-        system = system or in_cron_d or str(path.absolute()) == "/etc/crontab"
-        start = prefix or (path.name if in_cron_d else "")
-        shown = "stdin" if file == "-" else str(path)
-        source = Source(name=shown, timezone=zone, system=system, prefix=start, now_us=now_us)
-        return [parse_crontab(read_text(file), source, names)], []
-    found, skipped = [], []
-    for one in sorted(path.iterdir()):
-        if not one.is_file() or not _CRON_D_NAME.match(one.name):
-            skipped += [one.name] if one.is_file() and not one.name.startswith(".") else []
-            continue
-        start = f"{prefix}-{one.name}" if prefix else one.name
-        source = Source(name=str(one), timezone=zone, system=True, prefix=start, now_us=now_us)
-        found.append(parse_crontab(read_text(str(one)), source, names))
-    return found, skipped
-
-
-def _homes(read: Sequence[Crontab], user: str) -> dict[str, str]:
-    """Return the home directories that this machine has; "" = that of the crontab's ``user``."""
-    homes = {}
-    for name in {user, *(entry.user or "" for found in read for entry in found.entries)}:
-        try:
-            home = pwd.getpwnam(name or user).pw_dir
-        except KeyError:
-            continue
-        if Path(home).is_dir():
-            homes[name] = home
-    return homes
 
 
 # --- the report ----------------------------------------------------------------------------------

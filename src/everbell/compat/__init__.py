@@ -1,6 +1,8 @@
 """Names of settings and jobs in other schedulers: one module per scheduler, combined here.
 
-The rest of Everbell uses this module and doesn't know these names.
+The rest of Everbell uses this module and doesn't know these names. ``crontab`` and ``scheduler0``
+are packages because each is too long for one module. Imports only go down, so the code that
+connects a scheduler to an interface (a command, a route, a bus handler) is in that interface.
 """
 
 from __future__ import annotations

@@ -74,6 +74,11 @@ def read_state(data: bytes) -> dict[str, Any]:
     return state
 
 
+def call(state: Mapping[str, Any]) -> list[Any]:
+    """Return the job's function, arguments and keyword arguments."""
+    return [state["func"], list(state["args"]), dict(state["kwargs"])]
+
+
 def job_body(state: Mapping[str, Any]) -> dict[str, Any]:
     """Return the job for a stored one, without its action. Raises NotImported."""
     trigger, grace_s = state["trigger"], state["misfire_grace_time"]

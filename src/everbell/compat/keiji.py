@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +13,9 @@ SETTINGS = "keiji/settings.conf"
 
 TIMEZONE = "Africa/Nairobi"
 """keiji's default."""
+
+COMMANDS = ("stop", "disable", "delete")
+"""What keiji's programs send over the bus, without a credential."""
 
 TASKS = (
     "SELECT task_id, name, description, schedule, executable, is_error, is_disabled"
@@ -34,6 +37,30 @@ def files_of_task(program: str, home: Path) -> tuple[Path, ...]:
         return ()
     logs = home / ".keiji/logs/tasks" / path.stem.lower().replace(" ", "-")
     return path, path.with_name(f"{path.stem}_run.bin"), *logs.glob("*.log*")
+
+
+def database_url(given: str | None, settings: Mapping[str, str], home: Path) -> str:
+    """Return the path or URL of keiji's database: ``given``, or the one in its settings."""
+    source = given or settings.get("DB_URL", "default")
+    return str(home / DATABASE) if source == "default" else source
+
+
+def job_bodies(
+    tasks: Sequence[Mapping[str, Any]], timezone: str, names: Mapping[str, str]
+) -> tuple[list[dict[str, Any]], dict[str, str]]:
+    """Return the jobs for rows of ``TASKS``, and their uuids by name. Raises ValueError.
+
+    ``names`` are those of existing jobs, by uuid: a job renamed after an import keeps its name.
+    """
+    bodies, uuids = [], {}
+    for task in tasks:
+        name = names.get(task["task_id"], task["name"])
+        uuids[name] = task["task_id"]
+        try:
+            bodies.append({**job_body(task, timezone), "name": name})
+        except ValueError as error:
+            raise ValueError(f"task `{task['name']}`: {error}") from None
+    return bodies, uuids
 
 
 def job_body(task: Mapping[str, Any], timezone: str) -> dict[str, Any]:

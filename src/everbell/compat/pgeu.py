@@ -7,6 +7,8 @@ from datetime import time, timedelta
 from typing import Any
 
 from everbell.compat.names import JobField, Setting
+from everbell.domain.alerts import OUTPUT_TAG
+from everbell.domain.errors import ConfigError
 
 
 def _addresses(value: Any) -> Any:
@@ -19,6 +21,17 @@ SETTINGS = {
     "SCEDULED_JOBS_EMAIL": Setting(("notifications.to",), read=_addresses),
     "SCHEDULED_JOBS_EMAIL_SENDER": Setting(("notifications.sender",)),
 }
+
+
+def read_settings(settings: object) -> dict[str, Any]:
+    """Return pgeu-system's Django settings under Everbell's names. Raises ConfigError."""
+    found: dict[str, Any] = {}
+    for name, one in SETTINGS.items():
+        if value := getattr(settings, name, None):
+            if not isinstance(value, str | list | tuple):
+                raise ConfigError(f"the setting {name} must be a mail address, not {value!r}")
+            found |= dict.fromkeys(one.ours, one.read(value))
+    return found
 
 
 def _times(value: Any) -> str:
@@ -52,6 +65,18 @@ JOBS = (
 )
 HELD = "SELECT id FROM scheduler_schedulerconfig WHERE hold_all_jobs"
 HISTORY = "SELECT count(*) AS count FROM scheduler_jobhistory"
+
+
+def changes(job: Mapping[str, Any], row: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a job that differ from the row of pgeu-system."""
+    tags = [tag for tag in job["tags"] if tag != OUTPUT_TAG]
+    wanted = {
+        "enabled": row["enabled"],
+        "override": override(row),
+        "tags": [*tags, OUTPUT_TAG] if row["notifyonsuccess"] else tags,
+    }
+    now = {"enabled": job["enabled"], "override": job["override"], "tags": list(job["tags"])}
+    return {name: value for name, value in wanted.items() if value != now[name]}
 
 
 def override(row: Mapping[str, Any]) -> str | None:

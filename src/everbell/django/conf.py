@@ -90,7 +90,7 @@ def load() -> Loaded:
     def is_open(name: str) -> bool:
         return first.origins[name] == "default"
 
-    sender = _of_pgeu().get("notifications.sender", settings.DEFAULT_FROM_EMAIL)
+    sender = pgeu.read_settings(settings).get("notifications.sender", settings.DEFAULT_FROM_EMAIL)
     own: dict[str, Any] = {
         "engine.max_workers": WORKERS,
         "log.format": "text",
@@ -158,16 +158,5 @@ def _postgres_url(own: dict[str, Any]) -> str:
 
 def mail_to() -> tuple[str, ...]:
     """Return the addresses in ``SCHEDULED_JOBS_EMAIL``, also in the spelling of its old manual."""
-    found = _of_pgeu().get("notifications.to", ())
+    found = pgeu.read_settings(settings).get("notifications.to", ())
     return tuple(found)
-
-
-def _of_pgeu() -> dict[str, Any]:
-    """Return the settings with the names of pgeu-system."""
-    found: dict[str, Any] = {}
-    for name, one in pgeu.SETTINGS.items():
-        if value := getattr(settings, name, None):
-            if not isinstance(value, str | list | tuple):
-                raise ConfigError(f"the setting {name} must be a mail address, not {value!r}")
-            found |= dict.fromkeys(one.ours, one.read(value))
-    return found

@@ -5,7 +5,7 @@ Importing again changes what has changed there, and adds no job twice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Any
 
@@ -13,14 +13,13 @@ from django.conf import settings
 from django.core.management.base import CommandError
 from django.db import connections
 from django.utils import timezone
+from msgspec.structs import asdict
 
-from everbell.client.records import Job
 from everbell.client.sync.client import Client
 from everbell.compat import apscheduler, celery_beat, pgeu
 from everbell.compat.both_days import NotImported
 from everbell.django import calls, conf
 from everbell.django.client import held_by, hold_all, list_jobs
-from everbell.domain.alerts import OUTPUT_TAG
 from everbell.domain.errors import UserError
 from everbell.domain.job import Record
 from everbell.integrations import declare
@@ -71,8 +70,7 @@ def import_apscheduler(client: Client, database: str, *, dry_run: bool) -> Impor
     for row in _rows(database, table, query):
         try:
             state = apscheduler.read_state(bytes(row["job_state"]))
-            called = [state["func"], list(state["args"]), dict(state["kwargs"])]
-            body = apscheduler.job_body(state)
+            called, body = apscheduler.call(state), apscheduler.job_body(state)
             bodies.append({**body, "action": _action(calls.run_function, called)})
         except NotImported as error:
             notes.append(f"{row['id']}: not imported, because {error}")
@@ -88,7 +86,7 @@ def import_pgeu(client: Client, database: str, *, dry_run: bool) -> Imported:
         if name not in stored:
             notes.append(f"{name}: not imported, because no command declares this job")
             continue
-        patch = _changes(stored[name], row)
+        patch = pgeu.changes(asdict(stored[name]), row)
         if not patch:
             unchanged += 1
             continue
@@ -102,18 +100,6 @@ def import_pgeu(client: Client, database: str, *, dry_run: bool) -> Imported:
     count = _rows(database, pgeu.TABLE, pgeu.HISTORY)[0]["count"]
     notes.append(f"{count} earlier runs stay in the table scheduler_jobhistory")
     return Imported(changed=tuple(changed), unchanged=unchanged, notes=tuple(notes))
-
-
-def _changes(job: Job, row: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a job that differ from the row of pgeu-system."""
-    tags = [tag for tag in job.tags if tag != OUTPUT_TAG]
-    wanted = {
-        "enabled": row["enabled"],
-        "override": pgeu.override(row),
-        "tags": [*tags, OUTPUT_TAG] if row["notifyonsuccess"] else tags,
-    }
-    now = {"enabled": job.enabled, "override": job.override, "tags": list(job.tags)}
-    return {name: value for name, value in wanted.items() if value != now[name]}
 
 
 def _rows(database: str, table: str, query: str) -> Rows:

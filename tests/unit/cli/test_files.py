@@ -96,7 +96,7 @@ def test_lines_run_in_the_home_directory_as_with_cron(cli, here):
 
 
 def test_the_home_directory_is_that_of_the_user_of_the_crontab(cli, here, monkeypatch):
-    monkeypatch.setattr("everbell.cli.import_._user_of", lambda _: "daemon")
+    monkeypatch.setattr("everbell.compat.crontab.files.user_of", lambda _: "daemon")
     assert cli("import", "crontab", "mine") == 0
     assert jobs(cli)["backup-all"]["action"]["cwd"] == pwd.getpwnam("daemon").pw_dir
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from everbell.compat.scheduler0.jobs import webhook
@@ -39,3 +39,38 @@ def job_body(row: Mapping[str, Any], timezone: str) -> dict[str, Any]:
         "data": row["data"],
         "action": webhook(row["callback_url"]),
     }
+
+
+def job_bodies(
+    rows: Sequence[Mapping[str, Any]],
+    timezone: str,
+    projects: Mapping[int, str],
+    names: Mapping[str, str],
+    note: Callable[[str], None],
+) -> tuple[list[dict[str, Any]], dict[str, str]]:
+    """Return the jobs and their uuids by name, and ``note`` each schedule that was rewritten.
+
+    ``projects`` has project names by their old id; ``names`` has existing job names by uuid.
+    """
+    bodies, uuids = [], {}
+    for row in rows:
+        body, key = job_body(row, timezone), job_uuid(row)
+        # A job that was renamed since the last import keeps its name.
+        body["name"] = names.get(key, body["name"])
+        uuids[body["name"]] = key
+        if project := projects.get(row["project_id"]):
+            body["project"] = project
+        bodies.append(body)
+        if body["schedule"] != row["spec"].strip():
+            why = f"Scheduler0 reads `{row['spec']}` with seconds first, so it is"
+            note(f"`{body['name']}`: {why} `{body['schedule']}` here")
+    return bodies, uuids
+
+
+def api_keys(rows: Sequence[Mapping[str, Any]]) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Yield the old id and the new credential for each active row of the table ``credentials``."""
+    for row in rows:
+        if not row["archived"]:
+            body = {"api_key": row["api_key"], "api_secret": row["api_secret"]}
+            body |= {"name": f"scheduler0-{row['id']}", "scopes": ["read", "run", "write"]}
+            yield row["id"], body

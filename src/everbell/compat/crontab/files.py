@@ -1,0 +1,83 @@
+"""Finds crontab files and their users, the way cron does."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from everbell.compat.crontab.model import Crontab, Source
+from everbell.compat.crontab.names import STDIN, Names, Owner
+from everbell.compat.crontab.parse import parse_crontab
+
+# Debian's cron skips other names in /etc/cron.d, such as backups left by editors and packages.
+_CRON_D_NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
+
+
+def read_crontabs(
+    file: str,
+    read_text: Callable[[str], str],
+    zone: str,
+    prefix: str | None,
+    now_us: int,
+    *,
+    system: bool,
+) -> tuple[list[Crontab], list[str]]:
+    """Return the crontabs of a file or directory, and the names that cron would skip."""
+    path = Path(file)
+    names = Names()
+    if file == "-" or not path.is_dir():
+        in_cron_d = path.absolute().parent.name == "cron.d"
+        system = system or in_cron_d or str(path.absolute()) == "/etc/crontab"
+        start = prefix or (path.name if in_cron_d else "")
+        shown = "stdin" if file == "-" else str(path)
+        source = Source(name=shown, timezone=zone, system=system, prefix=start, now_us=now_us)
+        return [parse_crontab(read_text(file), source, names)], []
+    found, skipped = [], []
+    for one in sorted(path.iterdir()):
+        if not one.is_file() or not _CRON_D_NAME.match(one.name):
+            skipped += [one.name] if one.is_file() and not one.name.startswith(".") else []
+            continue
+        start = f"{prefix}-{one.name}" if prefix else one.name
+        source = Source(name=str(one), timezone=zone, system=True, prefix=start, now_us=now_us)
+        found.append(parse_crontab(read_text(str(one)), source, names))
+    return found, skipped
+
+
+def home_directories(read: Sequence[Crontab], user: str) -> dict[str, str]:
+    """Return the home directories that this machine has; "" = that of the crontab's ``user``."""
+    homes = {}
+    for name in {user, *(entry.user or "" for found in read for entry in found.entries)}:
+        try:
+            home = pwd.getpwnam(name or user).pw_dir
+        except KeyError:
+            continue
+        if Path(home).is_dir():
+            homes[name] = home
+    return homes
+
+
+def user_of(file: str) -> str:
+    """Return a crontab's user: the file's name in cron's spool directory, otherwise its owner."""
+    path = Path(file).absolute()
+    if path.parent in {Path("/var/spool/cron/crontabs"), Path("/var/spool/cron")}:
+        return path.name
+    uid = os.getuid() if file == "-" else path.stat().st_uid
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return pwd.getpwuid(os.getuid()).pw_name
+
+
+def owner_of(file: str, host: str, user: str | None) -> Owner:
+    """Return the owner of a crontab. Without a path (stdin), the user identifies it."""
+    if file == "-":
+        return Owner(host, user or pwd.getpwuid(os.getuid()).pw_name, STDIN)
+    return Owner(host, user or "", _full_path(file))
+
+
+def _full_path(file: str) -> str:
+    """Return the absolute path. Links stay: the file behind them may change with each release."""
+    return os.path.abspath(file)  # noqa: PTH100
