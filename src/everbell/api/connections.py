@@ -9,7 +9,7 @@ from typing import ClassVar
 from httptools import HttpParserError
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
-from everbell.api.limits import most_connections
+from everbell.api.limits import connection_limit
 from everbell.config.schema import Settings
 
 _BUSY = (
@@ -186,11 +186,11 @@ class BoundedConnection(HttpToolsProtocol):
 def bounded_protocol(settings: Settings) -> type[BoundedConnection]:
     """Return the protocol for the connections of one server."""
 
-    class Here(BoundedConnection):
-        most = most_connections(settings.server)
+    class ConfiguredConnection(BoundedConnection):
+        most = connection_limit(settings.server)
         max_overhead = settings.api.max_headers + HEAD_MARGIN
         head_s = settings.server.header_timeout
         idle: ClassVar[dict[BoundedConnection, None]] = {}
         unread: ClassVar[dict[BoundedConnection, None]] = {}
 
-    return Here
+    return ConfiguredConnection

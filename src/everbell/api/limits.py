@@ -33,7 +33,7 @@ PINGS_AT_ONCE = 60.0
 """How many pings a job may send: per second for long, and at once."""
 
 
-def most_connections(settings: Server) -> int:
+def connection_limit(settings: Server) -> int:
     """Return the maximum number of connections: half of the file descriptors."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
@@ -130,7 +130,7 @@ class RateLimiter:
     def __init__(self, settings: Settings) -> None:
         self._requested = TokenBuckets(settings.api.rate_limit, settings.api.rate_burst)
         self._pings = TokenBuckets(PINGS_PER_S, PINGS_AT_ONCE)
-        self._requests = Quota(most_connections(settings.server))
+        self._requests = Quota(connection_limit(settings.server))
         self._followers = Quota(settings.api.max_followers)
         self._shares: WeakValueDictionary[str, Share] = WeakValueDictionary()
 

@@ -29,7 +29,7 @@ from everbell.shapes.ledger import (
 )
 from everbell.shapes.times import iso
 
-_WHATS = ("add", "change", "remove")
+_STEP_KINDS = ("add", "change", "remove")
 _PRIVATE = frozenset({"headers", "env"})
 
 
@@ -88,12 +88,12 @@ def _read_job(body: Any, index: int) -> tuple[Draft, Sequence[str]]:
 # --- answers -------------------------------------------------------------------------------------
 
 
-def _ats(slots: tuple[int, ...]) -> tuple[str, ...]:
+def _iso_times(slots: tuple[int, ...]) -> tuple[str, ...]:
     return tuple(iso(one) for one in slots)
 
 
 def _shown(it: Planned, given: ApplyIn) -> PlanOut:
-    count = {what: sum(step.what == what for step in it.steps) for what in _WHATS}
+    count = {what: sum(step.what == what for step in it.steps) for what in _STEP_KINDS}
     return PlanOut(
         applied=not given.plan,
         owner=given.owner,
@@ -167,10 +167,10 @@ def _moves(it: Moves) -> MovesOut:
     return MovesOut(
         until=iso(it.until_us),
         whole=it.whole,
-        before=_ats(it.before_us),
-        after=_ats(it.after_us),
-        gone=_ats(it.gone_us),
-        new=_ats(it.new_us),
+        before=_iso_times(it.before_us),
+        after=_iso_times(it.after_us),
+        gone=_iso_times(it.gone_us),
+        new=_iso_times(it.new_us),
         gone_count=it.gone,
         new_count=it.new,
         kept_count=it.kept,
@@ -180,7 +180,7 @@ def _moves(it: Moves) -> MovesOut:
 
 def _edit_gap(it: EditGap) -> EditGapOut:
     return EditGapOut(
-        kind=it.kind, last=iso(it.last_us), next=iso(it.next_us), slots=_ats(it.slots_us)
+        kind=it.kind, last=iso(it.last_us), next=iso(it.next_us), slots=_iso_times(it.slots_us)
     )
 
 

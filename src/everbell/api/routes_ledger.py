@@ -44,7 +44,7 @@ from everbell.shapes.times import TIME_HINT
 _ZONE = {"type": "string", "format": "everbell-timezone"}
 _INT = {"type": "integer", "minimum": 0}
 _TIME = {"type": "string", "format": "date-time"}
-_PLACE = {"type": "string", "pattern": "^[0-9]{1,18}(-[0-9]{1,18})?$"}
+_CURSOR = {"type": "string", "pattern": "^[0-9]{1,18}(-[0-9]{1,18})?$"}
 
 
 @Endpoint(
@@ -56,7 +56,7 @@ _PLACE = {"type": "string", "pattern": "^[0-9]{1,18}(-[0-9]{1,18})?$"}
         PROJECT,
         Param("from", "First slot, ISO 8601 (all that is kept).", _TIME),
         Param("to", "Last slot, ISO 8601 (some seconds ago).", _TIME),
-        Param("cursor", "next of the answer before.", _PLACE),
+        Param("cursor", "next of the answer before.", _CURSOR),
     ),
     answer=VerifyOut,
     errors=(413,),

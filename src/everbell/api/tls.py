@@ -16,7 +16,7 @@ from everbell.domain.errors import ConfigError
 
 log = logging.getLogger(__name__)
 
-FAREWELL_S = 1.0
+SHUTDOWN_TIMEOUT_S = 1.0
 """How many seconds a client has to confirm that the connection ends."""
 
 Stamp = tuple[tuple[int, int, int] | None, ...]
@@ -28,7 +28,7 @@ class Certificate:
     def __init__(self, cert: Path, key: Path) -> None:
         """Read the files. Raises ConfigError with the setting and the file."""
         self._cert, self._key = cert, key
-        self._stamp = self._look()
+        self._stamp = self._file_stamp()
         self._context = _read(cert, key)
 
     def context(self) -> ssl.SSLContext:
@@ -36,7 +36,7 @@ class Certificate:
 
         If the new files can't be used, the previous certificate stays in use, and the log says why.
         """
-        stamp = self._look()
+        stamp = self._file_stamp()
         if stamp != self._stamp:
             self._stamp = stamp
             try:
@@ -47,7 +47,7 @@ class Certificate:
                 log.info("the API uses the new certificate in %s", self._cert)
         return self._context
 
-    def _look(self) -> Stamp:
+    def _file_stamp(self) -> Stamp:
         return tuple(_stamp(path) for path in (self._cert, self._key))
 
 
@@ -151,7 +151,7 @@ class TlsListener:
                 client,
                 ssl=self._certificate.context(),
                 ssl_handshake_timeout=connection.head_s,
-                ssl_shutdown_timeout=FAREWELL_S,
+                ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             )
         except OSError as error:
             log.debug("a TLS handshake failed: %s", error)

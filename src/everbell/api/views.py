@@ -273,25 +273,25 @@ def simulated(it: Simulated, takes_s: float) -> SimulateOut:
         )
         for one in it.outages
     )
-    jobs = tuple(_job_fate(one) for one in it.jobs)
+    jobs = tuple(_simulated_job(one) for one in it.jobs)
     after = None if it.after is None else str(it.after)
     return SimulateOut(timezone=it.zone, takes=takes_s, outages=outages, jobs=jobs, next=after)
 
 
-def _job_fate(it: JobResult) -> JobFateOut:
+def _simulated_job(it: JobResult) -> JobFateOut:
     job, zone = it.job.definition, it.job.definition.timezone
     fates = tuple(
         show(
             FateOut,
-            one.fate,
-            slot=iso(one.fate.slot_us),
-            local=iso_in(one.fate.slot_us, zone),
-            at=iso(one.fate.at_us),
-            local_at=None if one.fate.at_us is None else iso_in(one.fate.at_us, zone),
-            until=iso(one.fate.until_us),
+            one.outcome,
+            slot=iso(one.outcome.slot_us),
+            local=iso_in(one.outcome.slot_us, zone),
+            at=iso(one.outcome.at_us),
+            local_at=None if one.outcome.at_us is None else iso_in(one.outcome.at_us, zone),
+            until=iso(one.outcome.until_us),
             note=one.note,
         )
-        for one in it.fates
+        for one in it.outcomes
     )
     return show(
         JobFateOut,
@@ -347,4 +347,6 @@ async def long_runs(services: Services, found: Sequence[LongRun]) -> tuple[LongR
 
 def cluster(it: ClusterStatus, long: tuple[LongRunOut, ...]) -> ClusterOut:
     """Show how the work is spread, and which runs take long."""
-    return show(ClusterOut, it, nodes_alive=it.alive, load_ratio=it.ratio, long_runs=long)
+    return show(
+        ClusterOut, it, dealt=it.assigned, nodes_alive=it.alive, load_ratio=it.ratio, long_runs=long
+    )

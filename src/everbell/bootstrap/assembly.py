@@ -75,7 +75,7 @@ def assemble(
     store, redis = outside
     identity = _identity(settings, address)
     instruments = open_instruments(settings.telemetry, identity.name, __version__)
-    lines = _lines(store, redis)
+    lines = _transports(store, redis)
     requests = store.for_requests() if isinstance(store, SharedStore) else store
     store, requests = instruments.over(store, clock), instruments.over(requests, clock)
     executors = build_executors(
@@ -117,12 +117,12 @@ def assemble(
     return engine, _create_api(engine, services, instruments), services
 
 
-def _lines(store: Store, redis: RedisParts | None) -> Transports:
+def _transports(store: Store, redis: RedisParts | None) -> Transports:
     """Return what connects the node to others besides the store."""
-    bells = (store.wakeups(),) if isinstance(store, HasWakeups) else ()
+    store_wakeups = (store.wakeups(),) if isinstance(store, HasWakeups) else ()
     if redis is None:
-        return Transports(wakeups=bells)
-    return Transports(redis.ready, (redis.wakeups, *bells), redis.registry)
+        return Transports(wakeups=store_wakeups)
+    return Transports(redis.ready, (redis.wakeups, *store_wakeups), redis.registry)
 
 
 def _create_api(engine: NodeEngine, services: Services, instruments: Instruments) -> Starlette:

@@ -273,7 +273,7 @@ async def _watched(
 
 # --- open files ----------------------------------------------------------------------------------
 
-CALLBACK_PART = 4
+CALLBACK_FD_DIVISOR = 4
 """Callbacks get at most a quarter of the file descriptors: commands and the API need some too."""
 
 
@@ -291,7 +291,7 @@ def fit_descriptors(settings: Settings) -> Settings:
     callbacks = settings.callbacks
     if soft == unlimited or soft >= settings.open_files:
         return settings
-    most = max(soft // CALLBACK_PART, 1)
+    most = max(soft // CALLBACK_FD_DIVISOR, 1)
     if most >= callbacks.max_connections:
         return settings
     log.warning(

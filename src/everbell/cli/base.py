@@ -305,13 +305,13 @@ class LazyGroup(click.Group):
 
     def unknown(self, ctx: click.Context, name: str) -> UsageError:
         """Return the error for a command that the group does not have."""
-        near = [one for one in self.list_commands(ctx) if _is_meant(name, one)]
+        near = [one for one in self.list_commands(ctx) if _is_close_match(name, one)]
         path = ctx.command_path
         hint = f"did you mean `{path} {near[0]}`?" if near else f"see `{path} --help`"
         return UsageError(f"no command `{path} {name}`", hint=self.hints.get(name, hint))
 
 
-def _is_meant(word: str, command: str) -> bool:
+def _is_close_match(word: str, command: str) -> bool:
     """Return whether a word is a command without its end, or with one typo."""
     length = len(word) + len(command)
     same = round(difflib.SequenceMatcher(None, word, command).ratio() * length / 2)

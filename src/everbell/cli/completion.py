@@ -12,7 +12,7 @@ import click
 from everbell.config.loader import Loaded
 from everbell.domain.errors import EverbellError
 
-MOST = 100
+MAX_NAMES = 100
 STEPS = 200_000
 """Limit for a query, in steps of SQLite's virtual machine: about 20 ms."""
 # Everything else uses the API. This reads the file itself, because a shell must not wait for the
@@ -53,5 +53,5 @@ def _read(path: Path, kind: str, incomplete: str) -> list[str]:
     address = f"{path.absolute().as_uri()}?mode=ro{more}"
     with closing(sqlite3.connect(address, uri=True, timeout=0.1)) as db:
         db.set_progress_handler(lambda: 1, STEPS)
-        rows = db.execute(_NAMES[kind], (len(incomplete), incomplete, MOST))
+        rows = db.execute(_NAMES[kind], (len(incomplete), incomplete, MAX_NAMES))
         return [str(name) for (name,) in rows]

@@ -32,7 +32,7 @@ from everbell.config.addresses import is_shared
 from everbell.config.fields import without_password
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Definition, Misfire
-from everbell.domain.machines import ALONE, commands_user, is_apart
+from everbell.domain.machines import ALONE, commands_user, is_isolated
 from everbell.telemetry.clock import SystemClock
 
 BATCH_SIZE = 500
@@ -366,7 +366,7 @@ def _keep_user(
         labels = user_labels(state().load(notes=False).settings)
     node_user = commands_user(labels)
     actions = [one["action"] for one in bodies if "user" not in one["action"]]
-    if not actions or (node_user == user and not is_apart(labels)):
+    if not actions or (node_user == user and not is_isolated(labels)):
         return
     for action in actions:
         action["user"] = user

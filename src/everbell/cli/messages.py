@@ -54,7 +54,9 @@ class UsageError(UserError):
 _HIDDEN = "\\x7f-\\x9f\\u061c\\u200e\\u200f\\u202a-\\u202e\\u2066-\\u2069"
 """DEL, the C1 control characters, and characters that change the writing direction."""
 
-_STEERING = re.compile(rf"\x1b(?!\[[0-9;:]*m)|[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f{_HIDDEN}]")
+_CONTROL_EXCEPT_COLORS = re.compile(
+    rf"\x1b(?!\[[0-9;:]*m)|[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f{_HIDDEN}]"
+)
 _CONTROL = re.compile(rf"[\x00-\x08\x0b-\x1f{_HIDDEN}]")
 _IN_JSON = re.compile(f"[{_HIDDEN}]")
 
@@ -70,7 +72,7 @@ def for_terminal(text: str) -> str:
     Colors, tabs and line ends stay. A job's target must not be able to change the title, the
     cursor or the clipboard of the person who reads its log.
     """
-    return _STEERING.sub(_escaped, text)
+    return _CONTROL_EXCEPT_COLORS.sub(_escaped, text)
 
 
 def plain(text: str) -> str:

@@ -113,7 +113,7 @@ _OPTIONAL = (
 )  # fmt: skip
 """Columns that are left out, in this order, if a table is too wide. ``-o wide`` shows all."""
 
-_ENOUGH = {**dict.fromkeys(_TEXTS, 25), **dict.fromkeys(_NAMES, 12)}
+_PREFERRED_WIDTHS = {**dict.fromkeys(_TEXTS, 25), **dict.fromkeys(_NAMES, 12)}
 """Columns are left out until texts and names keep these widths, then these are cut."""
 _NARROWEST = 8
 
@@ -162,9 +162,9 @@ def fit_columns(table: list[list[str]], room: int) -> tuple[list[list[str]], lis
 
     for optional in _OPTIONAL:
         column = next((i for i in kept if f"{table[0][i]} ".startswith(f"{optional} ")), None)
-        if column is not None and excess(_ENOUGH) > 0:
+        if column is not None and excess(_PREFERRED_WIDTHS) > 0:
             kept.remove(column)
-    shown = [i for i in kept if table[0][i] in _ENOUGH]
+    shown = [i for i in kept if table[0][i] in _PREFERRED_WIDTHS]
     while excess({}) > 0 and any(widths[i] > _NARROWEST for i in shown):
         widths[max(shown, key=lambda i: widths[i])] -= 1
     return [[line[i] for i in kept] for line in table], [widths[i] for i in kept]

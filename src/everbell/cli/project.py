@@ -22,7 +22,7 @@ COLUMNS: list[Column] = [
 LIMITS: list[Column] = [
     ("NAME", "name"),
     ("PROJECT", "project"),
-    ("MOST", "most"),
+    ("MAX", "most"),
     ("ACTIVE", "active"),
     ("JOBS", "jobs"),
 ]

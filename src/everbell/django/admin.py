@@ -27,8 +27,8 @@ from everbell.django.job_list import (
 from everbell.django.job_pages import (
     NOT_SKIPPED,
     JobPages,
-    over_everbell,
     situation,
+    with_client,
     with_output,
 )
 from everbell.django.models import Job
@@ -205,7 +205,7 @@ class JobAdmin(JobPages):
 
     # --- pages -----------------------------------------------------------------------------------
 
-    @over_everbell
+    @with_client
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
         """Show the jobs, and what keeps them from starting."""
         client = request.everbell
@@ -217,7 +217,7 @@ class JobAdmin(JobPages):
         }
         return super().changelist_view(request, context | (extra_context or {}))
 
-    @over_everbell
+    @with_client
     def changeform_view(
         self, request: HttpRequest, object_id: str | None = None, *args: Any, **kwargs: Any
     ) -> HttpResponse:
@@ -251,12 +251,12 @@ class JobAdmin(JobPages):
         }
         return super().render_change_form(request, context, *args, **kwargs)
 
-    @over_everbell
+    @with_client
     def history_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         """Show who changed a job in the admin."""
         return super().history_view(request, *args, **kwargs)
 
-    @over_everbell
+    @with_client
     def delete_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         """Delete a job that is no longer in the code."""
         return super().delete_view(request, *args, **kwargs)

@@ -268,14 +268,14 @@ TASK = f"{__name__}:{run_task.__name__}"
 
 
 def _check_size(value: Any) -> None:
-    size, most = len(msgspec.json.encode(value)), _most_bytes()
+    size, most = len(msgspec.json.encode(value)), _max_bytes()
     if size > most:
         message = f"the task returned {size} bytes, at most {most} (python.result_bytes)"
         raise ValueError(message)
 
 
 @functools.cache
-def _most_bytes() -> int:
+def _max_bytes() -> int:
     return conf.load().settings.python.result_bytes
 
 

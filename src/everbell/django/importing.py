@@ -147,10 +147,10 @@ def _apply(
         except (NotImported, UserError) as error:
             notes.append(f"{name}: not imported, because {error}")
     plan = client.jobs.apply(good, owner=owner, project=names.project, prune=False, plan=dry_run)
-    steps = {what: tuple(one.job for one in plan.steps if one.what == what) for what in _WHATS}
+    steps = {what: tuple(one.job for one in plan.steps if one.what == what) for what in _STEP_KINDS}
     return Imported(
         added=steps["add"], changed=steps["change"], unchanged=plan.unchanged, notes=tuple(notes)
     )
 
 
-_WHATS = ("add", "change")
+_STEP_KINDS = ("add", "change")

@@ -52,7 +52,7 @@ FAILED = {"failed", "timed_out", "missed", "lost"}
 View = Callable[..., HttpResponse]
 
 
-def over_everbell(view: View) -> View:
+def with_client(view: View) -> View:
     """Open Everbell for a view, as ``request.everbell``, and show its errors on a page."""
 
     @wraps(view)
@@ -199,7 +199,7 @@ class JobPages(admin.ModelAdmin):
             what = f"{len(changed)} jobs" if len(changed) > 3 else ", ".join(changed)
             self.message_user(request, f"{done.capitalize()}: {what}", messages.SUCCESS)
 
-    @over_everbell
+    @with_client
     def preview_view(self, request: HttpRequest, job_id: int) -> HttpResponse:
         """Explain a schedule while it is typed."""
         job = self._job(request, job_id)
@@ -217,7 +217,7 @@ class JobPages(admin.ModelAdmin):
             self.message_user(request, waiting, messages.WARNING)
 
     @method_decorator(require_POST)
-    @over_everbell
+    @with_client
     def run_view(self, request: HttpRequest, job_id: int) -> HttpResponse:
         """Run a job now."""
         self._require(self.has_run_permission(request))
@@ -225,7 +225,7 @@ class JobPages(admin.ModelAdmin):
         return HttpResponseRedirect(self._url("change", job_id))
 
     @method_decorator(require_POST)
-    @over_everbell
+    @with_client
     def reset_view(self, request: HttpRequest, job_id: int) -> HttpResponse:
         """Forget that a job failed, and resume it if it was stopped."""
         self._require(self.has_change_permission(request))
@@ -233,7 +233,7 @@ class JobPages(admin.ModelAdmin):
         self._each(request, jobs, "reset", request.everbell.jobs.resolve)
         return HttpResponseRedirect(self._url("change", job_id))
 
-    @over_everbell
+    @with_client
     def hold_view(self, request: HttpRequest) -> HttpResponse:
         """Hold the jobs in the query, or all."""
         self._require(self.has_hold_permission(request))
@@ -249,7 +249,7 @@ class JobPages(admin.ModelAdmin):
             self.message_user(request, "Held: all jobs", messages.SUCCESS)
         return HttpResponseRedirect(self._back(jobs))
 
-    @over_everbell
+    @with_client
     def release_view(self, request: HttpRequest) -> HttpResponse:
         """Release the jobs in the query, or all; the user decides about missed runs."""
         self._require(self.has_hold_permission(request))
@@ -272,7 +272,7 @@ class JobPages(admin.ModelAdmin):
             self.message_user(request, "Released: all jobs", messages.SUCCESS)
         return HttpResponseRedirect(self._back(jobs))
 
-    @over_everbell
+    @with_client
     def runs_view(self, request: HttpRequest) -> HttpResponse:
         """List the runs of a job, or of all."""
         client, query = request.everbell, request.GET
@@ -298,7 +298,7 @@ class JobPages(admin.ModelAdmin):
         }
         return self._page(request, "runs", f"Runs of {job or 'all jobs'}", **context)
 
-    @over_everbell
+    @with_client
     def output_view(self, request: HttpRequest, run_id: str) -> HttpResponse:
         """Send the whole output of a run as text."""
         client = request.everbell

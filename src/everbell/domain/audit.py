@@ -57,10 +57,10 @@ def targets_of(entry: AuditEntry, answer: object) -> list[AuditEntry]:
     """Return the audit entries of a change from its result: one for each created object."""
     first = answer[0] if isinstance(answer, tuple) and answer else answer
     things = first if isinstance(first, list) else [first]
-    return [_about(entry, thing) for thing in things]
+    return [_entry_for(entry, thing) for thing in things]
 
 
-def _about(entry: AuditEntry, thing: object) -> AuditEntry:
+def _entry_for(entry: AuditEntry, thing: object) -> AuditEntry:
     if isinstance(thing, Run):
         return _named(entry, thing.id, thing.project_id, "")
     if isinstance(thing, Project):

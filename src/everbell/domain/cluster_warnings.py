@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from everbell.domain.records import Node
 
 _GONE = frozenset({"dead", "left"})
-_LACKING = {"scheduler": "no slot is decided", "worker": "runs wait in the queue"}
+_WITHOUT_ROLE = {"scheduler": "no slot is decided", "worker": "runs wait in the queue"}
 
 
 def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
@@ -31,16 +31,16 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
         if 0 < node.schema < other.schema:
             text = f"this node is made for schema {node.schema}, node {other.name} for"
             warnings.setdefault("schema", f"{text} {other.schema}: upgrade this one")
-        if other.name == node.name and _together(node, other):
+        if other.name == node.name and _were_both_up(node, other):
             text = f"another living process ({other.host}, pid {other.pid}) has the name"
             warnings.setdefault("name", f"{text} {node.name!r} too: give each its own node.name")
-    for role, lacking in _LACKING.items():
+    for role, lacking in _WITHOUT_ROLE.items():
         if role not in roles:
             warnings["roles"] = f"no living node has the role {role}: {lacking}, see node.roles"
     return warnings
 
 
-def _together(one: Node, two: Node) -> bool:
+def _were_both_up(one: Node, two: Node) -> bool:
     """Return whether both nodes sent a heartbeat since the later one started."""
     born = max(one.started_us, two.started_us)
     return min(one.heartbeat_us, two.heartbeat_us) >= born

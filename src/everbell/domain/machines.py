@@ -45,7 +45,7 @@ def commands_user(labels: Collection[str]) -> str:
     return _value(COMMANDS_LABEL, labels) or _value(USER_LABEL, labels)
 
 
-def is_apart(labels: Collection[str]) -> bool:
+def is_isolated(labels: Collection[str]) -> bool:
     """Return whether the commands of jobs run as a different user than the node."""
     return bool(_value(COMMANDS_LABEL, labels))
 

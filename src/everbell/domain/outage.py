@@ -24,7 +24,7 @@ class Outage(NamedTuple):
     to_us: int
 
 
-class Fate(Record, frozen=True):
+class SimulatedSlot(Record, frozen=True):
     """What happens to a slot, or to ``count`` slots up to ``until_us``.
 
     ``runs`` (on time), ``late``, ``catch_up``: at ``at_us``. ``again``: it was running when the
@@ -56,16 +56,16 @@ class OutageSimulation:
         self._limits = limits
         self._takes_us = takes_us
         most = None if definition.overlap == "allow" else max(definition.max_running, 1)
-        self._most = most
+        self._max_active = most
         self._cursor: int | None = None
         self._active: list[_Active] = []
         self._queue: list[tuple[int, Trigger]] = []
         self._wait_us: int | None = None
-        self.fates: list[Fate] = []
+        self.outcomes: list[SimulatedSlot] = []
         self.complete = True
 
-    def run(self, outages: Sequence[Outage]) -> list[Fate]:
-        """Return the fates from the last slot before the first outage to the first one after."""
+    def run(self, outages: Sequence[Outage]) -> list[SimulatedSlot]:
+        """Return the outcomes from the last slot before the first outage to the first one after."""
         first, end = outages[0].from_us, outages[-1].to_us
         before = self._schedule.previous_us(first)
         begin = first - 1 if before is None else before
@@ -76,15 +76,15 @@ class OutageSimulation:
             step = self._next_step(now)
             if step is None or (step > now and self._is_over(step, settled)):
                 return self._in_order()
-            now = self._awake(max(step, now), outages)
+            now = self._next_uptime(max(step, now), outages)
             self._finish(now)
             self._start_queued(now)
             self._decide(now, outages)
         self.complete = False
         return self._in_order()
 
-    def _in_order(self) -> list[Fate]:
-        return sorted(self.fates, key=lambda fate: (fate.slot_us, fate.at_us or 0))
+    def _in_order(self) -> list[SimulatedSlot]:
+        return sorted(self.outcomes, key=lambda fate: (fate.slot_us, fate.at_us or 0))
 
     def _is_over(self, step_us: int, settled_us: int | None) -> bool:
         """Return whether the outages have no more effect."""
@@ -104,7 +104,7 @@ class OutageSimulation:
             steps.append(now_us)
         return min(steps, default=None)
 
-    def _awake(self, now_us: int, outages: Sequence[Outage]) -> int:
+    def _next_uptime(self, now_us: int, outages: Sequence[Outage]) -> int:
         """Return when the next node is running, and interrupt runs that an outage ended before."""
         for outage in outages:
             if outage.from_us <= now_us < outage.to_us:
@@ -121,19 +121,21 @@ class OutageSimulation:
                 continue
             self._active.remove(one)
             if self._definition.delivery == "at_most_once":
-                self.fates.append(Fate(slot_us=one.slot_us, what="lost", reason="node_died"))
+                self.outcomes.append(
+                    SimulatedSlot(slot_us=one.slot_us, what="lost", reason="node_died")
+                )
                 continue
             again = outage.to_us
             self._active.append(_Active(one.slot_us, again + self._takes_us))
-            self.fates.append(
-                Fate(slot_us=one.slot_us, what="again", at_us=again, reason="node_died")
+            self.outcomes.append(
+                SimulatedSlot(slot_us=one.slot_us, what="again", at_us=again, reason="node_died")
             )
 
     def _finish(self, now_us: int) -> None:
         self._active = [one for one in self._active if one.end_us > now_us]
 
     def _start_queued(self, now_us: int) -> None:
-        while self._queue and (self._most is None or len(self._active) < self._most):
+        while self._queue and (self._max_active is None or len(self._active) < self._max_active):
             slot, trigger = self._queue.pop(0)
             self._start(slot, trigger, now_us)
 
@@ -143,7 +145,7 @@ class OutageSimulation:
         if trigger == "catch_up":
             what = "catch_up"
         self._active.append(_Active(slot_us, at_us + self._takes_us))
-        self.fates.append(Fate(slot_us=slot_us, what=what, at_us=at_us))
+        self.outcomes.append(SimulatedSlot(slot_us=slot_us, what=what, at_us=at_us))
 
     def _decide(self, now_us: int, outages: Sequence[Outage]) -> None:
         self._wait_us = None
@@ -167,18 +169,18 @@ class OutageSimulation:
         made = plan(due, self._definition, self._schedule, now_us, limits)
         self._wait_us = made.wait_until_us
         if made.decision is not None:
-            self._carry_out(made.decision, now_us)
+            self._apply_decision(made.decision, now_us)
         if made.replace:
             self._replace()
         self._start_queued(now_us)
 
-    def _carry_out(self, decision: Decision, now_us: int) -> None:
+    def _apply_decision(self, decision: Decision, now_us: int) -> None:
         for mark in decision.marks:
             if mark.state == "queued":
                 self._queue.append((mark.slot_us, mark.trigger))
                 continue
-            self.fates.append(
-                Fate(
+            self.outcomes.append(
+                SimulatedSlot(
                     slot_us=mark.slot_us,
                     what=mark.state,
                     reason=mark.reason,
@@ -196,4 +198,6 @@ class OutageSimulation:
         gone += [slot for slot, _ in self._queue[:-1]]
         self._active.clear()
         del self._queue[:-1]
-        self.fates += [Fate(slot_us=slot, what="cancelled", reason="replaced") for slot in gone]
+        self.outcomes += [
+            SimulatedSlot(slot_us=slot, what="cancelled", reason="replaced") for slot in gone
+        ]

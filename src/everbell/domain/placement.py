@@ -6,7 +6,7 @@ so no job has to wait for its owner.
 The formula:
 
 - weight of a job = runs per hour x mean seconds of a run: the seconds of work that it needs in
-  an hour. An unknown mean counts as ``UNKNOWN_S``, and a short one as at least ``LEAST_S``,
+  an hour. An unknown mean counts as ``UNKNOWN_S``, and a short one as at least ``MIN_DURATION_S``,
   because every run costs something.
 - capacity of a node = sqrt(workers x cores x idle) x room. Jobs that wait need workers, jobs that
   compute need cores, hence the mean of both. ``idle`` is the machine's idle CPU and ``room`` its
@@ -41,21 +41,21 @@ SHARDS = 1024
 """The number of shards: enough to give each of many nodes its fair share."""
 UNKNOWN_S = 1.0
 """Assumed duration of a run, in seconds, until one has ended."""
-LEAST_S = 0.05
+MIN_DURATION_S = 0.05
 """Minimum duration of a run, in seconds, for its weight."""
 UNEVEN = 1.2
 """Shards move if the most loaded node has this many times the load of the least loaded one."""
 EVEN = 1.04
 """Rebalancing stops at this ratio."""
 UNEVEN_COUNT = 1.5
-WORTH = 0.05
+MIN_GAIN = 0.05
 """Rebalancing must reduce the spread by this fraction of a mean node's load."""
 SETTLED_US = 1_000_000
 """The CPU readings of a node count from this age (us) on."""
 _IDLE_STEPS = ((0.5, 1.0), (0.25, 0.7), (0.1, 0.4))
-_IDLE_LEAST = 0.2
-_ROOM_STEPS = ((0.15, 1.0), (0.05, 0.5))
-_ROOM_LEAST = 0.1
+_IDLE_MIN = 0.2
+_MEMORY_STEPS = ((0.15, 1.0), (0.05, 0.5))
+_MEMORY_MIN = 0.1
 
 
 def shard_of(job_id: int) -> int:
@@ -65,7 +65,7 @@ def shard_of(job_id: int) -> int:
 
 def weight(period_s: float, mean_s: float | None) -> float:
     """Return the seconds of work that a job with this period needs in an hour."""
-    seconds = UNKNOWN_S if mean_s is None else max(mean_s, LEAST_S)
+    seconds = UNKNOWN_S if mean_s is None else max(mean_s, MIN_DURATION_S)
     return 3600.0 / max(period_s, 0.001) * seconds
 
 
@@ -81,11 +81,11 @@ def capacity(node: Node) -> float:
     """Return a node's share of the work, as a number without a unit; 0 = none."""
     if node.state != "up" or node.drained or "scheduler" not in node.roles:
         return 0.0
-    idle = _step(1.0 - node.machine_cpu / 100.0, _IDLE_STEPS, _IDLE_LEAST)
+    idle = _step(1.0 - node.machine_cpu / 100.0, _IDLE_STEPS, _IDLE_MIN)
     room = 1.0
     if node.memory_total_bytes > 0:
         free = node.memory_free_bytes / node.memory_total_bytes
-        room = _step(free, _ROOM_STEPS, _ROOM_LEAST)
+        room = _step(free, _MEMORY_STEPS, _MEMORY_MIN)
     return round(math.sqrt(max(node.workers, 1) * max(node.cores, 1) * idle) * room, 2)
 
 
@@ -273,26 +273,28 @@ class _Balancer:
     def rebalance(self) -> None:
         """Balance the loads, and then the numbers of shards, if the gain is worth the moves."""
         if self.ratio(self.loads) > UNEVEN:
-            before, kept = self._width(), list(self.owner)
+            before, kept = self._imbalance(), list(self.owner)
             for _ in range(4 * SHARDS):
-                if self.ratio(self.loads) <= EVEN or not self._move_loaded(self._least(self.loads)):
+                if self.ratio(self.loads) <= EVEN or not self._move_loaded(
+                    self._least_loaded(self.loads)
+                ):
                     break
-            if before - self._width() < WORTH:
+            if before - self._imbalance() < MIN_GAIN:
                 for shard, index in enumerate(kept):
                     self.give(shard, index)
         if self.ratio(self.counts) > UNEVEN_COUNT:
             for _ in range(SHARDS):
-                to = self._least(self.counts)
+                to = self._least_loaded(self.counts)
                 if self.ratio(self.counts) <= EVEN or not self._move_idle(to):
                     break
 
-    def _width(self) -> float:
+    def _imbalance(self) -> float:
         """Return the difference between the loads, relative to the mean."""
         each = [load / node.capacity for load, node in zip(self.loads, self.nodes, strict=True)]
         mean = sum(self.loads) / self._total
         return (max(each) - min(each)) / mean if mean > 0 else 0.0
 
-    def _least(self, amounts: Sequence[float]) -> int:
+    def _least_loaded(self, amounts: Sequence[float]) -> int:
         return self._by_amount(amounts)[-1]
 
     def _by_amount(self, amounts: Sequence[float]) -> list[int]:

@@ -24,12 +24,12 @@ from everbell.domain.job import (
 from everbell.domain.records import Secret
 from everbell.domain.shebang import read_shebang
 
-MOST = 30
+MAX_REFERENCES = 30
 """Maximum references in one job. This also limits the memory that a run needs."""
 
 _NAME = rb"[A-Za-z0-9._-]{1,64}"
 _REFERENCE = re.compile(rb"\$\{secret\.(" + _NAME + rb")\}")
-_MEANT = re.compile(rb"\$\{\s*secrets?\s*\.[^}\"\\]{0,80}\}?", re.IGNORECASE)
+_LIKE_REFERENCE = re.compile(rb"\$\{\s*secrets?\s*\.[^}\"\\]{0,80}\}?", re.IGNORECASE)
 _IN_PATH = "/:@!$&'()*+,;="
 """Characters of a value that aren't encoded in the path of a URL."""
 
@@ -119,14 +119,14 @@ def reference_problems(definition: Definition) -> Iterator[FieldProblem]:
     for pointer, part in parts:
         text = msgspec.json.encode(part)
         count += len(_REFERENCE.findall(text))
-        for meant in _MEANT.finditer(text):
+        for meant in _LIKE_REFERENCE.finditer(text):
             if not _REFERENCE.fullmatch(meant[0]):
                 message = f"`{meant[0].decode(errors='replace')}` is not a reference to a secret"
                 hint = "write ${secret.NAME}; names have letters, digits, and . _ -"
                 yield FieldProblem(pointer, message, hint=hint)
                 break
-    if count > MOST:
-        hint = f"at most {MOST} in one job"
+    if count > MAX_REFERENCES:
+        hint = f"at most {MAX_REFERENCES} in one job"
         yield FieldProblem("", f"holds {count} references to secrets", hint=hint)
 
 

@@ -99,7 +99,7 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
         await jobs.create(services, actor, drafts, [step.uuid for step in new])
         done = len(new)
         for step in steps[done:]:
-            await _do(services, actor, step)
+            await _apply_step(services, actor, step)
             done += 1
     except EverbellError as error:
         if not done:
@@ -111,7 +111,7 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
     return planned
 
 
-async def _do(services: Services, actor: Actor, step: Step) -> None:
+async def _apply_step(services: Services, actor: Actor, step: Step) -> None:
     job, draft = step.job, step.draft
     assert job is not None
     if draft is None:
@@ -141,7 +141,7 @@ async def plan(services: Services, actor: Actor, wanted: ApplyRequest) -> Planne
     now_us = services.clock.now_us()
     touched = {project.id for project in owners} | {step.project.id for step in steps}
     around = [job for job in stored.values() if job.project_id in touched]
-    timed, before, after = await compute(_timed, steps, around, now_us, wanted.days)
+    timed, before, after = await compute(_with_run_times, steps, around, now_us, wanted.days)
     unchanged = len(wanted.drafts) - sum(step.draft is not None for step in steps)
     return Planned(now_us=now_us, steps=timed, unchanged=unchanged, before=before, after=after)
 
@@ -357,7 +357,7 @@ async def _refuse_references(services: Services, actor: Actor, steps: Sequence[S
 # --- run times -----------------------------------------------------------------------------------
 
 
-def _timed(
+def _with_run_times(
     steps: Sequence[Step], around: Sequence[Job], now_us: int, days: int
 ) -> tuple[tuple[Step, ...], Load, Load]:
     """Return the steps with their changed run times, and the load before and after."""

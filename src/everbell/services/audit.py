@@ -7,7 +7,7 @@ from everbell.ports.store import Store
 from everbell.services.context import Actor, Services
 
 
-def noted(
+def audited_store(
     services: Services,
     actor: Actor,
     what: str,

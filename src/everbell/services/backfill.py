@@ -17,7 +17,7 @@ from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.schedule import Schedule
 from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services
 
 NAME = "backfill"
@@ -187,7 +187,7 @@ async def _queue(
 ) -> Slot:
     number, reason = about
     now_us = services.clock.now_us()
-    run = await noted(services, actor, "run.backfill").enqueue(
+    run = await audited_store(services, actor, "run.backfill").enqueue(
         NewRun(
             key=RunKey(slot.slot_us, job.id, f"{NAME}{number}"),
             project_id=job.project_id,

@@ -22,7 +22,7 @@ from everbell.domain.records import LIVING, SCOPES, Credential, Scope
 from everbell.domain.secrets import hash_secret
 from everbell.ports.store import Page, Store
 from everbell.services import projects
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services, as_key, missing
 from everbell.services.ids import api_key, api_secret, uuid7
 
@@ -79,7 +79,7 @@ async def create(
         created_us=now_us,
         expires_us=expires_us,
     )
-    store = noted(services, actor, "credential.create")
+    store = audited_store(services, actor, "credential.create")
     return await store.add_credential(credential), secret
 
 
@@ -253,7 +253,7 @@ async def _change(
     """Store an edited credential; try again if another request changed it first."""
     for _ in range(TRIES):
         found = await get(services, actor, key)
-        store = noted(services, actor, what, found)
+        store = audited_store(services, actor, what, found)
         try:
             return await store.change_credential(edit(found), found)
         except StoreConflict:

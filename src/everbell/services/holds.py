@@ -9,7 +9,7 @@ from everbell.domain.job import US
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.ports.observer import Change
 from everbell.services import jobs, projects
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services, missing
 
 LATEST_US = 3_660 * 86_400 * US
@@ -53,7 +53,9 @@ async def add(
         until_us=None if end is None else end.until_us,
         then="skip" if end is None else end.then,
     )
-    store = noted(services, actor, "hold.create", project_id=await _project_of(services, hold))
+    store = audited_store(
+        services, actor, "hold.create", project_id=await _project_of(services, hold)
+    )
     stored = await store.add_hold(hold)
     touched = (target_id,) if scope == "job" else ()
     services.hints.changed(Change(jobs=touched))
@@ -73,7 +75,7 @@ async def release(services: Services, actor: Actor, hold_id: int, choice: Releas
     if holds[hold_id].scope == "all":
         _require_all(actor, "release a hold of all projects")
     it = holds[hold_id]
-    store = noted(
+    store = audited_store(
         services, actor, f"hold.release.{choice}", it, project_id=await _project_of(services, it)
     )
     hold = await store.release(hold_id, choice, services.clock.now_us())

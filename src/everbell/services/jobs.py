@@ -29,7 +29,7 @@ from everbell.domain.records import Project
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.services import projects, quotas
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.chains import refuse_cycles, require_followers
 from everbell.services.context import MACHINES, Actor, Services, VersionMismatch, as_key, missing
 from everbell.services.ids import uuid7
@@ -107,7 +107,7 @@ async def create(
         pairs = [(draft, None) for draft in mine]
         await require_followers(services, actor, owner, pairs)
         await refuse_unknown(services, owner, pairs)
-    store = noted(services, actor, "job.create")
+    store = audited_store(services, actor, "job.create")
     stored = await store.add_jobs(new, now_us, most) if new else []
     services.hints.changed(Change(jobs=tuple(job.id for job in stored)))
     await quotas.count_bytes(services, actor, [job.definition for job in stored])
@@ -290,7 +290,9 @@ async def delete(
     _refuse_copy(actor, job)
     _check_version(job, expected)
     copied = await copies(services, job) if job.definition.on_each else ()
-    store = noted(services, actor, "job.delete", job, target=job.id, project_id=job.project_id)
+    store = audited_store(
+        services, actor, "job.delete", job, target=job.id, project_id=job.project_id
+    )
     try:
         await store.delete_job(job.id, expected)
     except StoreConflict as error:
@@ -485,7 +487,7 @@ async def _swap(
         if changed.enabled or not job.enabled:  # disabling must always work
             quotas.check_bytes(services, request.actor)
         try:
-            store = noted(services, request.actor, request.what, job)
+            store = audited_store(services, request.actor, request.what, job)
             stored = await store.change_job(changed, job.version, now_us, behind)
         except StoreConflict:
             job = await services.store.get_job(job.id)

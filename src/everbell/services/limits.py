@@ -9,7 +9,7 @@ from everbell.domain.records import Limit, Project
 from everbell.ports.observer import Change
 from everbell.ports.store import Page
 from everbell.services import projects
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services, missing
 
 
@@ -42,7 +42,7 @@ async def put(
     _check(name, most)
     owner = await projects.named_or_default(services, actor, project)
     before = {one.name: one for one in await services.store.list_limits((owner.id,))}.get(name)
-    store = noted(services, actor, "limit.set", before, target=name, project_id=owner.id)
+    store = audited_store(services, actor, "limit.set", before, target=name, project_id=owner.id)
     stored = await store.set_limit(Limit(project_id=owner.id, name=name, most=most))
     services.hints.changed(Change())
     return stored
@@ -54,7 +54,7 @@ async def delete(
     """Delete a limit. Jobs that name it then run one at a time. Raises NotFoundError."""
     owner = await _project(services, actor, name, project)
     before = await _find(services, owner, name)
-    store = noted(services, actor, "limit.delete", before, target=name, project_id=owner.id)
+    store = audited_store(services, actor, "limit.delete", before, target=name, project_id=owner.id)
     try:
         await store.delete_limit(owner.id, name)
     except NotFoundError:

@@ -12,7 +12,7 @@ PAGES = 5
 JUDGED = 50
 """Maximum active runs that are checked, oldest first; each needs two queries."""
 HISTORY = 10
-MOST_BLOCKED = 1000
+MAX_BLOCKED = 1000
 _WAITS = frozenset({"overlap", "queue", "queue_full"})
 
 
@@ -78,5 +78,5 @@ async def _blocked(store: Store, run: Run) -> int:
         states=("skipped", "queued"),
         from_us=run.started_us,
     )
-    rows = await store.list_runs(where, MOST_BLOCKED)
+    rows = await store.list_runs(where, MAX_BLOCKED)
     return sum(one.count for one in rows if one.reason in _WAITS)

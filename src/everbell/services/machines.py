@@ -22,13 +22,13 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import CommandAction, Definition, Job
 from everbell.domain.job_rules import schedule_problem
-from everbell.domain.machines import host_in, is_apart, label_wanted, matches
+from everbell.domain.machines import host_in, is_isolated, label_wanted, matches
 from everbell.domain.records import LIVING, Node
 from everbell.ports.lookup import all_jobs
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Store
 from everbell.services import jobs
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import MACHINES, Services
 from everbell.shapes.job import Draft
 
@@ -113,7 +113,7 @@ async def _update(
         enabled=template.enabled,
         copy_of=template.id,
     )
-    store = noted(services, MACHINES, "job.create")
+    store = audited_store(services, MACHINES, "job.create")
     [stored] = await store.add_jobs([new], now_us, services.settings.api.max_jobs)
     services.hints.changed(Change(jobs=(stored.id,)))
 
@@ -150,7 +150,7 @@ async def other_user(store: Store) -> list[str]:
     ``execution.project_uids`` is set, an import stores the user.
     """
     nodes = await store.list_nodes()
-    apart = any(is_apart(node.labels) for node in nodes if node.state in LIVING)
+    apart = any(is_isolated(node.labels) for node in nodes if node.state in LIVING)
     if not apart:
         return []
     return [

@@ -15,7 +15,7 @@ from everbell.domain.placement import SHARDS, places, ratio
 from everbell.domain.records import Node
 from everbell.ports.observer import Change
 from everbell.ports.store import ShardAssignment
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import LOCAL, Actor, Services, missing
 
 _GONE = frozenset({"dead", "left"})
@@ -35,13 +35,13 @@ class ClusterStatus(Record, frozen=True):
 
     ``ratio`` is the load per capacity of the most loaded scheduler, divided by that of the least
     loaded one; None if it can't be computed. ``epoch`` counts the assignments of shards to nodes.
-    ``dealt`` of all ``shards`` are assigned to a living node. A single scheduler needs no
+    ``assigned`` of all ``shards`` are assigned to a living node. A single scheduler needs no
     assignment.
     """
 
     members: tuple[NodeStatus, ...]
     epoch: int
-    dealt: int
+    assigned: int
     shards: int
     alive: int
     load: float
@@ -79,7 +79,7 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
     return ClusterStatus(
         members=members if actor.project_id is None else tuple(map(_outline, members)),
         epoch=assignment.epoch,
-        dealt=sum(count for owner, count in shards.items() if owner in alive),
+        assigned=sum(count for owner, count in shards.items() if owner in alive),
         shards=SHARDS,
         alive=len(alive),
         load=round(sum(loads.values()), 1),
@@ -105,7 +105,7 @@ async def drain(services: Services, actor: Actor, key: str, reason: str = "") ->
     """
     actor.require_all_projects("drain a node")
     name = (await _find(services, key)).name
-    store = noted(services, actor, "node.drain", target=name)
+    store = audited_store(services, actor, "node.drain", target=name)
     await store.drain(name, reason.strip() or f"by {actor.name}", services.clock.now_us())
     services.hints.changed(Change(nodes=True))
     return await _member(services, name)
@@ -115,7 +115,7 @@ async def resume(services: Services, actor: Actor, key: str) -> NodeStatus:
     """Let a drained node take new runs again. Raises ForbiddenError, NotFoundError."""
     actor.require_all_projects("resume a node")
     name = (await _find(services, key)).name
-    await noted(services, actor, "node.resume", target=name).resume(name)
+    await audited_store(services, actor, "node.resume", target=name).resume(name)
     services.hints.changed(Change(nodes=True))
     return await _member(services, name)
 
@@ -135,7 +135,7 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
         message = f"node {living.name} is {living.state}; only dead nodes can be removed"
         raise ConflictError(message, hint="stop its process first")
     for one in chosen:
-        store = noted(services, actor, "node.remove", target=one.name)
+        store = audited_store(services, actor, "node.remove", target=one.name)
         await store.remove_node(one.id, services.clock.now_us())
 
 

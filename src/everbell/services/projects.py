@@ -17,7 +17,7 @@ from everbell.domain.job_rules import description_problems, name_problems, new_n
 from everbell.domain.records import Project
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.store import Page, Store
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services, VersionMismatch, as_key, missing
 from everbell.services.ids import uuid7
 
@@ -35,7 +35,7 @@ async def create(
     actor.require_all_projects("create projects")
     _check(name, description, new_name_problems(name))
     now_us = services.clock.now_us()
-    return await noted(services, actor, "project.create").add_project(
+    return await audited_store(services, actor, "project.create").add_project(
         Project(
             id=0,
             uuid=uuid or uuid7(services.clock, services.entropy),
@@ -98,7 +98,7 @@ async def change(
         _check(
             changed.name, changed.description, new_name_problems(changed.name) if renamed else ()
         )
-        store = noted(services, actor, "project.change", project)
+        store = audited_store(services, actor, "project.change", project)
         known_us = project.updated_us if expected_us is None else expected_us
         try:
             return await store.change_project(changed, known_us)
@@ -117,7 +117,7 @@ async def delete(
     """
     project = await get(services, actor, key)
     actor.require_all_projects("delete it")
-    store = noted(
+    store = audited_store(
         services, actor, "project.delete", project, target=project.id, project_id=project.id
     )
     try:

@@ -10,7 +10,7 @@ from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey
 from everbell.domain.run_input import NO_INPUT, RunInput, encode_input
 from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import LOCAL, Actor, Services, missing
 from everbell.services.ids import short_id
 from everbell.services.validate import run_problems
@@ -44,7 +44,7 @@ async def trigger(
         reason=reason,
         input=encode_input(given),
     )
-    return await _queue(services, job, new, noted(services, actor, "run.start"))
+    return await _queue(services, job, new, audited_store(services, actor, "run.start"))
 
 
 async def retry(services: Services, actor: Actor, run_id: str) -> Run:
@@ -70,7 +70,7 @@ async def retry(services: Services, actor: Actor, run_id: str) -> Run:
         parent=run.parent,
         input=await services.store.read_input(run.key),
     )
-    return await _queue(services, job, new, noted(services, actor, "run.retry"))
+    return await _queue(services, job, new, audited_store(services, actor, "run.retry"))
 
 
 def _new_key(services: Services, job: Job) -> RunKey:
@@ -100,7 +100,7 @@ async def cancel(services: Services, actor: Actor, run_id: str) -> Run:
     if run.state == "cancelled":
         return run
     if run.state not in FINAL:
-        store = noted(services, actor, "run.cancel")
+        store = audited_store(services, actor, "run.cancel")
         run = await store.request_cancel(run.key, services.clock.now_us())
         services.hints.changed(Change(cancelled=(run.key,)))
     if run.state in FINAL and run.state != "cancelled":

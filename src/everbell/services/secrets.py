@@ -19,7 +19,7 @@ from everbell.domain.secrets import NONCE_BYTES, key_id, seal, unseal
 from everbell.ports.clock import Entropy
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
 from everbell.services import projects, quotas
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services
 from everbell.shapes.job import Draft
 
@@ -102,7 +102,9 @@ async def delete(
             f"{what} secret {name!r} and would fail: {named}{more}",
             hint="change the jobs first, or delete it anyway (?force=true)",
         )
-    store = noted(services, actor, "secret.delete", before, target=name, project_id=owner.id)
+    store = audited_store(
+        services, actor, "secret.delete", before, target=name, project_id=owner.id
+    )
     await store.delete_secret(owner.id, name)
 
 
@@ -195,7 +197,7 @@ async def _store(
     # In a thread: the first call imports the cipher.
     key = (*services.encryption_keys, services.secret_key)[0]
     sealed = await services.offload.run(seal, key, new, (owner.uuid, value), nonce)
-    store = noted(services, actor, what, before, target=name, project_id=owner.id)
+    store = audited_store(services, actor, what, before, target=name, project_id=owner.id)
     stored = await store.set_secret(sealed, MAX_SECRETS)
     if actor.project_id is not None:
         await quotas.count_size(services, actor.project_id, len(sealed.sealed))

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.job import US, Job, Record, compile_schedule
 from everbell.domain.job_rules import zone_problem
-from everbell.domain.outage import Fate, Outage, OutageSimulation
+from everbell.domain.outage import Outage, OutageSimulation, SimulatedSlot
 from everbell.domain.planner import PlannerOptions
 from everbell.domain.schedule.explain import mark_slots
 from everbell.domain.times import parse_time
@@ -19,7 +19,7 @@ from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.services.context import Actor, Services
 
 DOWN_MAX = 20
-FATES_MAX = 200
+SLOTS_MAX = 200
 TAKES_MAX_S = 86_400.0
 _CLOCK = "([01]?[0-9]|2[0-4]):([0-5][0-9])"
 SPAN = f"{_CLOCK}-{_CLOCK}"
@@ -45,10 +45,10 @@ class SimulateRequest(Record, frozen=True):
     limit: int = 50
 
 
-class SlotFate(Record, frozen=True):
+class SlotResult(Record, frozen=True):
     """What happens to a slot, with a note if a clock change affects it."""
 
-    fate: Fate
+    outcome: SimulatedSlot
     note: str = ""
 
 
@@ -57,7 +57,7 @@ class JobResult(Record, frozen=True):
 
     job: Job
     counts: dict[str, int]
-    fates: tuple[SlotFate, ...]
+    outcomes: tuple[SlotResult, ...]
     more: int = 0
     note: str = ""
 
@@ -155,15 +155,15 @@ def _job(job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: 
     try:
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)
     except ScheduleError as error:
-        return JobResult(job=job, counts={}, fates=(), note=f"invalid schedule: {error.message}")
+        return JobResult(job=job, counts={}, outcomes=(), note=f"invalid schedule: {error.message}")
     if schedule is None:
-        return JobResult(job=job, counts={}, fates=(), note="has no schedule")
+        return JobResult(job=job, counts={}, outcomes=(), note="has no schedule")
     simulation = OutageSimulation(job.definition, schedule, limits, takes_us)
-    fates = simulation.run(outages)
+    outcomes = simulation.run(outages)
     counts: Counter[str] = Counter()
-    for fate in fates:
-        counts[fate.what] += fate.count
-    slots = sorted({fate.slot_us for fate in fates[:FATES_MAX]})
+    for outcome in outcomes:
+        counts[outcome.what] += outcome.count
+    slots = sorted({outcome.slot_us for outcome in outcomes[:SLOTS_MAX]})
     notes = {one.at_us: one.note for one in mark_slots(schedule, slots)}
     note = "" if simulation.complete else "too many slots; the rest is not simulated"
     if not job.enabled:
@@ -173,7 +173,9 @@ def _job(job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: 
     return JobResult(
         job=job,
         counts=dict(sorted(counts.items())),
-        fates=tuple(SlotFate(fate=one, note=notes[one.slot_us]) for one in fates[:FATES_MAX]),
-        more=max(len(fates) - FATES_MAX, 0),
+        outcomes=tuple(
+            SlotResult(outcome=one, note=notes[one.slot_us]) for one in outcomes[:SLOTS_MAX]
+        ),
+        more=max(len(outcomes) - SLOTS_MAX, 0),
         note=note,
     )

@@ -20,7 +20,7 @@ from everbell.domain.schedule import Schedule
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter
 from everbell.services import jobs
-from everbell.services.audit import noted
+from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services, VersionMismatch
 
 AHEAD_MAX = 1_000
@@ -94,7 +94,9 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     next_us: int | None = cursor_us
     if slot_us == cursor_us:
         next_us = await services.offload.run(schedule.next_us, slot_us)
-    store = noted(services, actor, "job.run_instead" if request.instead else "job.skip_next", job)
+    store = audited_store(
+        services, actor, "job.run_instead" if request.instead else "job.skip_next", job
+    )
     stored = await store.change_job(
         replace(job, next_slot_us=next_us, updated_us=now_us), job.version, now_us, behind
     )

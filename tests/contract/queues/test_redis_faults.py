@@ -337,7 +337,7 @@ async def test_a_user_with_the_documented_rights_can_do_all(own):
             return ear.count > 0
 
         await until(heard)
-        two.ready._tidy_at = two.ready._look_at = 0
+        two.ready._tidy_at = two.ready._reclaim_at = 0
         await two.ready.take(1, 0.01)
         assert (one.problem, two.problem) == ("", "")
         [error] = await one.messages.put([message(1, "mine")])

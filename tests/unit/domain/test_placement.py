@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from everbell.domain.job import US
 from everbell.domain.placement import (
-    LEAST_S,
+    MIN_DURATION_S,
     SHARDS,
     UNEVEN,
     UNKNOWN_S,
@@ -88,7 +88,7 @@ def moved(before: tuple[str, ...], after: tuple[str, ...]) -> list[int]:
         (3600.0, 10.0, 10.0),
         (60.0, 2.0, 120.0),
         (1.0, None, 3600 * UNKNOWN_S),
-        (1.0, 0.0001, 3600 * LEAST_S),
+        (1.0, 0.0001, 3600 * MIN_DURATION_S),
         (0.0, 1.0, 3_600_000.0),
     ],
 )

@@ -12,7 +12,7 @@ from everbell.domain.job import (
     ScriptAction,
 )
 from everbell.domain.records import Secret
-from everbell.domain.references import MOST, fill, names_in, reference_problems, refusal
+from everbell.domain.references import MAX_REFERENCES, fill, names_in, reference_problems, refusal
 from everbell.domain.secrets import key_id, seal, unseal
 
 KEY, NONCE = b"k" * 32, b"n" * 12
@@ -98,9 +98,9 @@ def test_a_reference_in_the_text_of_a_script_is_a_problem_unless_it_is_javascrip
 
 
 def test_a_job_has_a_bounded_number_of_references():
-    assert not list(reference_problems(job(HTTP, data="${secret.A}" * MOST)))
-    (found,) = reference_problems(job(HTTP, data="${secret.A}" * (MOST + 1)))
-    assert str(MOST) in found.hint
+    assert not list(reference_problems(job(HTTP, data="${secret.A}" * MAX_REFERENCES)))
+    (found,) = reference_problems(job(HTTP, data="${secret.A}" * (MAX_REFERENCES + 1)))
+    assert str(MAX_REFERENCES) in found.hint
 
 
 @pytest.mark.parametrize(

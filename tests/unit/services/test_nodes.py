@@ -82,7 +82,7 @@ def made():
 async def test_a_survey_tells_shares_loads_and_what_nodes_do_not_agree_on():
     services, store, _ = made()
     alone = await nodes.survey(services)
-    assert (alone.epoch, alone.dealt, alone.ratio) == (0, 0, None)
+    assert (alone.epoch, alone.assigned, alone.ratio) == (0, 0, None)
     await store.heartbeat(replace(node("a"), tzdata="2026a"))
     await store.heartbeat(replace(node("b"), tzdata="2025b"))
     await store.heartbeat(node("c", "dead"))
@@ -91,7 +91,7 @@ async def test_a_survey_tells_shares_loads_and_what_nodes_do_not_agree_on():
     await store.report_loads({0: 30.0, 1: 10.0, 2: 50.0}, T0)
     seen = await nodes.survey(services)
     assert [(one.shards, one.load) for one in seen.members] == [(256, 30.0), (512, 60.0), (0, 0.0)]
-    assert (seen.epoch, seen.alive, seen.dealt, seen.shards) == (1, 2, 768, SHARDS)
+    assert (seen.epoch, seen.alive, seen.assigned, seen.shards) == (1, 2, 768, SHARDS)
     assert (seen.load, seen.ratio) == (90.0, 2.0)
     assert seen.members[0].notes[0].startswith("tzdata: time zone rules are 2026a here and 2025b")
     assert seen.members[2].notes == ()

@@ -50,7 +50,7 @@ def _times(second: Field, minute: Field, hour: Field) -> str:
         parts.append(_clock(minute))
     if not hour.every:
         parts.append("of " + _clock(hour) if hour.steps else f"of the hours {_numbers(hour)}")
-    elif not minute.every and _rhythm(minute) is None:
+    elif not minute.every and _even_step(minute) is None:
         parts.append("of every hour")
     return " ".join(parts)
 
@@ -59,14 +59,14 @@ def _clock(field: Field) -> str:
     name = field.kind.name
     if field.every:
         return f"every {name}"
-    rhythm = _rhythm(field)
+    rhythm = _even_step(field)
     if rhythm is not None:
         return f"every {rhythm} {name}s"
     plural = "s" if field.mask.bit_count() > 1 else ""
     return f"at {name}{plural} {_numbers(field)}"
 
 
-def _rhythm(field: Field) -> int | None:
+def _even_step(field: Field) -> int | None:
     """Return the step of a field that is a single even ``*/n``."""
     span = field.kind.high + 1
     if len(field.steps) == 1 and field.text == f"*/{field.steps[0][2]}":

@@ -110,10 +110,10 @@ def _elapsed(core: Schedule, zone: Zone, before_us: int, at_us: int) -> list[str
     if first is None or second is None or first.offset == second.offset:
         return []
     moved = second.offset - first.offset
-    way = f"clocks went {_way(moved)} {_long(abs(moved))}"
+    way = f"clocks went {_direction(moved)} {_duration(abs(moved))}"
     if isinstance(core, EverySchedule):
         return [f"local time moves: {way}"]
-    return [f"{_long((at_us - before_us) // SECOND_US)} after the one before: {way}"]
+    return [f"{_duration((at_us - before_us) // SECOND_US)} after the one before: {way}"]
 
 
 def _excluded(schedule: Schedule, after_us: int, slots: list[int], count: int) -> tuple[Slot, ...]:
@@ -142,7 +142,7 @@ def _at_change(schedule: Schedule, change: Segment) -> str:
     core, shift = schedule.core()
     moved = change.offset - change.before
     if isinstance(core, EverySchedule):
-        return f"the interval stays; local times move {_way(moved)} {_long(abs(moved))}"
+        return f"the interval stays; local times move {_direction(moved)} {_duration(abs(moved))}"
     if not isinstance(core, WallSchedule):
         return "nothing"
     old, new = change.start + change.before, change.start + change.offset
@@ -162,11 +162,11 @@ def _at_change(schedule: Schedule, change: Segment) -> str:
     return f"{span} occurs twice: runs {which.get(core.passes, 'once, the second time')}"
 
 
-def _way(moved_s: int) -> str:
+def _direction(moved_s: int) -> str:
     return "forward" if moved_s > 0 else "back"
 
 
-def _long(seconds: int) -> str:
+def _duration(seconds: int) -> str:
     """Return a duration such as ``23 hours``, which keeps the number even if it is 1."""
     words = duration_words(seconds * SECOND_US)
     return words if words[:1].isdigit() else f"1 {words}"

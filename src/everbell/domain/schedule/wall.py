@@ -80,7 +80,7 @@ class WallSchedule(Schedule):
 
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
         """Return warnings about texts that are valid, but often not what was meant."""
-        coming = self._coming(after_us // SECOND_US)
+        coming = self._upcoming_changes(after_us // SECOND_US)
         return [*self._lint(), *self._gap_warning(coming), *self._overlap_warning(coming)]
 
     @property
@@ -224,7 +224,7 @@ class WallSchedule(Schedule):
             rest = month.mask
         return (month.first + rest.bit_length() - 1) * DAY_S + self._times.last
 
-    def _coming(self, after_s: int) -> list[Segment]:
+    def _upcoming_changes(self, after_s: int) -> list[Segment]:
         """Return the clock changes of the time zone within ten years."""
         year = datetime.fromtimestamp(min(max(after_s, MIN_S), MAX_US // SECOND_US), UTC).year
         changes = self._zone.transitions(year, min(year + _LINT_YEARS, _LAST_YEAR))

@@ -17,7 +17,7 @@ from everbell.queues.redis.link import BackgroundTask, Link, words
 
 log = logging.getLogger(__name__)
 
-PACK = 100
+KEYS_PER_ENTRY = 100
 """Keys in one entry. An entry costs the same with one key or with a hundred."""
 ENTRIES = 50
 """Entries in one write."""
@@ -59,7 +59,7 @@ class RedisReadyQueue:
         self._refused = {"offers": "", "takers": ""}
         self._usual = 1
         self._cursor: bytes = b"0-0"
-        self._look_at = link.clock.monotonic() + abandoned_s / 2
+        self._reclaim_at = link.clock.monotonic() + abandoned_s / 2
         self._tidy_at = link.clock.monotonic() + TIDY_S
         self._sending = BackgroundTask(self._send)
 
@@ -112,9 +112,15 @@ class RedisReadyQueue:
 
     async def _send(self) -> bool:
         """Write one batch of offers, and delete finished entries."""
-        keys, self._keys = self._keys[: PACK * ENTRIES], self._keys[PACK * ENTRIES :]
-        ended, self._ended = self._ended[: PACK * 10], self._ended[PACK * 10 :]
-        commands = [self._entry(keys[at : at + PACK]) for at in range(0, len(keys), PACK)]
+        keys, self._keys = (
+            self._keys[: KEYS_PER_ENTRY * ENTRIES],
+            self._keys[KEYS_PER_ENTRY * ENTRIES :],
+        )
+        ended, self._ended = self._ended[: KEYS_PER_ENTRY * 10], self._ended[KEYS_PER_ENTRY * 10 :]
+        commands = [
+            self._entry(keys[at : at + KEYS_PER_ENTRY])
+            for at in range(0, len(keys), KEYS_PER_ENTRY)
+        ]
         added = len(commands)
         commands += self._forget(ended)
         try:
@@ -124,7 +130,7 @@ class RedisReadyQueue:
             self._ended.clear()
             return False
         if added:
-            self._judge("offers", answers[:added])
+            self._record_refusals("offers", answers[:added])
         return bool(self._keys or self._ended)
 
     def _entry(self, keys: Sequence[RunKey]) -> tuple[Word, ...]:
@@ -136,7 +142,7 @@ class RedisReadyQueue:
             return []
         return [("XACK", self._stream, self._group, *ids), ("XDEL", self._stream, *ids)]
 
-    def _judge(self, whom: str, answers: Sequence[Any]) -> None:
+    def _record_refusals(self, whom: str, answers: Sequence[Any]) -> None:
         """Note whether the stream accepts offers or readers. The latest refusal is kept."""
         refused = [one for one in answers if isinstance(one, ResponseError)]
         now = words(refused[-1], self._link.where) if refused else ""
@@ -163,7 +169,7 @@ class RedisReadyQueue:
             [answer] = await self._link.over(self._connection, command, wait_s=wait_s)
             if isinstance(answer, ResponseError):
                 return []  # flushed again just now
-        self._judge("takers", [])
+        self._record_refusals("takers", [])
         found = await self._read(answer[0][1] if answer else [])
         if found:
             self._usual = max(1, sum(len(one.keys) for one in found) // len(found))
@@ -172,7 +178,7 @@ class RedisReadyQueue:
     async def _abandoned(self, limit: int) -> list[Offer]:
         """Take entries that other workers took long ago and didn't finish."""
         now = self._link.clock.monotonic()
-        if now < self._look_at:
+        if now < self._reclaim_at:
             return []
         count = min(READ, max(1, limit // self._usual))
         command = (
@@ -181,11 +187,11 @@ class RedisReadyQueue:
         )  # fmt: skip
         [answer] = await self._link.over(self._connection, command)
         if isinstance(answer, ResponseError):
-            self._look_at = now + self._abandoned_s / 2
+            self._reclaim_at = now + self._abandoned_s / 2
             return []  # there is no group yet; reading new entries creates it
         self._cursor = answer[0]
         if self._cursor == b"0-0":
-            self._look_at = now + self._abandoned_s / 2
+            self._reclaim_at = now + self._abandoned_s / 2
             await self._tidy(now)
         return await self._read(answer[1])
 
@@ -197,7 +203,7 @@ class RedisReadyQueue:
             if not isinstance(made, ResponseError) or str(made).startswith("BUSYGROUP"):
                 return True
             error = made
-        self._judge("takers", [error])
+        self._record_refusals("takers", [error])
         await self._link.clock.sleep(min(wait_s, 1.0))
         return False
 
@@ -235,7 +241,10 @@ class RedisReadyQueue:
                 over.append(one.id)
             left = max(0, left - len(one.keys))
         if again:
-            packs = [self._entry(again[at : at + PACK]) for at in range(0, len(again), PACK)]
+            packs = [
+                self._entry(again[at : at + KEYS_PER_ENTRY])
+                for at in range(0, len(again), KEYS_PER_ENTRY)
+            ]
             await self._link.over(self._connection, *packs, *self._forget(over))
         return kept
 

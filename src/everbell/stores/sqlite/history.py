@@ -88,7 +88,7 @@ def _newest(sql: apsw.Cursor, job_ids: Sequence[int], states: str) -> dict[int, 
 def purge(sql: apsw.Cursor, before_us: int, limit: int) -> int:
     """See RunStore.purge."""
     found = sql.execute(
-        f"SELECT slot_us, job_id, trigger_id FROM runs WHERE slot_us < ? AND state IN {rows.FINAL_STATES}"
+        f"SELECT {rows.KEY} FROM runs WHERE slot_us < ? AND state IN {rows.FINAL_STATES}"
         " ORDER BY slot_us, job_id, trigger_id LIMIT ?",
         (before_us, limit),
     ).fetchall()
