@@ -155,7 +155,7 @@ async function refusal (answer) {
   let problem = {}
   try { problem = JSON.parse(await answer.text()) } catch { /* not an answer of this API */ }
   if (!problem || typeof problem !== 'object' || !problem.code) {
-    const detail = `the server answered ${answer.status}, not in the form of this API`
+    const detail = `the server answered ${answer.status}, not in this API's format`
     problem = { detail, hint: 'is this an Everbell server?' }
   }
   return apiError(answer.status, problem, retryAfter(answer.headers))
@@ -269,7 +269,7 @@ class Core {
         : 'is the server running, and the url right?'
       return new Unreachable(`${what}: ${why}`, hint, { cause: error })
     }
-    return new AnswerLost(`${what}: ${why}`, 'read again to see whether it was done', { cause: error })
+    return new AnswerLost(`${what}: ${why}`, 'check whether the request took effect', { cause: error })
   }
 
   /** Send a request, and repeat it if that is safe. Returns the result of `read`. */
@@ -305,7 +305,7 @@ class Core {
           return envelope
         }
       } catch { /* reported below */ }
-      throw new AnswerUnreadable('the answer is not in the form of this API',
+      throw new AnswerUnreadable('the answer is not in this API's format',
         'is this an Everbell server?')
     })
   }

@@ -35,7 +35,7 @@ export interface PageOut {
 
 /** A project to create. */
 export interface ProjectIn {
-  /** Printable, no space at either end, and not like an id */
+  /** Printable, no surrounding spaces, and not like an id */
   name: string
   description?: string
 }
@@ -60,7 +60,7 @@ export interface ProjectPatch {
 
 /** A credential to create. `expires_in` is in seconds. `api_key` and `api_secret`: those that programs use already, from another server. */
 export interface CredentialIn {
-  /** Printable, no space at either end */
+  /** Printable, no surrounding spaces */
   name?: string
   scopes?: Array<"admin" | "exec" | "execute" | "read" | "run" | "write"> | null
   project?: number | string | null
@@ -100,7 +100,7 @@ export interface RotateIn {
 
 /** A job. The field names of other schedulers are accepted too. */
 export interface JobIn {
-  /** Printable, no space at either end, and not like an id */
+  /** Printable, no surrounding spaces, and not like an id */
   name: string
   project?: number | string | null
   enabled?: boolean
@@ -116,7 +116,7 @@ export interface JobIn {
   end_at?: string | null
   anchor_at?: string | null
   repeat?: boolean
-  /** Seconds, or a text such as 5m or 1h30m */
+  /** Seconds, or a string such as 5m or 1h30m */
   jitter?: number
   dst?: Dst
   week_start?: string
@@ -195,7 +195,7 @@ export interface ExternalAction {
   url_number?: number
 }
 
-/** A message to people: mail to `ops@example.com`, or a signed request to `https://...`. A job with this action and without a schedule is an alert: it reports events (`on`) of the project's jobs, or only of those with the names `jobs` or with one of the `tags`. `late` is a run that starts more than 5 minutes after its time, `skipped` one that did not run because too many others were running or waiting, and `output` a successful one that wrote something. `after`: how many runs must fail in a row. `per_hour`: most messages; the first event is reported at once, and those that follow closely in a summary. `quiet`: a time of day without messages, such as `22:00-07:00` in the job's time zone; a summary follows. */
+/** A message to people: mail to `ops@example.com`, or a signed request to `https://...`. A job with this action and without a schedule is an alert: it reports events (`on`) of the project's jobs, or only of those with the names `jobs` or with one of the `tags`. `late` is a run that starts more than 5 minutes after its time, `skipped` one that did not run because too many others were running or waiting, and `output` a successful one that wrote something. `after`: how many runs must fail in a row. `per_hour`: message limit; the first event is reported at once, and those that follow closely in a summary. `quiet`: a time of day without messages, such as `22:00-07:00` in the job's time zone; a summary follows. */
 export interface NotifyAction {
   kind: "notify"
   to: Array<string>
@@ -216,7 +216,7 @@ export interface Dst {
 /** What to do with slots that no node started in time. `skip` runs none of them, `latest` the latest within the window, `all` the latest `max_catch_up` within the window, oldest first. The others are recorded as `missed`. */
 export interface MisfireIn {
   policy?: "all" | "latest" | "skip"
-  /** Seconds, or a text such as 5m or 1h30m */
+  /** Seconds, or a string such as 5m or 1h30m */
   window?: number
   max_catch_up?: number
 }
@@ -224,10 +224,10 @@ export interface MisfireIn {
 /** How often and when a failed run is retried. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. */
 export interface RetryIn {
   max?: number
-  /** Seconds, or a text such as 5m or 1h30m */
+  /** Seconds, or a string such as 5m or 1h30m */
   delay?: number
   multiplier?: number
-  /** Seconds, or a text such as 5m or 1h30m */
+  /** Seconds, or a string such as 5m or 1h30m */
   cap?: number
   jitter?: number
   on?: Array<"failed" | "timed_out">
@@ -240,10 +240,10 @@ export interface OnFailure {
 
 /** A job to start when a run ends: a name in the same project, an id or a uuid. `on`: `success`; `failure` (failed, timed out or lost); `always`. It starts `delay` after the end. Nothing follows a run that was cancelled before its start. */
 export interface ThenIn {
-  /** Printable, no space at either end, and not like an id */
+  /** Printable, no surrounding spaces, and not like an id */
   job: string
   on?: "always" | "failure" | "success"
-  /** Seconds, or a text such as 5m or 1h30m */
+  /** Seconds, or a string such as 5m or 1h30m */
   delay?: number
 }
 
@@ -303,7 +303,7 @@ export interface JobOut {
   failures: number
 }
 
-/** Why the job is on hold, and until when; `then` decides about missed runs. */
+/** Why the job is on hold, and until when; `then` decides on missed runs. */
 export interface JobHoldIn {
   reason?: string
   until?: string | null
@@ -516,7 +516,7 @@ export interface NewValueIn {
   value: string
 }
 
-/** A hold. `target` is an id, uuid or name; `project` is the project of a job's name. With `until` it ends automatically; `then` decides about missed runs (default: skip). */
+/** A hold. `target` is an id, uuid or name; `project` is the project of a job's name. With `until` it ends automatically; `then` decides on missed runs (default: skip). */
 export interface HoldIn {
   scope: "all" | "job" | "project"
   target?: number | string | null
@@ -811,9 +811,9 @@ export interface InsteadIn {
   reason?: string
 }
 
-/** A job in the names of other schedulers. */
+/** A job with other schedulers' field names. */
 export interface OlderJobIn {
-  /** Printable, no space at either end, and not like an id */
+  /** Printable, no surrounding spaces, and not like an id */
   name: string
   description?: string
   /** IANA name */
@@ -844,7 +844,7 @@ export interface OlderJobIn {
 
 /** What to change of a job; null restores the default. Read-only names that an answer shows are ignored. */
 export interface JobPatch {
-  /** Printable, no space at either end, and not like an id */
+  /** Printable, no surrounding spaces, and not like an id */
   name?: string
   enabled?: boolean | null
   /** Merged into the action. */

@@ -34,6 +34,9 @@ AVOID = {
     r"asked for": "requested",
     r"of (?:its|their) own|by itself": "its own, automatically",
     r"troubles?|what is wrong": "problem, error",
+    r"contradict each other": "can't be combined",
+    r"also if": "even if",
+    r"needs a look": "needs attention",
 }
 PHRASES = {
     re.compile(rf"\b(?:{phrase})(?!\w)", re.IGNORECASE): better for phrase, better in AVOID.items()

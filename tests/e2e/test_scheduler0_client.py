@@ -74,7 +74,7 @@ def test_projects(client, project):
     assert newest["data"] == {"total": 2, "projects": [changed]}
     other = s0.ProjectRequestBody(name="other", description="", created_by="me")
     key = str(client.create_project(other)["data"]["id"])
-    with pytest.raises(requests.HTTPError, match="there is a project named 'other' already"):
+    with pytest.raises(requests.HTTPError, match="a project named 'other' already exists"):
         client.create_project(other)
     client.delete_project(key, s0.ProjectDeleteRequestBody(deleted_by="me"))
     with pytest.raises(requests.HTTPError, match="no project"):

@@ -141,7 +141,7 @@ class MemoryMessages:
             return f"queue {one.key}: the key does not hold a {one.kind}"
         queue = self._broker.queues[one.key]
         if one.max_length and len(queue) >= one.max_length:
-            return f"queue {one.key} holds {one.max_length} messages, as many as it may"
+            return f"queue {one.key} holds {one.max_length} messages, its maximum"
         queue.append(one)
         return ""
 

@@ -44,7 +44,7 @@ NIGHTS = [
 
 @dataclass(frozen=True)
 class Expression:
-    """A cron text and its meaning as plain sets."""
+    """A cron expression and its meaning as plain sets."""
 
     text: str
     minutes: frozenset[int]

@@ -131,7 +131,7 @@ class _Resource:
             if endpoint is None:
                 allowed = tuple(sorted(self._methods))
                 raise MethodError(
-                    f"{request.method} is not possible here",
+                    f"{request.method} is not allowed here",
                     hint=f"possible: {', '.join(allowed)}",
                     suggestions=allowed,
                 )
@@ -188,7 +188,7 @@ def _check_head(request: Request, most: int) -> None:
     size += sum(len(name) + len(value) for name, value in scope["headers"])
     if size > most:
         raise HeadersTooLarge(
-            f"headers and address are {size} bytes long",
+            f"the headers and URL are {size} bytes long",
             hint=f"at most {most} (setting api.max_headers)",
         )
 
@@ -220,11 +220,11 @@ def _routing_error(request: Request, error: Exception) -> Exception:
     if status != 404:
         return UserError(str(getattr(error, "detail", "")) or "the request can't be read")
     if scheduler0.is_client(request.scope):
-        return NotFoundError(f"nothing is at {_path(request)}", hint=scheduler0.NOT_SUPPORTED)
+        return NotFoundError(f"no route for {_path(request)}", hint=scheduler0.NOT_SUPPORTED)
     known = sorted({one.path for one in ENDPOINTS})
     path = request.url.path
     for prefix in PREFIXES[:2]:
         path = path.removeprefix(prefix)
     near = closest(path, known)
-    hint = f"did you mean {near[0]}?" if near else "the addresses are listed at /openapi.json"
-    return NotFoundError(f"nothing is at {_path(request)}", hint=hint, suggestions=near)
+    hint = f"did you mean {near[0]}?" if near else "the routes are listed at /openapi.json"
+    return NotFoundError(f"no route for {_path(request)}", hint=hint, suggestions=near)

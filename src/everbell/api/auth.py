@@ -22,7 +22,7 @@ LOCAL_USER = "everbell.user"
 
 _HINT = (
     "send x-api-key and x-secret-key, or 'Authorization: Bearer <api_key>:<secret>'; "
-    "`everbell credential create` makes them"
+    "`everbell credential create` creates them"
 )
 
 
@@ -73,7 +73,7 @@ def _given(request: Request) -> tuple[str, str]:
     if scheme.lower() == "basic":
         value = _decoded(value)
     elif scheme.lower() != "bearer":
-        raise AuthenticationError("this kind of authorization is not known", hint=_HINT)
+        raise AuthenticationError("unsupported authorization scheme", hint=_HINT)
     name, colon, rest = value.strip().partition(":")
     if not (name and colon and rest):
         raise AuthenticationError("the authorization is not <api_key>:<secret>", hint=_HINT)

@@ -53,7 +53,7 @@ async def _in_time(body: Awaitable[bytes], timeout_s: float) -> bytes:
             return await body
     except TimeoutError:
         raise SlowBody(
-            f"the body was not whole after {timeout_s:g} s",
+            f"the body was still incomplete after {timeout_s:g} s",
             hint="send it faster, or in smaller requests (setting api.body_timeout)",
         ) from None
 
@@ -94,7 +94,9 @@ def decode(body: bytes, content_type: str | None) -> Any:
     except msgspec.DecodeError as error:
         raise _bad_json(body, str(error)) from None
     except RecursionError:
-        raise JsonError("the body is nested too deeply", hint="fewer levels of lists") from None
+        raise JsonError(
+            "the body is nested too deeply", hint="use fewer levels of nesting"
+        ) from None
     except (UnicodeDecodeError, ValueError):
         raise JsonError("the body is not UTF-8", hint="encode it as UTF-8") from None
     if duplicate is not None:

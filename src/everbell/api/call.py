@@ -242,7 +242,7 @@ class Endpoint:
 
 
 def _known(names: list[str]) -> str:
-    return f"known here: {', '.join(names)}" if names else "this address takes none"
+    return f"known here: {', '.join(names)}" if names else "this route takes none"
 
 
 def answer(
@@ -290,7 +290,9 @@ def tag_of(request: Request) -> str | None:
         return None
     found = _TAG.match(text.strip())
     if not found:
-        raise UserError("If-Match can't be read", hint='send the ETag of the last answer, like "3"')
+        raise UserError(
+            "If-Match can't be read", hint='send the ETag from the last response, like "3"'
+        )
     return found.group(1) or found.group(2)
 
 
@@ -306,10 +308,10 @@ def if_match(request: Request) -> int | None:
 
 
 LIMIT = Param(
-    "limit", "Most items in the page.", {"type": "integer", "minimum": 1, "maximum": 1_000_000}
+    "limit", "Maximum items in the page.", {"type": "integer", "minimum": 1, "maximum": 1_000_000}
 )
 OFFSET = Param(
-    "offset", "Items to leave out.", {"type": "integer", "minimum": 0, "maximum": MAX_OFFSET}
+    "offset", "Number of items to skip.", {"type": "integer", "minimum": 0, "maximum": MAX_OFFSET}
 )
 NAMED = {"type": "string", "minLength": 1}
 """The schema of names. An empty name is refused, because it doesn't mean "any"."""

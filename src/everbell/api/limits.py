@@ -30,7 +30,7 @@ LARGE_BYTES = 65_536
 
 PINGS_PER_S = 1.0
 PINGS_AT_ONCE = 60.0
-"""How many pings a job may send: per second for long, and at once."""
+"""How many pings a job may send: the sustained rate per second, and the burst."""
 
 
 def connection_limit(settings: Server) -> int:
@@ -78,7 +78,7 @@ class Share:
         """Return a context that counts a request until it is answered. Raises RateLimited."""
         return self._reserve(
             self._requests,
-            "{} requests of this caller are being answered already",
+            "{} requests from this caller are already in progress",
             "send fewer at once (setting server.max_connections)",
         )
 
@@ -86,7 +86,7 @@ class Share:
         """Return a context that counts a stream while it is open. Raises RateLimited."""
         return self._reserve(
             self._followers,
-            "this caller follows {} outputs already",
+            "this caller is already following {} outputs",
             "try again later, or read without follow (setting api.max_followers)",
         )
 

@@ -33,7 +33,7 @@ _REASONS = {
 }
 _HEADERS = {
     "idempotency-key": "Repeating a request with the same key and body has no further effect.",
-    "if-match": "The ETag of the last answer; 412 if another request changed it.",
+    "if-match": "The ETag from the last response; 412 if another request changed it.",
     "last-event-id": "The id of the last event received: attempt, dash, byte offset.",
 }
 _LOGIN: list[dict[str, list[str]]] = [

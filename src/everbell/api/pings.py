@@ -56,7 +56,7 @@ async def _find_job(call: Call) -> Job:
 
 _QUERY = (
     Param("rid", "Any text that names the run; it connects a start with its end."),
-    Param("create", "Ignored; other services have it."),
+    Param("create", "Ignored; accepted for compatibility."),
 )
 _Handler = Callable[[Call], Awaitable[Response]]
 PINGS = tuple(

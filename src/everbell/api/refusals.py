@@ -43,7 +43,7 @@ class Refusals:
         wait_s = self._wait_s(address, now_s)
         if wait_s:
             raise RateLimited(
-                f"{self._most} wrong logins from this address within a minute, and one more",
+                f"{self._most} failed logins from this address within a minute: limit exceeded",
                 hint="check the API key and its secret (setting api.max_failures)",
                 retry_after_s=wait_s,
             )

@@ -37,7 +37,7 @@ _PRIVATE = frozenset({"headers", "env"})
     "POST /apply", "jobs_apply", "write", body=ApplyIn, answer=PlanOut, errors=(404, 409, 413, 415)
 )
 async def apply_jobs(call: Call) -> Response:
-    """Change the stored jobs to those of a file.
+    """Update the stored jobs to match a file.
 
     Applying the same jobs again changes nothing.
     """
@@ -78,7 +78,7 @@ def _read_job(body: Any, index: int) -> tuple[Draft, Sequence[str]]:
     draft, notes = to_draft(body, f"/jobs/{index}")
     if draft.definition.owner:
         hint = "set one owner for all jobs, next to `jobs`"
-        problem = FieldProblem(f"/jobs/{index}/owner", "is not set by a job", hint=hint)
+        problem = FieldProblem(f"/jobs/{index}/owner", "can't be set per job", hint=hint)
         raise ValidationError(
             f"{problem.pointer} {problem.message}", hint=hint, problems=(problem,)
         )

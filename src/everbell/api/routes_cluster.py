@@ -71,7 +71,7 @@ async def list_holds(call: Call) -> Response:
 
 @Endpoint("POST /holds/{id}/release", "holds_release", "write", body=ReleaseIn, answer=HoldOut)
 async def release_hold(call: Call) -> Response:
-    """Release a hold, and decide about the runs missed during it."""
+    """Release a hold, and choose what happens to the runs it held back."""
     given = await call.body(ReleaseIn)
     key = as_key(call.key)
     if not isinstance(key, int):
@@ -167,7 +167,7 @@ async def preview_schedule(call: Call) -> Response:
         LIMIT,
         Param(
             "cursor",
-            "page.next of the answer before.",
+            "page.next from the previous response.",
             {"type": "integer", "minimum": 1, "maximum": 1 << 53},
         ),
     ),

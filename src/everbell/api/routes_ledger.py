@@ -54,9 +54,9 @@ _CURSOR = {"type": "string", "pattern": "^[0-9]{1,18}(-[0-9]{1,18})?$"}
     query=(
         Param("job", "Id or uuid of a job; its name together with project.", NAMED),
         PROJECT,
-        Param("from", "First slot, ISO 8601 (all that is kept).", _TIME),
-        Param("to", "Last slot, ISO 8601 (some seconds ago).", _TIME),
-        Param("cursor", "next of the answer before.", _CURSOR),
+        Param("from", "First slot, ISO 8601 (default: the oldest stored).", _TIME),
+        Param("to", "Last slot, ISO 8601 (default: a few seconds ago).", _TIME),
+        Param("cursor", "next from the previous response.", _CURSOR),
     ),
     answer=VerifyOut,
     errors=(413,),
@@ -74,7 +74,7 @@ async def verify_ledger(call: Call) -> Response:
     try:
         begin = None if cursor is None else verify.VerifyCursor.parse(cursor)
     except ValueError:
-        raise ParameterError("invalid cursor", hint="send `next` of the last answer") from None
+        raise ParameterError("invalid cursor", hint="send `next` from the last response") from None
     request = verify.VerifyRequest(
         project_id=None if project is None else project.id,
         job_id=None if job is None else job.id,
@@ -118,12 +118,12 @@ async def why_job(call: Call) -> Response:
             "On which day: 2027-03-28, tomorrow (today).",
             {"type": "string", "minLength": 1},
         ),
-        Param("zone", "Of these times (the job's, else UTC).", _ZONE),
+        Param("zone", "Time zone (default: the job's, or UTC).", _ZONE),
         Param("job", "Id or uuid of a job; its name together with project.", NAMED),
         PROJECT,
         Param("takes", "Seconds that each run lasts (0).", {**_INT, "maximum": 86_400}),
         LIMIT,
-        Param("cursor", "next of the answer before.", {**_INT, "maximum": 1 << 53}),
+        Param("cursor", "next from the previous response.", {**_INT, "maximum": 1 << 53}),
     ),
     answer=SimulateOut,
     errors=(413, 422),

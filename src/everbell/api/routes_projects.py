@@ -163,7 +163,8 @@ async def _expected(call: Call) -> int | None:
     it = await projects.get(call.services, call.actor, call.key)
     if f'"{tag}"' != _tag(it):
         raise VersionMismatch(
-            f"project {it.id} is not what it was", hint="read it again, then repeat the change"
+            f"project {it.id} has changed since you read it",
+            hint="read it again, then repeat the change",
         )
     return it.updated_us
 
@@ -181,7 +182,7 @@ async def _expected(call: Call) -> int | None:
 async def create_credential(call: Call) -> Response:
     """Create a credential.
 
-    Only this answer contains its secret.
+    Only this response contains its secret.
     """
     given = await call.body(CredentialIn, optional=True)
     made, secret = await credentials.create(
@@ -209,7 +210,7 @@ def _given_key(given: CredentialIn) -> tuple[str, str] | None:
 
 def _expiry(call: Call, given: CredentialIn) -> int | None:
     if given.expires_at is not None and given.expires_in is not None:
-        problem = FieldProblem("/expires_in", "says the same as expires_at", hint="give one")
+        problem = FieldProblem("/expires_in", "can't be combined with expires_at", hint="give one")
         raise ValidationError("the expiry is given twice", problems=(problem,))
     if given.expires_in is not None:
         if not 0 < given.expires_in <= 100 * YEAR_S:

@@ -41,7 +41,7 @@ _RUN_QUERY = (
     LIMIT,
     Param(
         "cursor",
-        "page.next of the answer before.",
+        "page.next from the previous response.",
         {"type": "string", "pattern": "^[0-9]{1,18}-[0-9]{1,18}(-[0-9A-Za-z-]{0,64})?$"},
     ),
 )
@@ -53,7 +53,9 @@ _OUTPUT_QUERY = (
         {"type": "integer", "minimum": 1, "maximum": 1_000_000},
     ),
     Param(
-        "offset", "Bytes to leave out.", {"type": "integer", "minimum": 0, "maximum": MAX_OFFSET}
+        "offset",
+        "Number of bytes to skip.",
+        {"type": "integer", "minimum": 0, "maximum": MAX_OFFSET},
     ),
 )
 
@@ -203,5 +205,5 @@ def _cursor(call: Call) -> RunKey | None:
         return RunKey.parse(text)
     except NotFoundError:
         raise ParameterError(
-            "cursor can't be read", hint="send page.next of the last answer"
+            "cursor can't be read", hint="send page.next from the last response"
         ) from None

@@ -154,7 +154,7 @@ async def rotate_secret(call: Call) -> Response:
     "DELETE /secrets/{id}",
     "secrets_delete",
     "write",
-    query=(PROJECT, Param("force", "Delete it although jobs use it.", {"type": "boolean"})),
+    query=(PROJECT, Param("force", "Delete it even if jobs use it.", {"type": "boolean"})),
     key=_NAME,
     errors=(409,),
 )

@@ -49,8 +49,8 @@ def _listen_hint(error: OSError, name: str) -> str:
     if isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL:
         return f"{name}.host must be an address of this machine, such as 127.0.0.1 or 0.0.0.0"
     if error.errno in {errno.EACCES, errno.EPERM}:
-        return f"ports below 1024 need special rights: choose another {name}.port"
-    return f"is a node running already? choose another {name}.port or {name}.host"
+        return f"ports below 1024 need privileges: choose another {name}.port"
+    return f"is a node already running? choose another {name}.port or {name}.host"
 
 
 def is_shared(server: ServerSettings | Bus) -> bool:
@@ -68,12 +68,12 @@ UNENCRYPTED_HINT = (
 
 
 def unencrypted(server: ServerSettings) -> str:
-    """Return a warning if keys and data cross the network unencrypted, else an empty text."""
+    """Return a warning if keys and data cross the network unencrypted, or an empty string."""
     if server.tls.cert or server.trusted_proxies or not is_shared(server):
         return ""
     return (
         f"the API listens on {server.host} without TLS:"
-        " anyone on the network between can read credentials and data"
+        " anyone on the network can read credentials and data"
     )
 
 

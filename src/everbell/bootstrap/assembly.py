@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 
 FAILING = 200
-"""Most failing jobs that ``/metrics`` lists."""
+"""Maximum failing jobs that ``/metrics`` lists."""
 
 
 class Program(NamedTuple):
@@ -118,7 +118,7 @@ def assemble(
 
 
 def _transports(store: Store, redis: RedisParts | None) -> Transports:
-    """Return what connects the node to others besides the store."""
+    """Return the node's channels to other nodes, besides the store."""
     store_wakeups = (store.wakeups(),) if isinstance(store, HasWakeups) else ()
     if redis is None:
         return Transports(wakeups=store_wakeups)
@@ -172,7 +172,7 @@ async def _names_of_jobs(
 
 
 def _reading(engine: NodeEngine, app: Starlette) -> Reading:
-    """Return the current figures of the node for ``/metrics``."""
+    """Return the node's current readings for ``/metrics``."""
     states, inflight = engine.health(), engine.run_loop.inflight
     places = [
         place

@@ -248,7 +248,7 @@ async def remember(store: Store, loaded: Loaded) -> bool:
 
 @contextlib.asynccontextmanager
 async def open_read_only(loaded: Loaded) -> AsyncIterator[Store]:
-    """Open the database for reading. Raises StoreError, also if its schema has another version."""
+    """Open the database for reading. Raises StoreError, even if its schema has another version."""
     if loaded.settings.database.url.startswith("sqlite:"):
         store: Store = await SqliteStore.open_read_only_file(database_file(loaded))
     else:
@@ -302,7 +302,7 @@ async def open_connections(
             save_credentials(loaded.directory, ())
         if await remember(store, loaded):
             log.warning(
-                "this is another database than at the last start; was it restored or replaced?"
+                "the database is not the one used at the last start; was it restored or replaced?"
             )
         async with queues.opened(redis, SystemClock(), me, loaded.directory) as parts:
             yield store, parts

@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
 
 ALIVE_S = 5.0
-"""Seconds between two signs of life to a subscriber, whose credential is checked each time."""
+"""Seconds between keep-alive messages to a subscriber, whose credential is checked each time."""
 
-MOST_ERRORS = 100
-"""After so many refused lines in a row, a connection is closed."""
+MAX_ERRORS = 100
+"""After this many refused lines in a row, a connection is closed."""
 
 
 ROUTES = {
@@ -88,11 +88,11 @@ class Commands:
         """Answer a line, and return whether the client can send more.
 
         It can't after a line that isn't JSON: the client may be a browser, or an HTTP job, that was
-        made to send a command in the body of a request. Nor can it after ``MOST_ERRORS`` in a row.
+        made to send a command in the body of a request. Nor can it after ``MAX_ERRORS`` in a row.
         """
         await self._services.clock.sleep(0)  # many short lines must not delay jobs
         client.errors += 1
-        can_continue = client.errors < MOST_ERRORS
+        can_continue = client.errors < MAX_ERRORS
         if not line.strip():
             client.write(b"ERROR: the line is empty")
             return can_continue
@@ -161,7 +161,7 @@ class Commands:
         raise NotFoundError(f"job {command.job!r:.80} is not on hold")
 
     async def _actor(self, client: Connection) -> Actor:
-        """Return whose credential a client has sent."""
+        """Return the actor for the client's credential."""
         actor = await authenticate(self._services, *client.login.values())
         return replace(actor, address=client.address, request_id=self._request_id())
 

@@ -26,9 +26,9 @@ WINDOW = 1000
 RECENT_US = 2 * US
 """A run that started and ended between two polls was planned at most this long before them."""
 SWEEP_S = 5.0
-"""How often the latest runs are read whatever their planned time is: others were caught up."""
+"""How often the latest runs are read regardless of their planned time, to find catch-up runs."""
 FOLLOWED = 100
-"""How many runs are read singly in each poll, because they are no longer among the active ones."""
+"""How many runs that are no longer active are fetched individually in each poll."""
 REMEMBERED = 10 * WINDOW
 MAX_SUBSCRIBERS = 100
 
@@ -58,7 +58,7 @@ class RunEvents:
         Raises LimitError.
         """
         if len(self._subscribers) >= MAX_SUBSCRIBERS:
-            raise LimitError(f"this node has {MAX_SUBSCRIBERS} subscribers already")
+            raise LimitError(f"this node already has {MAX_SUBSCRIBERS} subscribers")
         if self._polling is None or self._polling.done():
             self._since_us = self._polled_us = self._services.clock.now_us()
             self._polling = asyncio.get_running_loop().create_task(self._poll())

@@ -75,9 +75,9 @@ _RULES = (
         "--per-hour",
         metavar="N",
         type=int,
-        help=f"Most messages per hour {default_help(NotifyAction, 'per_hour')}.",
+        help=f"Maximum messages per hour {default_help(NotifyAction, 'per_hour')}.",
     ),
-    click.option("--quiet-hours", metavar="FROM-TO", help="No messages then: 22:00-07:00."),
+    click.option("--quiet-hours", metavar="FROM-TO", help="Quiet hours, such as 22:00-07:00."),
     click.option(
         "--tz", metavar="ZONE", help="Time zone of the quiet hours and of times in messages."
     ),

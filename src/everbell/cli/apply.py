@@ -303,7 +303,7 @@ def _yaml(text: str, file: str) -> Any:
 def export(project: str | None, owner: str | None, form: str | None, *, crontab: bool) -> None:
     """Write jobs to stdout, in a file that `everbell apply` reads."""
     if crontab and form:
-        raise UsageError("--crontab and --format contradict each other")
+        raise UsageError("--crontab and --format can't be combined")
     from everbell.services.exports import without_defaults
     from everbell.shapes.job import JobIn
 

@@ -151,7 +151,7 @@ def common_options() -> list[click.Option]:
             metavar="FORMAT",
             help=f"Output format: {', '.join(OUTPUTS)}.",
         ),
-        CommonOption(["--json"], is_flag=True, help="Same as -o json: the unchanged API answer."),
+        CommonOption(["--json"], is_flag=True, help="Same as -o json: the raw API response."),
         CommonOption(["-q", "--quiet"], is_flag=True, help="Print only ids."),
         CommonOption(["--no-color"], is_flag=True, help="No colors (same as NO_COLOR=1)."),
     ]
@@ -312,7 +312,7 @@ class LazyGroup(click.Group):
 
 
 def _is_close_match(word: str, command: str) -> bool:
-    """Return whether a word is a command without its end, or with one typo."""
+    """Return whether a word is a prefix of a command, or one typo away from it."""
     length = len(word) + len(command)
     same = round(difflib.SequenceMatcher(None, word, command).ratio() * length / 2)
     return command.startswith(f"{word}-") or same >= max(len(word), len(command)) - 1

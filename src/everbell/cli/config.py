@@ -158,7 +158,7 @@ def path() -> None:
 
 @click.command(cls=Command)
 @click.argument("directory", required=False)
-@click.option("--new", is_flag=True, help="Create an empty database although one was lost.")
+@click.option("--new", is_flag=True, help="Replace a lost database with an empty one.")
 def init(directory: str | None, *, new: bool) -> None:
     """Set up a directory: configuration, secrets, database and an admin key.
 

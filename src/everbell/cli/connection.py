@@ -1,4 +1,4 @@
-"""Connects a command to a server, and finds what people name."""
+"""Connects a command to a server, and looks up records by name."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def connect(
 
     ``--server`` or EVERBELL_SERVER names a server. Otherwise it is the database of this directory;
     ``create`` makes it unless this directory had one before. With ``reads``, for commands that
-    change nothing, a running node answers if there is one: that is faster than to open the
+    change nothing, a running node answers if there is one: that is faster than opening the
     database. Following a run ends after ``timeout`` seconds. Raises ConfigError, UsageError.
     """
     from everbell.cli.api import open_api  # loads client and settings, which --help can do without

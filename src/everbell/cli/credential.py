@@ -55,8 +55,8 @@ def credential() -> None:
 @credential.command("init")
 @click.option("--generate", is_flag=True, help="Generate the values that are not given.")
 @click.option("--secret-key", help="Key for hashes and signatures, at least 16 characters.")
-@click.option("--username", help="Name that nodes show each other.")
-@click.option("--password", help="Password that nodes show each other.")
+@click.option("--username", help="User name for authentication between nodes.")
+@click.option("--password", help="Password for authentication between nodes.")
 @click.option("--force", is_flag=True, help="Replace the secrets; the old file is kept.")
 @yes_option
 def init(
@@ -261,10 +261,10 @@ def set_secret(
 ) -> None:
     """Store a secret, or replace its value.
 
-    The value is read from stdin, a file or a prompt. A line end after it is removed.
+    The value is read from stdin, a file or a prompt. A trailing newline is removed.
     """
     if hosts and any_host:
-        raise UsageError("--host and --any-host contradict each other")
+        raise UsageError("--host and --any-host can't be combined")
     body: dict[str, Any] = {"value": _value(file)}
     if hosts or any_host:
         body["hosts"] = list(hosts)

@@ -1,4 +1,4 @@
-"""``everbell doctor``: finds problems, also future ones, and says how to fix them."""
+"""``everbell doctor``: finds current and upcoming problems, and says how to fix them."""
 
 from __future__ import annotations
 

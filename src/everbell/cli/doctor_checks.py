@@ -211,7 +211,7 @@ def processes(settings: Settings, alive: Sequence[Node]) -> Iterable[Finding]:
 
     workers = [node for node in alive if "worker" in node.roles and commands_user(node.labels)]
     found = {node.name: node.labels for node in workers}
-    # Without a node, what a node would do that is started here.
+    # If no node is running, check what one started here would do.
     for name, labels in (found or {"": user_labels(settings)}).items():
         user = commands_user(labels)
         where = f" on node {name}" if len(found) > 1 else ""

@@ -30,7 +30,7 @@ COLUMNS: list[Column] = [
 
 def _options(function: Any) -> Any:
     options = (
-        click.option("--reason", default="", help="Why; shown with the hold."),
+        click.option("--reason", default="", help="Reason, shown with the hold."),
         click.option("--until", type=TIME, help="Release it automatically: 18:00, 2h."),
         click.option(
             "--then",
@@ -88,7 +88,7 @@ def list_() -> None:
 
 
 def _shown(answer: dict[str, Any]) -> dict[str, Any]:
-    """Say in tables that a hold of everything has no single target, whose id would be 0."""
+    """Say in tables that a global hold has no single target, whose id would be 0."""
     if state().form not in {"table", "csv"}:
         return answer
     data = answer["data"]
@@ -120,5 +120,5 @@ def release(hold_id: str, missed: str) -> None:
         for other in api.call("holds_list")["data"]:
             if (other["scope"], other["target_id"]) in targets:
                 what = "everything" if other["scope"] == "all" else "the project"
-                say(f"hold {other['id']} still pauses {what}; its release decides on missed runs")
+                say(f"hold {other['id']} still pauses {what}; releasing it settles the missed runs")
                 return

@@ -36,7 +36,7 @@ from everbell.domain.machines import ALONE, commands_user, is_isolated
 from everbell.telemetry.clock import SystemClock
 
 BATCH_SIZE = 500
-"""How many jobs of Scheduler0 are sent in one request."""
+"""How many Scheduler0 jobs are sent in one request."""
 
 
 @click.group("import", cls=LazyGroup)
@@ -133,11 +133,13 @@ def crontab(
     if table:
         _show_jobs(answer, bodies)
         if answer["data"]["applied"] and answer["data"]["added"]:
-            say("next: remove the imported lines from the crontab (`crontab -e`), or both run them")
+            say(
+                "next: remove the imported lines from the crontab (`crontab -e`), or they run twice"
+            )
             if any(entry.env.get("MAILTO") for found in read for entry in found.entries):
                 note("MAILTO has no effect; to get mail, see `everbell alert create --help`")
             if not no_notes:
-                say(f"`everbell import crontab {file} --dry-run` lists the differences to cron")
+                say(f"`everbell import crontab {file} --dry-run` lists the differences from cron")
     else:
         findings = [_finding(found, one) for found in read for one in found.findings]
         data = {**answer["data"], "findings": findings, "jobs": bodies, "skipped": skipped}
@@ -148,7 +150,7 @@ def crontab(
 @import_.command("keiji")
 @click.argument("database", required=False)
 @project_option
-@click.option("--tz", help="Time zone of the schedules (default: that of keiji's settings).")
+@click.option("--tz", help="Time zone of the schedules (default: from keiji's settings).")
 @click.option("--dry-run", is_flag=True, help="Only show what would be imported.")
 def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run: bool) -> None:
     """Import the tasks of keiji. DATABASE is its file or URL (default: as in its settings).
@@ -182,7 +184,7 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
             note(f"`{task['name']}` failed in keiji, so its job is disabled")
     _show_jobs(answer, bodies)
     if answer["data"]["applied"] and answer["data"]["added"]:
-        say("next: stop keiji's scheduler, or both run them; `bus.enabled` replaces its bus")
+        say("next: stop keiji's scheduler, or they run twice; `bus.enabled` replaces its bus")
 
 
 @import_.command("scheduler0")
@@ -199,7 +201,7 @@ def scheduler0(directory: str, tz: str | None, *, dry_run: bool) -> None:
     found = [file for pattern in importer.FILES for file in sorted(Path(directory).glob(pattern))]
     if not found:
         hint = "name the directory with `config.yml`; the database is `db.db` in a directory below"
-        raise UsageError(f"{directory} has no database of Scheduler0", hint=hint)
+        raise UsageError(f"{directory} has no Scheduler0 database", hint=hint)
     projects, rows, credentials = [_rows(str(found[0]), query) for query in importer.QUERIES]
     if any("callback_url" not in row for row in rows):
         message = f"{found[0]} is from a version of Scheduler0 that can't be imported"
@@ -217,7 +219,7 @@ def scheduler0(directory: str, tz: str | None, *, dry_run: bool) -> None:
     if keys:
         say(f"{count(keys, 'API key')} added, with the scopes read, run and write")
     if total["applied"] and total["added"]:
-        say("next: stop Scheduler0, or both run the jobs")
+        say("next: stop Scheduler0, or the jobs run twice")
 
 
 def _make_projects(

@@ -130,7 +130,7 @@ def _status(job: dict[str, Any]) -> dict[str, Any]:
 
 
 def _without_next(job: dict[str, Any]) -> dict[str, Any]:
-    """Return a job for people: a parked one has no next run, even if its schedule has."""
+    """Return a job for display: a parked one has no next run, whatever its schedule says."""
     return {**job, "next_run": None} if job.get("parked") or job.get("quarantined") else {**job}
 
 
@@ -182,7 +182,7 @@ def _call(operation: str, key: str, project: str | None, verb: str) -> None:
 @job_argument
 @project_option
 def enable(key: str, project: str | None) -> None:
-    """Enable a job: it runs by its schedule again, from now on."""
+    """Enable a job: it runs on schedule again, starting now."""
     _call("jobs_enable", key, project, "enabled")
 
 
@@ -190,7 +190,7 @@ def enable(key: str, project: str | None) -> None:
 @job_argument
 @project_option
 def disable(key: str, project: str | None) -> None:
-    """Disable a job: it doesn't run by its schedule until it is enabled."""
+    """Disable a job: it doesn't run on schedule until it is enabled."""
     _call("jobs_disable", key, project, "disabled")
 
 
@@ -219,7 +219,7 @@ def delete(key: str, project: str | None, *, yes: bool) -> None:
 @job.command("run")
 @job_argument
 @project_option
-@click.option("--reason", default="", help="Why; stored with the run.")
+@click.option("--reason", default="", help="Reason, stored with the run.")
 @click.option("--data", metavar="JSON", help="Use this data instead of the job's. @FILE reads it.")
 @click.option(
     "--arg",
@@ -323,7 +323,7 @@ def import_(file: Any, project: str | None) -> None:
 # --- single slots --------------------------------------------------------------------------------
 
 _slot = click.option("--slot", metavar="TIME", help="Scheduled time to skip (default: the next).")
-_reason = click.option("--reason", default="", help="Why; stored with the skipped run.")
+_reason = click.option("--reason", default="", help="Reason, stored with the skipped run.")
 
 
 @job.command("skip-next")

@@ -45,7 +45,7 @@ RULES = (
         "--exclude",
         metavar="WHEN",
         multiple=True,
-        help="Don't run then: 2026-12-25, --12-24..--01-06, sat,sun 22:00-06:00. Repeatable.",
+        help="Excluded times: 2026-12-25, --12-24..--01-06, sat,sun 22:00-06:00. Repeatable.",
     ),
     click.option(
         "--dst-gap",
@@ -74,8 +74,8 @@ _SCHEDULE = (
     click.option("--times", metavar="LIST", help="Every day at these times: 02:00,14:30:15."),
     click.option("--interval", metavar="SPAN", help="Interval as MM:SS or HH:MM:SS."),
     click.option("--override", metavar="TEXT", help="Replaces the schedule until it is removed."),
-    click.option("--override-times", metavar="LIST", help="The same, as times of day."),
-    click.option("--override-interval", metavar="SPAN", help="The same, as MM:SS or HH:MM:SS."),
+    click.option("--override-times", metavar="LIST", help="Override as times of day."),
+    click.option("--override-interval", metavar="SPAN", help="Override as MM:SS or HH:MM:SS."),
     click.option(
         "--tz",
         shell_complete=zones,
@@ -83,9 +83,9 @@ _SCHEDULE = (
     ),
     click.option("--start-at", metavar="TIME", help="Don't run before."),
     click.option("--end-at", metavar="TIME", help="Don't run after."),
-    click.option("--anchor-at", metavar="TIME", help="Count intervals from here, not creation."),
-    click.option("--jitter", type=DURATION, help="Delay all runs by a fixed part of this time."),
-    click.option("--once/--repeat", "once", default=None, help="Run only the first time, or all."),
+    click.option("--anchor-at", metavar="TIME", help="Start of intervals (default: creation)."),
+    click.option("--jitter", type=DURATION, help="Shift all runs by a fixed delay up to this."),
+    click.option("--once/--repeat", "once", default=None, help="Run once, or repeatedly."),
     *RULES,
 )
 _ACTION = (
@@ -94,9 +94,9 @@ _ACTION = (
         "--method", metavar="METHOD", help=f"HTTP method {default_help(HttpAction, 'method')}."
     ),
     click.option("--header", "headers", metavar="NAME:VALUE", multiple=True, help="Repeatable."),
-    click.option("--batch", is_flag=True, help="Share a request with runs of the same time."),
+    click.option("--batch", is_flag=True, help="Send simultaneous runs in one request."),
     click.option("--script", metavar="FILE", help="Run this script; - reads it from stdin."),
-    click.option("--interpreter", help="Of the script (default: its #! line, else sh)."),
+    click.option("--interpreter", help="Interpreter (default: the #! line, or sh)."),
     click.option("--queue", metavar="DRIVER", help="Send a message to the queue of this driver."),
     click.option(
         "--external", is_flag=True, help="Another machine runs it and reports with `everbell ping`."
@@ -104,7 +104,7 @@ _ACTION = (
     click.option(
         "--grace",
         type=DURATION,
-        help=f"How late its report may come {default_help(ExternalAction, 'grace_s')}.",
+        help=f"How late its ping may arrive {default_help(ExternalAction, 'grace_s')}.",
     ),
     click.option("--cwd", metavar="DIR", help="Working directory."),
     click.option("--user", metavar="NAME", help="Run as this user; the node must run as root."),
@@ -115,7 +115,7 @@ _POLICIES = (
         "--check", metavar="CMD", help="Run CMD before scheduled runs; exit code 1 skips the run."
     ),
     click.option(
-        "--check-url", metavar="URL", help="The same with an HTTP GET; status 204 skips the run."
+        "--check-url", metavar="URL", help="Check with an HTTP GET; status 204 skips the run."
     ),
     click.option(
         "--then",
@@ -139,7 +139,7 @@ _POLICIES = (
         "--retries",
         metavar="N",
         type=field_type(Retry, "max"),
-        help="How often to retry a failed run.",
+        help="Number of retries after a failure.",
     ),
     click.option("--retry-delay", type=DURATION, help="Wait before the first retry."),
     click.option("--data", metavar="JSON", help="Data for the target; @FILE reads it from FILE."),
@@ -182,7 +182,7 @@ _POLICIES = (
         metavar="LABEL",
         help="Only on this machine (host=NAME or another label); `each`: on every machine.",
     ),
-    click.option("--tag", "tags", multiple=True, help="A word to find the job by. Repeatable."),
+    click.option("--tag", "tags", multiple=True, help="Tag for filtering jobs. Repeatable."),
 )
 
 
@@ -290,7 +290,7 @@ def edit(
     for flag in ("schedule", "override", "exclude", "check", "then", "limit"):
         field = "limits" if flag == "limit" else flag
         if given[f"no_{flag}"] and field in body:
-            raise UsageError(f"--no-{flag} and --{flag} contradict each other")
+            raise UsageError(f"--no-{flag} and --{flag} can't be combined")
         if given[f"no_{flag}"]:
             body[field] = None
     if given["new_ping_url"]:
@@ -374,7 +374,7 @@ def job_body(
 
 def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
     if command is not None and url is not None:
-        raise UsageError("--check and --check-url contradict each other", hint="use one of them")
+        raise UsageError("--check and --check-url can't be combined", hint="use one of them")
     if url is not None:
         return {"kind": "http", "url": url, "method": "GET"}
     if command is None:
@@ -416,7 +416,7 @@ def _schedule_text(given: dict[str, Any], names: tuple[str, ...]) -> str | None:
         return None
     if len(named) > 1:
         options = " and ".join(f"--{name.replace('_', '-')}" for name in named)
-        raise UsageError(f"{options} contradict each other", hint="use one of them")
+        raise UsageError(f"{options} can't be combined", hint="use one of them")
     value, kind = str(given[named[0]]), named[0].split("_")[-1]
     if kind == "cron" and re.fullmatch(r"[\d*/,-]+", value.strip()):
         hint = 'put the expression in quotes, or the shell splits it: --cron "0 2 * * *"'
@@ -445,7 +445,7 @@ def _action(given: dict[str, Any], argv: tuple[str, ...], *, partial: bool) -> d
     kinds = [f"--{name}" for name in _KINDS if given.get(name)]
     kinds += ["a command"] if argv else []
     if len(kinds) > 1:
-        raise UsageError(f"{' and '.join(kinds)} contradict each other", hint="use one of them")
+        raise UsageError(f"{' and '.join(kinds)} can't be combined", hint="use one of them")
     settings: dict[str, Any] = {
         "headers": read_pairs("--header", given.get("headers"), ":"),
         "method": str(given.get("method") or "").upper(),

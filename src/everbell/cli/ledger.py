@@ -197,7 +197,7 @@ def _open_file(file: Path) -> Api:
 
     at = state()
     if at.server:
-        raise UsageError("--database and --server contradict each other", hint="use one of them")
+        raise UsageError("--database and --server can't be combined", hint="use one of them")
     settings = at.load(notes=False).settings
     api = Api(in_process(open_backup_api(file, settings)))
     click.get_current_context().call_on_close(api.close)
@@ -223,7 +223,7 @@ _OUTCOMES = {"late": "runs late", "catch_up": "caught up", "again": "runs again"
 @click.option("--zone", "--tz", help="Time zone of these times (default: the job's, else UTC).")
 @click.option("--job", "job_key", metavar="JOB", help="Only this job.")
 @project_option
-@click.option("--takes", type=DURATION, default="0s", help="How long each run lasts (0s).")
+@click.option("--takes", type=DURATION, default="0s", help="How long each run lasts (default: 0s).")
 def simulate(
     down: tuple[str, ...], job_key: str | None, project: str | None, takes: float, **given: Any
 ) -> None:
@@ -288,7 +288,7 @@ BACKFILL: list[Column] = [
     "--max", "most", metavar="N", **count_option(BACKFILL_RUNS), help="Maximum number of runs."
 )
 @click.option("--dry-run", is_flag=True, help="Only list what would run.")
-@click.option("--reason", default="", help="Why; stored with the runs.")
+@click.option("--reason", default="", help="Reason, stored with the runs.")
 @yes_option
 def backfill(
     key: str,

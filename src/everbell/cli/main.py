@@ -72,7 +72,7 @@ COMMANDS = {
     ),
     "alert": ("everbell.cli.alert:alert", "Send mail or requests when jobs fail or recover."),
     "hold": ("everbell.cli.hold:hold", "Pause jobs, and release them."),
-    "import": ("everbell.cli.import_:import_", "Import crontabs, or the tasks of keiji."),
+    "import": ("everbell.cli.import_:import_", "Import jobs from cron, keiji or Scheduler0."),
     "apply": ("everbell.cli.apply:apply", "Create, change and remove jobs to match a file."),
     "export": ("everbell.cli.apply:export", "Write jobs to a file or a crontab."),
     "verify": ("everbell.cli.ledger:verify", "Check that every scheduled run is accounted for."),
@@ -91,7 +91,7 @@ COMMANDS = {
     "doctor": ("everbell.cli.doctor:doctor", "Find problems, and how to fix them."),
     "backup": ("everbell.cli.backup:backup", "Back up the database while nodes are running."),
     "restore": ("everbell.cli.backup:restore", "Replace the database with a backup."),
-    "migrate": ("everbell.cli.migrate:migrate", "Move everything from SQLite to PostgreSQL."),
+    "migrate": ("everbell.cli.migrate:migrate", "Move everything to another database."),
     "completion": ("everbell.cli.main:completion", "Print a shell completion script."),
     "version": ("everbell.cli.main:version", "Print the version."),
     # Not listed: what users of other programs type.
@@ -196,7 +196,7 @@ def run(args: Sequence[str] | None = None, at: State | None = None) -> int:
 
 
 def _show_other_error(error: Exception) -> int:
-    """Print an error of the client or the operating system; of a bug, keep the trace in a file."""
+    """Print an error of the client or the operating system; for a bug, save the traceback."""
     from everbell.client.errors import ApiError, ClientError
 
     if isinstance(error, ApiError):

@@ -44,7 +44,7 @@ CARET_BEFORE, CARET_WIDTH = 40, 100
 
 
 class UsageError(UserError):
-    """An option is missing, or two options contradict each other."""
+    """An option is missing, or two options conflict."""
 
     code = "usage"
 
@@ -199,7 +199,7 @@ def _about_field(one: FieldError) -> str:
 
 
 def pointed(text: str, position: int) -> list[str]:
-    """Return the text and a caret below the position; of a long text only what is near it."""
+    """Return the text and a caret below the position; a long text is shortened."""
     start = max(0, position - CARET_BEFORE)
     stop = start + CARET_WIDTH
     # A tab or a line break would move the caret away from its target.
@@ -208,12 +208,12 @@ def pointed(text: str, position: int) -> list[str]:
     return [head + shown + tail, " " * (len(head) + position - start) + "^"]
 
 
-_API_LIST = re.compile(r"list what there is: GET /(\w+)")
+_API_LIST = re.compile(r"list them with GET /(\w+)")
 
 
 def _list_command(nouns: str) -> str:
     """Return the command that lists what the API's hint names by its address."""
-    return f"`everbell {nouns.removesuffix('s')} list` shows what is there"
+    return f"`everbell {nouns.removesuffix('s')} list` shows them"
 
 
 def keep_trace(error: BaseException) -> None:

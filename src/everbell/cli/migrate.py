@@ -141,7 +141,7 @@ async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:
         "secrets": _secrets(loaded, found.secret_check),
         "tables": [{"name": name, "rows": rows} for name, rows in found.rows.items()],
         "obstacle": obstacle.message if obstacle is not None else None,
-        "next": obstacle.hint if obstacle is not None else "run the same without --plan",
+        "next": obstacle.hint if obstacle is not None else "run it again without --plan",
     }
     print_record({"data": shown}, COLUMNS)
     return EXIT_OK if obstacle is None else EXIT_CONFLICT
@@ -183,7 +183,7 @@ def _show_next(loaded: Loaded, found: Source, done: Moved) -> None:
     if "://" not in target:
         say("next: on each machine, everbell stop")
     elif loaded.settings.cluster.members:
-        say(f"next: on each machine, everbell stop; replace [cluster] by {setting_for(target)}")
+        say(f"next: on each machine, everbell stop; replace [cluster] with {setting_for(target)}")
     else:
         say(f"next: {setting_for(target)}")
     say("      everbell start; then everbell verify. Every machine needs the same .everbell file")

@@ -68,7 +68,7 @@ def list_() -> None:
 
 @node.command("drain")
 @click.argument("name")
-@click.option("--reason", default="", help="Why; shown with the node.")
+@click.option("--reason", default="", help="Reason, shown with the node.")
 def drain(name: str, reason: str) -> None:
     """Start no new runs on a node, even after a restart. Active runs continue."""
     drained = connect(state()).call("nodes_drain", name, body={"reason": reason})["data"]
@@ -112,7 +112,7 @@ def join(members: tuple[str, ...], address: str) -> int:
             message = f"the jobs in {file} would no longer run"
             raise ConfigError(message, hint="use another directory, or move the file away")
         say(f"wrote {write_cluster(path or home / 'everbell.toml', everyone, address)}")
-        say(f"add {address} to cluster.members on the other machines; they need no restart")
+        say(f"add {address} to cluster.members on the other machines; no restart is needed")
     return serve(loaded)
 
 

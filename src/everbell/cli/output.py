@@ -218,7 +218,7 @@ def local_time(text: str, zone: str | None) -> str:
 
 
 def short_time(text: str, zone: str) -> str:
-    """Return an ISO time for a sentence: of today only the time of day."""
+    """Return an ISO time for a sentence, without the date if it is today."""
     return local_time(text, zone).removeprefix(f"{_now(zone):%Y-%m-%d} ")
 
 
@@ -229,7 +229,7 @@ def _now(zone: str) -> datetime:
 def _shorten_times(headings: list[str], grid: list[list[str]], zones: list[str]) -> None:
     """Show times in the time zone of their row, without this year and fractions of a second.
 
-    If the zone is the same in all rows, only the heading names it. If all are of today, the date is
+    If the zone is the same in all rows, only the heading names it. If all are today, the date is
     left out.
     """
     for column, heading in enumerate(headings):

@@ -47,7 +47,7 @@ def ping(target: str, command: tuple[str, ...], project: str | None, event: str 
     """
     if command:
         if event:
-            raise UsageError(f"--{event} and a command contradict each other")
+            raise UsageError(f"--{event} and a command can't be combined")
         return _run(target, project, command)
     url = _url(target, project)
     text = sys.stdin.buffer.read()[-MAX_TEXT:] if event == "log" else b""

@@ -236,7 +236,7 @@ def _process(node: dict[str, Any], directory: str) -> Any:
         return None
     try:
         process = psutil.Process(node["pid"])
-        # Another program may have this number now.
+        # The pid may have been reused.
         same = Path(process.cwd()) == Path(directory) and "everbell" in " ".join(process.cmdline())
     except psutil.Error:
         return None

@@ -75,7 +75,7 @@ def job_schema(own: Mapping[str, Any]) -> dict[str, Any]:
     """
     kept = ("name", "description", "timezone", "repeat", "data", "tags")
     return {
-        "description": "A job in the names of other schedulers.",
+        "description": "A job with other schedulers' field names.",
         "type": "object",
         "deprecated": True,
         "properties": {

@@ -70,7 +70,7 @@ def read_state(data: bytes) -> dict[str, Any]:
     except Exception as error:  # noqa: BLE001  (a damaged pickle can raise anything)
         raise NotImported(f"it can't be read: {error!r}") from None
     if not isinstance(state, dict) or "trigger" not in state:
-        raise NotImported("it isn't a job of APScheduler 3")
+        raise NotImported("it isn't an APScheduler 3 job")
     return state
 
 
@@ -85,7 +85,7 @@ def job_body(state: Mapping[str, Any]) -> dict[str, Any]:
     kind = type(trigger).__name__
     if kind not in _SCHEDULES:
         raise NotImported(f"{kind} has no equivalent")
-    # People choose ids, or get random ones; then the name says more.
+    # If the id is random, the name is more descriptive.
     name = state["id"]
     if _RANDOM_ID.fullmatch(name):
         name = f"{state['name']} {name[:8]}"

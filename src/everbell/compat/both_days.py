@@ -9,7 +9,7 @@ WEEKDAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 
 
 class NotImported(ValueError):
-    """Why a job of another scheduler can't become one of Everbell."""
+    """Why a job of another scheduler can't be imported."""
 
 
 class Days(NamedTuple):

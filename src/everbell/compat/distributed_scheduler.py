@@ -64,7 +64,7 @@ def _every(seconds: Any) -> str:
 def _script_action(text: Any) -> dict[str, Any]:
     if not isinstance(text, str):
         raise ValueError("must be a string: the text of the script")  # noqa: TRY004
-    # Its scripts are JavaScript; a script with a `#!` line says itself what runs it.
+    # Its scripts are JavaScript; a script with a `#!` line names its own interpreter.
     return {"kind": "script", "text": text, "interpreter": "" if read_shebang(text) else "node"}
 
 

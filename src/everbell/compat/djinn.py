@@ -41,7 +41,7 @@ class _Parser:
         while end < len(text):
             found = _TOKEN.match(text, end)
             if found is None:
-                self.fail(line, 'a quoted text has no closing "')
+                self.fail(line, 'a string has no closing "')
             if not found[0].isspace() and not found[0].startswith("#"):
                 quoted = None if found[1] is None else re.sub(r"\\(.)", r"\1", found[1])
                 self.tokens.append(_Token(found[0], quoted, line))
@@ -99,7 +99,7 @@ class _Parser:
             if token.text is not None:
                 found.append(token.text)
             elif token.word != ",":
-                self.fail(line, f"`{'.'.join(key)}` takes texts in quotes up to ]")
+                self.fail(line, f"`{'.'.join(key)}` needs quoted strings and a closing ]")
         return found
 
 

@@ -17,7 +17,7 @@ def _addresses(value: Any) -> Any:
 
 SETTINGS = {
     "SCHEDULED_JOBS_EMAIL": Setting(("notifications.to",), read=_addresses),
-    # So it is spelled in pgeu-system's documentation.
+    # This misspelling is in pgeu-system's documentation.
     "SCEDULED_JOBS_EMAIL": Setting(("notifications.to",), read=_addresses),
     "SCHEDULED_JOBS_EMAIL_SENDER": Setting(("notifications.sender",)),
 }

@@ -18,7 +18,7 @@ from everbell.config.schema import Database, Execution, Queues, Redis, Settings
 
 PARTS = ("addr", "name", "username", "password")
 CLUSTER_PORT = 1000
-"""The default port of a node's own rqlite is so much above that of ``cluster.address``."""
+"""The default port of a node's own rqlite is this far above the port of ``cluster.address``."""
 _DRIVER = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 

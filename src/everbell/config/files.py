@@ -96,7 +96,7 @@ def _parse_toml(path: Path, text: str) -> Document:
     except tomllib.TOMLDecodeError as error:
         message = f"{path}: not valid TOML: {error}"
         quotes = 'strings need quotes: host = "127.0.0.1"'
-        twice = "each [section] can be there only once: put all its settings below it"
+        twice = "each [section] can appear only once: put all its settings below it"
         raise ConfigError(message, hint=syntax_hint(error, quotes=quotes, twice=twice)) from error
     except RecursionError as error:
         message = f"{path}: nested too deeply"

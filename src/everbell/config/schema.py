@@ -50,7 +50,7 @@ class Server(Record, frozen=True):
     """Address at which other machines reach the API, such as `https://cron.example.com`; empty =
     `host` and `port`. It is part of the ping URLs of jobs that run elsewhere."""
     max_connections: Positive = 2000
-    """Most simultaneous connections; one credential can use half of them. Also limited to half
+    """Maximum simultaneous connections; one credential can use half of them. Also limited to half
     of the process's file descriptors."""
     header_timeout: Seconds = 10.0
     """Time limit for receiving the headers of a request."""
@@ -66,7 +66,7 @@ class Server(Record, frozen=True):
 
     @property
     def url(self) -> str:
-        """The address of the API for other machines, without a slash at its end."""
+        """The address of the API for other machines, without a trailing slash."""
         is_any = self.host in {"", "0.0.0.0", "::"}  # noqa: S104 - compared, not bound
         host = socket.gethostname() if is_any else self.host
         host = f"[{host}]" if ":" in host else host
@@ -99,7 +99,7 @@ class Database(Record, frozen=True):
     password: str = ""
     """PostgreSQL: password of the user."""
     connections: Positive = 8
-    """PostgreSQL: most connections of this node."""
+    """PostgreSQL: maximum connections per node."""
     tls: DatabaseTls = DatabaseTls()
     synchronous: Literal["full", "normal"] = "full"
     """SQLite: `full` survives a power failure, `normal` only a crash of the process."""
@@ -131,7 +131,7 @@ class Cluster(Record, frozen=True):
     directory: str = "cluster"
     """Directory of the replicated database."""
     program: str = "rqlited"
-    """Program of rqlite: a name on the PATH, or a path."""
+    """The rqlite executable: a name on the PATH, or a path."""
     apply_timeout: Seconds = 2.0
     """Time limit for replicating a change."""
     connect_timeout: Seconds = 30.0
@@ -218,7 +218,7 @@ class Queues(Record, frozen=True):
     kind: Literal["stream", "list"] = "stream"
     """Redis type of the queues; consumers read a `list` from the right."""
     max_length: Count = 1_000_000
-    """Most messages in a queue; if it is full, runs fail. 0 = no limit."""
+    """Maximum messages in a queue; if it is full, runs fail. 0 = no limit."""
 
 
 class Crypto(Record, frozen=True):
@@ -232,7 +232,7 @@ class Engine(Record, frozen=True):
     """Planning and starting runs."""
 
     batch_size: Positive = 1000
-    """Most due jobs handled in one pass."""
+    """Maximum due jobs handled in one pass."""
     look_ahead: Annotated[float, Meta(gt=0, le=NOTICE_US / 1e6, extra={DURATION: True})] = 0.5
     """How long before its planned time a node claims a run; at most the default."""
     poll: Seconds = 1.0
@@ -240,17 +240,17 @@ class Engine(Record, frozen=True):
     misfire_grace: SecondsOrNone = 1.0
     """How late a run may start before the misfire policy of its job applies."""
     max_workers: Positive = 100
-    """Most commands, scripts and Python functions at the same time on this node."""
+    """Maximum commands, scripts and Python functions at the same time on this node."""
     max_project_runs: Count = 0
-    """Most runs of one project at the same time on this node; 0 = no limit."""
+    """Maximum runs of one project at the same time on this node; 0 = no limit."""
     max_project_output: NotNegative = 1024.0
-    """Most output in MiB that this node stores per project and day; 0 = no limit."""
+    """Maximum output in MiB that this node stores per project and day; 0 = no limit."""
     max_queue: Positive = 10000
-    """Most claimed runs that wait for a worker on this node."""
+    """Maximum claimed runs that wait for a worker on this node."""
     history_days: Amount = 30.0
     """Days after which finished runs are deleted."""
     max_crashes: Positive = 3
-    """After how many crashes of its node a run is given up as `lost`."""
+    """Number of node crashes after which a run is marked `lost`."""
 
 
 class Execution(Record, frozen=True):
@@ -274,7 +274,7 @@ class Execution(Record, frozen=True):
     shutdown_grace: Seconds = 30.0
     """Time that running jobs have to finish when the node shuts down."""
     output_bytes: Positive = 1_048_576
-    """Most output in bytes stored per attempt: half from its start, half from its end."""
+    """Maximum output in bytes stored per attempt: half from its start, half from its end."""
     interpreters: dict[str, str] = msgspec.field(
         default_factory=lambda: {"sh": "sh", "bash": "bash", "python": "python3", "node": "node"}
     )
@@ -289,7 +289,7 @@ class Python(Record, frozen=True):
     allow: tuple[str, ...] = ()
     """Modules whose functions jobs can call, besides those that an application registers."""
     threads: Positive = 100
-    """Most synchronous functions at the same time; each uses a thread."""
+    """Maximum synchronous functions at the same time; each uses a thread."""
     result_bytes: Positive = 65_536
     """Largest result of a function that is stored, in bytes of JSON."""
 
@@ -304,9 +304,9 @@ class Callbacks(Record, frozen=True):
     payload_max_mb: Amount = 2.0
     """Largest request body in MiB."""
     max_connections: Positive = 1000
-    """Most callbacks at the same time on this node."""
+    """Maximum callbacks at the same time on this node."""
     batch_max: Positive = 100
-    """Most runs in one request, for jobs with `batch`."""
+    """Maximum runs in one request, for jobs with `batch`."""
     batch_window: Annotated[float, Meta(ge=0, le=10)] = 0.01
     """How many seconds a run of a job with `batch` waits for others."""
     breaker_failures: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
@@ -314,9 +314,9 @@ class Callbacks(Record, frozen=True):
     breaker_open: Seconds = 30.0
     """How long requests to a failing destination pause before one tries it again."""
     rate: NotNegative = 0.0
-    """Most requests per second to one destination; 0 = no limit."""
+    """Maximum requests per second to one destination; 0 = no limit."""
     burst: Positive = 10
-    """Most requests to a destination in one burst."""
+    """Maximum requests to a destination in one burst."""
 
 
 class Api(Record, frozen=True):
@@ -325,32 +325,32 @@ class Api(Record, frozen=True):
     max_body: Positive = 8_388_608
     """Largest request body in bytes."""
     max_batch: Positive = 1000
-    """Most jobs in one request."""
+    """Maximum jobs in one request."""
     max_headers: Positive = 65_536
     """Largest size in bytes of the URL and all headers of a request."""
     body_timeout: Seconds = 30.0
     """Time limit for receiving the body of a request."""
     max_page: Positive = 200
-    """Most items on one page of a list."""
+    """Maximum items on one page of a list."""
     max_jobs: Positive = 1_000_000
-    """Most jobs in one project."""
+    """Maximum jobs in one project."""
     max_project_definitions: NotNegative = 1024.0
-    """Most new and changed jobs, in MiB, that the credentials of one project can store per day;
+    """Maximum new and changed jobs, in MiB, that the credentials of one project can store per day;
     0 = no limit."""
     rate_limit: NotNegative = 1000.0
-    """Most requests per second of one credential; 0 = no limit."""
+    """Maximum requests per second of one credential; 0 = no limit."""
     rate_burst: Positive = 5000
-    """Most requests of one credential in one burst."""
+    """Maximum requests of one credential in one burst."""
     audit_days: Amount = 365.0
     """Days after which entries of the audit log are deleted."""
     max_failures: Annotated[int, Meta(ge=0, le=1_000_000)] = 60
-    """Most failed logins per minute from one address; 0 = no limit."""
+    """Maximum failed logins per minute from one address; 0 = no limit."""
     max_followers: Positive = 1000
-    """Most clients that follow output at the same time; one credential can use half of them."""
+    """Maximum clients that follow output at the same time; one credential can use half of them."""
 
 
 class Bus(Record, frozen=True):
-    """Commands over TCP, also those of keiji."""
+    """Commands over TCP, including keiji's."""
 
     enabled: bool = False
     """Whether this node accepts commands over TCP."""
@@ -376,7 +376,7 @@ class Smtp(Record, frozen=True):
 
 
 class Notifications(Record, frozen=True):
-    """Messages to people, which alerts send."""
+    """Notifications that alerts send."""
 
     to: tuple[Annotated[str, Meta(pattern=r"^[^@\s<>,;]+@[A-Za-z0-9.-]+$")], ...] = ()
     """Addresses that get mail about the jobs of the default project. The node creates the alert
@@ -442,7 +442,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def open_files(self) -> int:
-        """Most files that the node opens at the same time, without connections of API clients.
+        """Maximum files that the node opens at the same time, without connections of API clients.
 
         A process needs three pipes and one more descriptor, a callback one connection.
         """

@@ -21,7 +21,7 @@ from everbell.domain.secrets import derive_cluster_secret
 
 FILE_NAME = ".everbell"
 MIN_KEY_LENGTH = 16
-_HINT = "create them with `everbell init`, or only them with `everbell credential init --generate`"
+_HINT = "create them with `everbell init`, or separately with `everbell credential init --generate`"
 _LOST_HINT = "restore it from a backup: the existing database can't be used with new secrets"
 
 

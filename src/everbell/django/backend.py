@@ -57,7 +57,7 @@ if TYPE_CHECKING:  # web processes import this module, but seldom need all of Ev
 
 PAGE = 1000
 TRACE_CHARS = 20_000
-"""Most of a traceback that is kept; its end says what happened."""
+"""Maximum length of a stored traceback; its end says what happened."""
 _ERRORS = {
     "timed_out": "builtins.TimeoutError",
     "cancelled": "concurrent.futures.CancelledError",

@@ -49,7 +49,7 @@ def run_command(name: str, *args: str) -> None:
 
 
 def _may_run(name: str) -> bool:
-    """Return whether a command has work to do, also if it can't say."""
+    """Return whether a command has work to do, even if it can't say."""
     declared = getattr(load_command_class(get_commands()[name], name), "ScheduledJob", None)
     should_run = getattr(declared, "should_run", None)
     if should_run is None:
@@ -130,7 +130,7 @@ def with_connections(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def as_check(function: Callable[..., Any]) -> Callable[..., bool]:
-    """Return a check that can use the database; of a queryset, it reads only the first row."""
+    """Return a check that can use the database; for a queryset, it reads only the first row."""
 
     @functools.wraps(function)
     def check(**kwargs: Any) -> bool:

@@ -100,7 +100,7 @@ def held_by(client: Client, job: Job | None = None) -> list[Hold]:
 
 
 def can_release(hold: Hold) -> bool:
-    """Return whether this project can end a hold. One of everything may protect other projects."""
+    """Return whether this project can end a hold. A global hold may protect other projects."""
     return hold.scope != "all" or conf.named().project == "default"
 
 

@@ -27,7 +27,7 @@ from everbell.domain.job import Record
 from everbell.domain.machines import LABEL
 
 WORKERS = 8
-"""Most jobs at the same time. Each command starts a process that loads the whole project."""
+"""Maximum jobs at the same time. Each command starts a process that loads the whole project."""
 _POSTGRES_OPTIONS = (
     "passfile", "service", "sslcert", "sslcrl", "sslkey", "sslmode", "sslpassword", "sslrootcert",
 )  # fmt: skip

@@ -89,7 +89,7 @@ class AppFilter(admin.SimpleListFilter):
 
 
 def is_failing(job: Job) -> bool:
-    """Return whether a job needs a look: its last run failed, or it was stopped."""
+    """Return whether a job needs attention: its last run failed, or it was stopped."""
     return bool(job.record.failures or job.record.parked or job.record.quarantined)
 
 

@@ -128,7 +128,7 @@ class ShownRun(NamedTuple):
 
     @property
     def is_failed(self) -> bool:
-        """Whether it needs a look."""
+        """Whether it needs attention."""
         return self.run.state in FAILED
 
     @property
@@ -251,7 +251,7 @@ class JobPages(admin.ModelAdmin):
 
     @with_client
     def release_view(self, request: HttpRequest) -> HttpResponse:
-        """Release the jobs in the query, or all; the user decides about missed runs."""
+        """Release the jobs in the query, or all; the user decides on missed runs."""
         self._require(self.has_hold_permission(request))
         client, jobs = request.everbell, self._chosen(request)
         missed = request.POST.get("missed")

@@ -22,7 +22,7 @@ from everbell.domain.errors import EverbellError, NotFoundError, UserError
 from everbell.domain.job import US, Job
 from everbell.domain.run import NewRun, RunKey
 from everbell.integrations.app import Everbell
-from everbell.integrations.sync import synchronise
+from everbell.integrations.sync import synchronize
 from everbell.ports.store import RunFilter
 from everbell.services import jobs, runs
 
@@ -84,7 +84,7 @@ class Forwarder:
         return max(min(run_loop.room(), run_loop.inflight.ready.room().free[1]), 0)
 
     def _forward(self, free: int) -> int:
-        """Pass on what is due, and return how many requests that were."""
+        """Pass on what is due, and return the number of requests."""
         using = router.db_for_write(RequestedRun)
         table, features = RequestedRun.objects.using(using), connections[using].features
         now_us = round(timezone.now().timestamp() * US)
@@ -168,7 +168,7 @@ class Forwarder:
         async with self._adding:
             if name not in self._tasks:
                 drafts = {name: job_of(request.input)}
-                await synchronise(
+                await synchronize(
                     services, names.task_app, names.project, drafts, retire=lambda _: False
                 )
                 job = await jobs.find(services, self._app.actor, name, names.project)

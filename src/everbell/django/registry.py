@@ -128,7 +128,7 @@ class ProjectJobs(Everbell):
                     message = f"it should start {one.job!r}, which is not a scheduled job"
                     self._drop_follower(name, one.job, message, close_to(one.job, self.jobs))
         while cycle := find_cycle({name: self._followers(name) for name in self.jobs}):
-            message = f"the jobs start each other without an end: {' > '.join([*cycle, cycle[0]])}"
+            message = f"the jobs start each other in a cycle: {' > '.join([*cycle, cycle[0]])}"
             self._drop_follower(cycle[-1], cycle[0], message, "use a schedule to repeat a job")
 
     def _followers(self, name: str) -> list[str]:

@@ -77,7 +77,7 @@ def action_problems(action: Action, *, check: bool = False) -> Iterator[FieldPro
     ``check``: the action is a job's check.
     """
     if check and isinstance(action, QueueAction | ExternalAction | NotifyAction):
-        hint = "use http, command, script or python: they answer"
+        hint = "use http, command, script or python, which return a result"
         yield FieldProblem("/action/kind", "can't be used in a check", hint=hint)
     if isinstance(action, HttpAction):
         if check and action.batch:
@@ -234,7 +234,7 @@ def _python(action: PythonAction) -> Iterator[FieldProblem]:
     module, colon, name = action.function.partition(":")
     if not (module and colon and name and action.function.isprintable()):
         hint = "module:function, such as shop.reports:daily"
-        yield FieldProblem("/action/function", "is not a function's name", hint=hint)
+        yield FieldProblem("/action/function", "is not a function name", hint=hint)
     for field in ("function", "app", "retired"):
         if len(getattr(action, field)) > MAX_NAME:
             yield FieldProblem(f"/action/{field}", "is too long", hint=f"at most {MAX_NAME}")

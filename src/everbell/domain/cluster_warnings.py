@@ -32,11 +32,11 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
             text = f"this node is made for schema {node.schema}, node {other.name} for"
             warnings.setdefault("schema", f"{text} {other.schema}: upgrade this one")
         if other.name == node.name and _were_both_up(node, other):
-            text = f"another living process ({other.host}, pid {other.pid}) has the name"
+            text = f"another live process ({other.host}, pid {other.pid}) has the name"
             warnings.setdefault("name", f"{text} {node.name!r} too: give each its own node.name")
     for role, lacking in _WITHOUT_ROLE.items():
         if role not in roles:
-            warnings["roles"] = f"no living node has the role {role}: {lacking}, see node.roles"
+            warnings["roles"] = f"no live node has the role {role}: {lacking}, see node.roles"
     return warnings
 
 

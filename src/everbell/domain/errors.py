@@ -241,13 +241,13 @@ def no_such(kind: str, key: object) -> NotFoundError:
 
 def job_name_taken(name: str) -> ConflictError:
     """Return the error for two jobs of a project with the same name."""
-    message = f"the project has a job named {name!r} already"
+    message = f"the project already has a job named {name!r}"
     return ConflictError(message, hint="choose another name, or change that job")
 
 
 def project_name_taken(name: str) -> ConflictError:
     """Return the error for two projects with the same name."""
-    message = f"there is a project named {name!r} already"
+    message = f"a project named {name!r} already exists"
     return ConflictError(message, hint="choose another name")
 
 
@@ -263,8 +263,8 @@ def slots_decided(job_id: int) -> StoreConflict:
 
 def credential_taken() -> ConflictError:
     """Return the error for two credentials with the same key."""
-    message = "there is a credential with this API key or uuid already"
-    return ConflictError(message, hint="create it again: keys are drawn at random")
+    message = "a credential with this API key or uuid already exists"
+    return ConflictError(message, hint="create it again: keys are chosen randomly")
 
 
 def credential_changed(credential_id: int) -> StoreConflict:
@@ -287,7 +287,7 @@ def project_in_use() -> ConflictError:
 
 
 def node_alive(name: str, node_id: str) -> ConflictError:
-    """Return the error for removing a living node."""
+    """Return the error for removing a live node."""
     message = f"node {name} ({node_id}) is alive"
     return ConflictError(message, hint="stop it first: `everbell stop` on its machine")
 

@@ -27,7 +27,9 @@ class Rule:
 
 def duration(**bounds: float) -> Rule:
     """Declare a duration in seconds, which can also be a text such as ``5m``."""
-    return Rule("Seconds, or a text such as 5m or 1h30m", {"format": "everbell-duration"}, **bounds)
+    return Rule(
+        "Seconds, or a string such as 5m or 1h30m", {"format": "everbell-duration"}, **bounds
+    )
 
 
 class Count(NamedTuple):
@@ -55,15 +57,15 @@ MAX_NAME = 200
 MAX_SCHEDULE = 1000
 
 NAME = Rule(
-    "Printable, no space at either end, and not like an id",
+    "Printable, no surrounding spaces, and not like an id",
     {"format": "everbell-name"},
     min_length=1,
     max_length=MAX_NAME,
 )
-LABEL = Rule("Printable, no space at either end", {"format": "everbell-name"}, max_length=MAX_NAME)
+LABEL = Rule("Printable, no surrounding spaces", {"format": "everbell-name"}, max_length=MAX_NAME)
 TEXT = Rule(schema={"format": "everbell-text"}, max_length=4000)
 API_KEY = Rule(
-    "32 to 500 ASCII characters without spaces and colons, drawn at random",
+    "32 to 500 ASCII characters without spaces and colons, chosen randomly",
     pattern="^[!-9;-~]{32,500}$",
 )
 TAG = Rule(schema={"format": "everbell-name"}, min_length=1, max_length=64)

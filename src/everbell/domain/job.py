@@ -133,7 +133,7 @@ class NotifyAction(Record, frozen=True, tag_field="kind", tag="notify"):
     project's jobs, or only of those with the names ``jobs`` or with one of the ``tags``. ``late``
     is a run that starts more than 5 minutes after its time, ``skipped`` one that did not run
     because too many others were running or waiting, and ``output`` a successful one that wrote
-    something. ``after``: how many runs must fail in a row. ``per_hour``: most messages; the first
+    something. ``after``: how many runs must fail in a row. ``per_hour``: message limit; the first
     event is reported at once, and those that follow closely in a summary. ``quiet``: a time of day
     without messages, such as ``22:00-07:00`` in the job's time zone; a summary follows.
     """

@@ -16,7 +16,7 @@ from everbell.domain.schedule import ExclusionError, Schedule, parse_schedule
 
 def name_problems(name: str, pointer: str = "/name") -> tuple[FieldProblem, ...]:
     """Names are 1 to 200 printable characters, without spaces at either end."""
-    hint = f"1 to {MAX_NAME} printable characters, no space at either end"
+    hint = f"1 to {MAX_NAME} printable characters, no surrounding spaces"
     if not name.strip():
         return (FieldProblem(pointer, "is empty", hint=hint),)
     if len(name) > MAX_NAME:
@@ -24,7 +24,7 @@ def name_problems(name: str, pointer: str = "/name") -> tuple[FieldProblem, ...]
     if not name.isprintable():
         return (FieldProblem(pointer, "has characters that can't be printed", hint=hint),)
     if name != name.strip():
-        return (FieldProblem(pointer, "has a space at its start or end", hint=hint),)
+        return (FieldProblem(pointer, "has leading or trailing spaces", hint=hint),)
     return ()
 
 
@@ -165,14 +165,14 @@ def _never_runs(
     definition: Definition, pointer: str, uuid: str, created_us: int, now_us: int
 ) -> FieldProblem:
     hint = "give a time in the future, or null for a job without a schedule"
-    message = "has no slot after now, so the job would never run"
+    message = "has no future slot, so the job would never run"
     if definition.exclude:
         free = msgspec.structs.replace(definition, exclude=())
         schedule = compile_schedule(free, uuid, created_us)
         if schedule is not None and schedule.next_us(now_us) is not None:
             pointer, message = (
                 "/exclude",
-                "leaves no slot after now, so the job would never run",
+                "leaves no future slot, so the job would never run",
             )
             hint = "shorten the exclusions, or change the schedule"
     return FieldProblem(pointer, message, hint=hint, code="never_runs")

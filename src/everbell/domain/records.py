@@ -80,7 +80,7 @@ class Secret(Record, frozen=True):
 class Hold(Record, frozen=True):
     """Prevents new runs in its scope until it is released. ``target_id`` is 0 for ``all``.
 
-    With ``until_us`` it ends automatically at that time; ``then`` decides about the slots before.
+    With ``until_us`` it ends automatically at that time; ``then`` decides on the slots before.
     """
 
     id: int
@@ -112,7 +112,7 @@ def hold_targets(
 
 
 LIVING = frozenset({"up", "draining", "throttled"})
-"""The states of living nodes."""
+"""The states of live nodes."""
 
 
 class Node(Record, frozen=True):

@@ -128,4 +128,4 @@ def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldPro
         for index, word in enumerate(given.args):
             if not isinstance(word, str):
                 hint = "put it in quotes"
-                yield FieldProblem(f"/args/{index}", "is not a text", hint=hint)
+                yield FieldProblem(f"/args/{index}", "is not a string", hint=hint)

@@ -98,7 +98,7 @@ class Capacity:
 def take_turns(lines: Iterable[tuple[int, int, Iterator[T]]], room: Capacity) -> Iterator[T]:
     """Return one item of each project in turn, until all lines have ended.
 
-    A line is a project, the time since when it waits, and its items. The projects with the fewest
+    A line is a project, when it began to wait, and its items. The projects with the fewest
     runs start, and among these the one that has waited longest.
     """
     waiting = deque(sorted(lines, key=lambda line: (room.taken(line[0]), line[1], line[0])))

@@ -14,7 +14,7 @@ _REASONS = {
     "backlog": "previous run had not started yet",
     "by_hand": "by a person",
     "cancelled": "by a person",
-    "crash_limit": "its node died, as other nodes that ran it did before",
+    "crash_limit": "its node died, like earlier nodes that ran it",
     "disabled": "the job was disabled",
     "fenced": "its node lost its lease",
     "held": "on hold, and the release skipped missed runs",
@@ -34,7 +34,7 @@ _REASONS = {
 """Reason codes of runs that were skipped, cancelled or lost."""
 
 _WAITS_FOR = {
-    "limit": "a free place under a shared limit",
+    "limit": "capacity under a shared limit",
     "node_died": "another node, because its node died",
     "overlap": "an earlier run of the job to end",
     "project_limit": "another run of the project to end, because their number is limited",
@@ -46,8 +46,8 @@ _WAITS_FOR = {
 _ORIGIN = {
     "schedule": "",
     "catch_up": ", caught up",
-    "manual": ", started by hand",
-    "retry": ", retried by hand",
+    "manual": ", started manually",
+    "retry": ", retried manually",
     "chain": ", started by another job",
     "backfill": ", backfilled",
 }

@@ -21,7 +21,7 @@ from everbell.domain.schedule.builder import When
 from everbell.integrations import declare
 from everbell.integrations.background import Background
 from everbell.integrations.job import AppJob
-from everbell.integrations.sync import MayRetire, Report, synchronise
+from everbell.integrations.sync import MayRetire, Report, synchronize
 from everbell.ports.functions import Functions, describe
 from everbell.services.context import Actor, Services
 from everbell.shapes.job import Draft, to_draft
@@ -201,7 +201,7 @@ class Everbell:
 
     async def prepare(self, services: Services) -> None:
         """Store the jobs of the code. Raises ConflictError if another job has one of the names."""
-        self.report = await synchronise(
+        self.report = await synchronize(
             services, self.name, self.project, self.drafts, retire=self._retire
         )
         self._services = services

@@ -100,7 +100,7 @@ def as_json(body: dict[str, Any]) -> dict[str, Any]:
 
 
 def function_name(function: Callable[..., Any]) -> str:
-    """Return ``module:name`` of a function, also if its module was started as a script."""
+    """Return ``module:name`` of a function, even if its module was started as a script."""
     module = module_name(getattr(function, "__module__", None) or "__main__")
     name = getattr(function, "__qualname__", None) or type(function).__qualname__
     return f"{module}:{name}"

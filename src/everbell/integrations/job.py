@@ -69,7 +69,7 @@ class AppJob(Generic[P, R]):
         return RunHandle(self.app, key)
 
     def run_now_sync(self, **params: Any) -> RunHandle:
-        """Like ``run_now``, for other threads than that of the node's loop."""
+        """Like ``run_now``, for threads other than the node's own."""
         return self.app.call(self.run_now(**params))
 
     async def runs(self, limit: int = 50) -> list[Run]:
@@ -127,11 +127,11 @@ class RunHandle:
         return await runs.cancel(self._app.services, self._app.actor, self.id)
 
     def wait_sync(self, timeout: float | None = None) -> Run:
-        """Like ``wait``, for other threads than that of the node's loop."""
+        """Like ``wait``, for threads other than the node's own."""
         return self._app.call(self.wait(timeout))
 
     def result_sync(self, timeout: float | None = None) -> Any:
-        """Like ``result``, for other threads than that of the node's loop."""
+        """Like ``result``, for threads other than the node's own."""
         return self._app.call(self.result(timeout))
 
 

@@ -36,7 +36,7 @@ class Report(msgspec.Struct, frozen=True):
     unchanged: int = 0
 
 
-async def synchronise(
+async def synchronize(
     services: Services, app: str, project: str, drafts: Mapping[str, Draft], *, retire: MayRetire
 ) -> Report:
     """Store the jobs of a program's code.
@@ -87,7 +87,7 @@ async def _once(
 async def compare(
     services: Services, app: str, project: str, drafts: Mapping[str, Draft], *, retire: MayRetire
 ) -> Report:
-    """Return what ``synchronise`` would do, without doing it. Raises NameTaken."""
+    """Return what ``synchronize`` would do, without doing it. Raises NameTaken."""
     try:
         home = await services.store.get_project(project)
     except NotFoundError:

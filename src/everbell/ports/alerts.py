@@ -47,7 +47,7 @@ async def read_alerts(
 
 
 async def is_first_failure(store: Store, alert: Job, job: Job, run: Run, now_us: int) -> bool:
-    """Remember that an alert knows of a failed run; return whether it knew of none in this row.
+    """Remember that an alert knows of a failed run; return whether it is the streak's first.
 
     The job's count of failures can't decide this alone: the alert may be newer than the first
     failure, and runs that end together all read the same count.

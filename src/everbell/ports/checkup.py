@@ -22,7 +22,7 @@ class Checkup(Record, frozen=True):
     For a file: ``integrity`` ("ok", the problem, or "" if it is too large to check) and sizes. For
     a server: its name in ``server``, and ``clock_offset_s``, its clock minus this machine's.
     ``locked_by``: processes that have the file open while it can't be written; None = it can be.
-    ``orphans``: active runs without a living node. ``never``: enabled jobs that never ran and whose
+    ``orphans``: active runs without a live node. ``never``: enabled jobs that never ran and whose
     schedule has no more slots. ``overdue``: jobs that should have been decided a minute ago,
     without those whose machine is off.
     ``ahead``: jobs with slots that a clock that was ahead recorded as missed, skipped or waiting;

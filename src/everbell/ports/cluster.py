@@ -85,7 +85,7 @@ class ClusterStore(Protocol):
     - ``list_nodes`` is sorted by (name, started). ``prune_nodes`` deletes nodes that are long gone.
     - ``declare_dead``: nodes whose lease has expired and, if the store ``sees_deaths``, nodes whose
       process has ended, because the kernel or the database server has released their lock. This
-      ends their lease, so that ``orphans`` lists their runs. A living node that lost its lock, or
+      ends their lease, so that ``orphans`` lists their runs. A live node that lost its lock, or
       that this process couldn't watch all the time, isn't declared dead before its lease expires;
       nor is a node that is only suspended.
     - ``sees_deaths``: ``declare_dead`` can be called every quarter of a second, and only writes if

@@ -243,7 +243,7 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         ...
 
     async def release(self, hold_id: int, choice: ReleaseChoice, now_us: int) -> Hold:
-        """End a hold; ``choice`` decides about slots before ``now_us``. Raises NotFoundError."""
+        """End a hold; ``choice`` decides on slots before ``now_us``. Raises NotFoundError."""
         ...
 
     async def remember(self, scope: str, key: str, value: bytes, now_us: int) -> bytes | None:

@@ -32,7 +32,7 @@ async def opened(
     except ImportError as error:
         if (error.name or "").partition(".")[0] not in {"redis", "hiredis"}:
             raise
-        message = "redis.addr names Redis, whose driver is not installed"
+        message = "redis.addr is set, but the Redis driver is not installed"
         raise ConfigError(message, hint="pip install 'everbell[redis]'") from error
     parts = open_redis(redis, clock, me, lambda name: str(Path(directory) / name))
     try:

@@ -1,4 +1,4 @@
-"""Changes the stored jobs to those of a file; applying the same file again changes nothing.
+"""Updates the stored jobs to match a file; applying the same file again changes nothing.
 
 Everything is checked before the first write. Then new jobs are stored, all or none, followed by
 each change and each removal, if the job still has the version of the plan. If the database fails

@@ -137,7 +137,7 @@ MACHINES = Actor(name="everbell", scopes=SCOPES)
 
 def missing(kind: str, key: object) -> NotFoundError:
     """Return the same error for things that don't exist and things that the actor may not see."""
-    return NotFoundError(f"no {kind} {str(key)[:80]!r}", hint=f"list what there is: GET /{kind}s")
+    return NotFoundError(f"no {kind} {str(key)[:80]!r}", hint=f"list them with GET /{kind}s")
 
 
 def as_key(text: int | str) -> int | str:

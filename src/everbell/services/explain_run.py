@@ -47,7 +47,7 @@ class Why(Record, frozen=True):
 
 
 async def why_run(services: Services, run: Run, job: Job) -> str:
-    """Return why a run is in its state; of one that has not started, what it waits for now."""
+    """Return why a run is in its state; for one that has not started, what it waits for now."""
     now_us, store = services.clock.now_us(), services.store
     if run.state != "queued" and (run.state != "claimed" or run.started_us is not None):
         return reason_text(run)

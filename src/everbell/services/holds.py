@@ -68,7 +68,7 @@ async def list_all(services: Services, actor: Actor) -> list[Hold]:
 
 
 async def release(services: Services, actor: Actor, hold_id: int, choice: ReleaseChoice) -> Hold:
-    """Release a hold; ``choice`` decides about the runs missed during it. Raises NotFoundError."""
+    """Release a hold; ``choice`` decides on the runs missed during it. Raises NotFoundError."""
     holds = {one.id: one for one in await list_all(services, actor)}
     if hold_id not in holds:
         raise missing("hold", hold_id)

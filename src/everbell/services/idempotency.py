@@ -88,7 +88,7 @@ async def answered(services: Services, found: Plan) -> bytes | None:
 
 
 async def record(services: Services, done: Plan, answer: bytes) -> None:
-    """Keep the answer for repetitions of the request."""
+    """Store the response for retries of the request."""
     if done.key:
         now_us = services.clock.now_us()
         await services.store.remember(f"{done.scope} answer", done.key, answer, now_us)

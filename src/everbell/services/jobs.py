@@ -163,7 +163,7 @@ async def _with_name(services: Services, key: int | str, owner: int | None) -> J
     named, total = await services.store.list_jobs(where, Page(limit=1))
     if total > 1:
         raise ConflictError(
-            f"{total} jobs are named {str(key)[:80]!r}", hint="say in which project: ?project="
+            f"{total} jobs are named {str(key)[:80]!r}", hint="specify the project: ?project="
         )
     return named[0] if named else None
 
@@ -265,7 +265,7 @@ async def resolve(
 ) -> Job:
     """Let a parked or quarantined job run again.
 
-    A parked job keeps its cursor: its misfire policy decides about the slots that passed.
+    A parked job keeps its cursor: its misfire policy decides on the slots that passed.
     """
 
     def apply(job: Job, now_us: int) -> Job:

@@ -126,7 +126,7 @@ def _machines(nodes: Iterable[Node]) -> dict[str, tuple[str, ...]]:
 
 
 async def without_machine(store: Store, jobs: Iterable[Definition], now_us: int) -> dict[str, str]:
-    """Return why no living node can run a job, by the names of such jobs.
+    """Return why no live node can run a job, by the names of such jobs.
 
     Returns nothing if no node is running, because then all jobs wait.
     """

@@ -35,7 +35,7 @@ class ClusterStatus(Record, frozen=True):
 
     ``ratio`` is the load per capacity of the most loaded scheduler, divided by that of the least
     loaded one; None if it can't be computed. ``epoch`` counts the assignments of shards to nodes.
-    ``assigned`` of all ``shards`` are assigned to a living node. A single scheduler needs no
+    ``assigned`` counts the ``shards`` that belong to a live node. A single scheduler needs no
     assignment.
     """
 

@@ -55,7 +55,8 @@ async def retry(services: Services, actor: Actor, run_id: str) -> Run:
     run = await get(services, actor, run_id)
     if run.state not in FINAL:
         raise ConflictError(
-            f"run {run.id} is {run.state}, not final", hint="cancel it first, or wait for its end"
+            f"run {run.id} is {run.state}, not final",
+            hint="cancel it first, or wait for it to finish",
         )
     job = await services.store.get_job(run.key.job_id)
     key = _new_key(services, job)
@@ -104,7 +105,7 @@ async def cancel(services: Services, actor: Actor, run_id: str) -> Run:
         run = await store.request_cancel(run.key, services.clock.now_us())
         services.hints.changed(Change(cancelled=(run.key,)))
     if run.state in FINAL and run.state != "cancelled":
-        raise ConflictError(f"run {run.id} has ended already: {run.state}")
+        raise ConflictError(f"run {run.id} has already ended: {run.state}")
     return run
 
 

@@ -152,7 +152,7 @@ def _problem(
         refused = refusal(known[name], action)
         return FieldProblem(pointer, refused, hint=_OTHER_HOST) if refused else None
     close = difflib.get_close_matches(name, known, n=1)
-    hint = f"did you mean {close[0]!r}? Else set it" if close else "set it first"
+    hint = f"did you mean {close[0]!r}? Otherwise set it" if close else "set it first"
     message = f"there is no secret {name!r} in this project"
     return FieldProblem(pointer, message, hint=f"{hint}: everbell secret set {name}")
 

@@ -1,4 +1,4 @@
-"""Stops what a job is running, within a second and on all nodes."""
+"""Stops a job's active runs, within a second and on all nodes."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ def _refusals(services: Services, action: Action, *, elsewhere: bool) -> list[Fi
     if check is None:
         known = ", ".join(sorted(services.checks)) or "none"
         return [
-            FieldProblem("/action/kind", f"{kind!r} is not offered here", hint=f"one of {known}")
+            FieldProblem("/action/kind", f"{kind!r} is not supported here", hint=f"one of {known}")
         ]
     try:
         check(action)

@@ -44,7 +44,7 @@ class VerifyCursor(Record, frozen=True):
 
     @classmethod
     def parse(cls, text: str) -> VerifyCursor:
-        """Return the cursor of a text. Raises ValueError."""
+        """Parse a cursor. Raises ValueError."""
         job, _, at = text.partition("-")
         parts = [job, at] if at else [job]
         if not all(one.isascii() and one.isdigit() and len(one) <= 18 for one in parts):

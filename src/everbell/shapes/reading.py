@@ -24,7 +24,7 @@ _STEP = re.compile(r"\.([^.\[\]]+)|\[(\d+|\.\.\.)\]")
 _KINDS = "http, command, script, python or queue"
 _EXAMPLES = {
     "action": 'such as {"kind": "http", "url": "https://example.com/callback"}',
-    "name": "a name for people",
+    "name": "a human-readable name",
     "kind": _KINDS,
     "url": "an address such as https://example.com/callback",
 }
@@ -158,7 +158,7 @@ def _problem(message: str, pointer: str, kind: Any) -> FieldProblem:
     if bound := _BOUND.match(message):
         return _out_of_bounds(pointer, bound)
     if message.startswith("Expected `str` matching"):
-        return FieldProblem(pointer, "has the wrong form", hint=_pattern_in_words(kind))
+        return FieldProblem(pointer, "has an invalid format", hint=_pattern_in_words(kind))
     hint = _choices(_type_at(kind, steps)) or _words(message)
     return FieldProblem(pointer, message[:1].lower() + message[1:200], hint=hint)
 

@@ -141,7 +141,7 @@ class RunOut(Out, frozen=True, kw_only=True):
 class HoldIn(In, frozen=True, kw_only=True):
     """A hold. ``target`` is an id, uuid or name; ``project`` is the project of a job's name.
 
-    With ``until`` it ends automatically; ``then`` decides about missed runs (default: skip).
+    With ``until`` it ends automatically; ``then`` decides on missed runs (default: skip).
     """
 
     scope: Literal["all", "project", "job"]
@@ -153,7 +153,7 @@ class HoldIn(In, frozen=True, kw_only=True):
 
 
 class JobHoldIn(In, frozen=True, kw_only=True):
-    """Why the job is on hold, and until when; ``then`` decides about missed runs."""
+    """Why the job is on hold, and until when; ``then`` decides on missed runs."""
 
     reason: Reason = ""
     until: TimeIn | None = None

@@ -274,14 +274,14 @@ class Exposition:
             ("lease_age_seconds", "Time since the lease was renewed.", now.lease_age_s),
             ("lease_seconds", "Duration of a lease.", now.lease_s),
             ("throttled", "Whether the node takes no new runs.", now.throttled),
-            ("followers", "Clients that follow the output of runs.", now.followers),
+            ("followers", "Clients following run output.", now.followers),
             ("callbacks_waiting", "Callbacks that wait for a rate limit.", waiting),
         ):
             yield _gauge(name, text, (), {(): value})
         queues = {("timer",): now.timed, ("worker",): now.waiting, ("store",): now.ending}
         yield _gauge("queue_length", "Waiting runs, by what they wait for.", ("for",), queues)
         healthy = {(name,): int(good) for name, good in now.healthy.items()}
-        yield _gauge("service_healthy", "Whether a part works.", ("service",), healthy)
+        yield _gauge("service_healthy", "Whether a component is healthy.", ("service",), healthy)
         states = Counter((one.breaker,) for one in now.destinations)
         shown = {(state,): states[state,] for state in ("closed", "half_open", "open")}
         text = "Destinations, by state of their circuit breaker."

@@ -341,7 +341,7 @@ async def test_a_user_with_the_documented_rights_can_do_all(own):
         await two.ready.take(1, 0.01)
         assert (one.problem, two.problem) == ("", "")
         [error] = await one.messages.put([message(1, "mine")])
-        assert "lacks a right" in error
+        assert "lacks a permission" in error
         await two.ready.close()
     finally:
         own.server.command("ACL", "DELUSER", "node")

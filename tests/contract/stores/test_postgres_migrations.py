@@ -83,7 +83,7 @@ async def other(old: str) -> AsyncIterator[Any]:
 
 @pytest.fixture
 async def open_store(old: str) -> AsyncIterator[Opener]:
-    """Open stores that are closed when the test ends, also if it fails."""
+    """Open stores that are closed when the test ends, even if it fails."""
     async with contextlib.AsyncExitStack() as stack:
 
         async def opened() -> PostgresStore:

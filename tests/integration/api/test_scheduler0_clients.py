@@ -173,7 +173,7 @@ async def test_a_tenant_sees_and_uses_only_its_own_records(memory_world, client)
             "/jobs",
             [{"callbackUrl": "http://a.example/", "spec": "x"}],
             422,
-            "a cron text has",
+            "a cron expression has",
         ),
         ("POST", "/projects", [], 422, "must be a JSON object"),
         ("POST", "/executors", {"name": "a", "type": "cloud_function"}, 422, "is not supported"),
@@ -183,7 +183,7 @@ async def test_a_tenant_sees_and_uses_only_its_own_records(memory_world, client)
         ("GET", "/executions?startDate=soon", None, 422, "startDate is not a time"),
         ("GET", "/async-tasks/1-99999999999", None, 404, "no request"),
         ("GET", "/local-executors/1/jobs", None, 404, "Everbell has no accounts"),
-        ("PATCH", "/jobs/1", {}, 405, "PATCH is not possible here"),
+        ("PATCH", "/jobs/1", {}, 405, "PATCH is not allowed here"),
     ],
 )
 async def test_errors_have_a_message(client, method, path, body, status, message):

@@ -52,7 +52,7 @@ def test_start_with_closed_streams_still_says_why_by_its_exit_code(home):
         result = sh(home, "everbell start", EVERBELL_SERVER_PORT=port)
     assert result.returncode == 2
     assert f"can't listen on 127.0.0.1:{port}" in result.stderr
-    assert "is a node running already?" in result.stderr
+    assert "is a node already running?" in result.stderr
 
 
 @pytest.mark.parametrize("host", ["203.0.113.5", "nosuch.invalid"])
@@ -60,7 +60,7 @@ def test_a_host_that_is_not_here_is_not_called_a_taken_port(home, host):
     done = sh(home, "everbell start", EVERBELL_SERVER_HOST=host, EVERBELL_SERVER_PORT="0")
     assert done.returncode == 2
     assert "must be an address of this machine" in done.stderr
-    assert "running already" not in done.stderr
+    assert "already running" not in done.stderr
 
 
 @pytest.mark.parametrize("command", ["start", "job list"])

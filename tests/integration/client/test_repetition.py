@@ -124,7 +124,7 @@ def test_what_might_be_done_twice_is_not_repeated(make_face: Any, server: Server
         lambda c: c.jobs.change(1, JobPatch(timeout=1), if_match='"3"'),
     ):
         server.script = [None]
-        with pytest.raises(AnswerLost, match="read again"):
+        with pytest.raises(AnswerLost, match="took effect"):
             face.do(call)
     server.script = [problem(503, "store_unknown_outcome")]
     with pytest.raises(ServerFailed):

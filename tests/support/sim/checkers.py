@@ -243,7 +243,7 @@ def _closed_spans(history: History) -> dict[tuple[str, int], list[tuple[str, int
 
 
 def releases_obeyed(history: History) -> Iterator[Violation]:
-    """Promise 6: the release after which a job can run again decides about the held slots.
+    """Promise 6: the release after which a job can run again decides on the held slots.
 
     Not checked if the clock was set, or a node's clock differed by more than a second: it is
     unknown then which slots were held.

@@ -91,4 +91,4 @@ def test_a_second_import_changes_nothing_even_after_a_job_was_renamed(cli, direc
 def test_a_directory_without_a_database(cli, tmp_path):
     assert cli("init", ".") == 0
     assert cli("import", "scheduler0", str(tmp_path / "nowhere")) == 2
-    assert "has no database of Scheduler0" in cli.err
+    assert "has no Scheduler0 database" in cli.err

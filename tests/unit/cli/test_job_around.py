@@ -55,7 +55,7 @@ def test_an_edit_changes_and_clears_them(ready):
     [
         (
             ["--check", "true", "--check-url", "http://x"],
-            "--check-url contradict each other",
+            "--check-url can't be combined",
         ),
         (["--check", "a 'b"], "no closing quotation"),
         (["--check", " "], "--check is empty"),
@@ -74,7 +74,7 @@ def test_invalid_fields_are_reported(ready, options, said):
 def test_an_option_and_its_opposite_are_refused(ready):
     assert create(ready) == 0
     assert ready("job", "edit", "a", "--no-limit", "--limit", "db") == 2
-    assert "--no-limit and --limit contradict each other" in ready.err
+    assert "--no-limit and --limit can't be combined" in ready.err
 
 
 def test_limits_are_set_listed_and_forgotten(ready):
@@ -89,7 +89,7 @@ def test_limits_are_set_listed_and_forgotten(ready):
     assert ready("limit", "delete", "db") == 0
     assert "run one at a time" in ready.err
     assert ready("limit", "delete", "db") == 5
-    assert "`everbell limit list` shows what is there" in ready.err
+    assert "`everbell limit list` shows them" in ready.err
     assert ready("limit", "set", "db", "0") == 2
 
 

@@ -60,14 +60,14 @@ def test_slots_are_shown_with_what_clock_changes_do(ready):
     [
         (
             ["--times", "02:00", "--interval", "05:30"],
-            "--interval contradict each other",
+            "--interval can't be combined",
         ),
         (
             ["--override-times", "02:00", "--override-interval", "05:30"],
-            "--override-times and --override-interval contradict each other",
+            "--override-times and --override-interval can't be combined",
         ),
         (["--cron", "@daily", "--exclude", "--02-30"], "there is no day 02-30"),
-        (["--cron", "0 9 * * *", "--exclude", "08:00-10:00"], "leaves no slot after now"),
+        (["--cron", "0 9 * * *", "--exclude", "08:00-10:00"], "leaves no future slot"),
         (["--cron", "@daily", "--override", "0 25 * * *"], "the hour field has 25"),
     ],
 )
@@ -76,7 +76,7 @@ def test_what_can_not_be_is_refused(ready, options, words):
     assert words in ready.err
 
 
-def test_clearing_and_setting_contradict_each_other(ready):
+def test_clearing_and_setting_conflict(ready):
     assert create(ready, "--cron", "@daily") == 0
     assert ready("job", "edit", "a", "--no-override", "--override", "@hourly") == 2
-    assert "--no-override and --override contradict" in ready.err
+    assert "--no-override and --override can't be combined" in ready.err

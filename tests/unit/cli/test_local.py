@@ -148,7 +148,7 @@ def test_holds(ready):
     assert cli("hold", "list", "--json") == 0
     assert len(data(cli)) == 2
     assert cli("hold", "release", str(hold["id"]), "--missed", "skip") == 0
-    assert "hold 2 still pauses everything; its release decides on missed runs" in cli.err
+    assert "hold 2 still pauses everything; releasing it settles the missed runs" in cli.err
     assert cli("hold", "release", str(hold["id"]), "--missed", "skip") == 5
     assert cli("status") == 0
     assert "holds    1" in cli.out

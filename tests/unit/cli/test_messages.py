@@ -29,10 +29,10 @@ def test_a_short_text_stays_whole_and_on_one_line(capsys):
 
 
 def test_the_hint_of_a_missing_thing_names_the_command(capsys):
-    problem = b'{"code": "x", "detail": "no hold 9", "hint": "list what there is: GET /holds"}'
+    problem = b'{"code": "x", "detail": "no hold 9", "hint": "list them with GET /holds"}'
     assert printed(capsys, api_error(404, problem)) == [
         "error: no hold 9",
-        "hint: `everbell hold list` shows what is there",
+        "hint: `everbell hold list` shows them",
     ]
 
 

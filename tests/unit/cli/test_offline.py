@@ -80,12 +80,12 @@ def test_every_command_has_help_and_takes_config_in_three_spellings(cli):
         (["job", "create", "x"], "has nothing to run", "--http"),
         (
             ["job", "create", "x", "--every", "1s", "--cron", "x"],
-            "contradict",
+            "can't be combined",
             "use one",
         ),
         (
             ["job", "create", "x", "--http", "u", "--", "true"],
-            "contradict",
+            "can't be combined",
             "use one",
         ),
         (["job", "create", "x", "--data", "{", "--", "true"], "not JSON", "double quotes"),
@@ -155,7 +155,7 @@ def test_config_init_leaves_a_scheduler0_file_alone(cli):
     assert sorted(item.name for item in Path().iterdir()) == ["config.yml"]
     assert cli("config", "show", "--origin") == 0
     assert "server.port = 9191  # config.yml:1" in cli.out
-    assert "note: config.yml:2: `Bootstrap` has no effect: the nodes found the cluster" in cli.err
+    assert "note: config.yml:2: `Bootstrap` has no effect: the nodes form the cluster" in cli.err
 
 
 @pytest.mark.parametrize("name", ["own.toml", "config.yml"])

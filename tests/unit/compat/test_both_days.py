@@ -15,7 +15,7 @@ from everbell.compat.both_days import expand, plain_field, weekday_field
         ("5-1/2", [0, 5]),
     ],
 )
-def test_fields_are_expanded_also_if_a_range_wraps_around(text, values):
+def test_fields_are_expanded_even_if_a_range_wraps_around(text, values):
     assert expand(text, 0, 6) == values
 
 

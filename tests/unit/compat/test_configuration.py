@@ -67,7 +67,7 @@ def test_the_configuration_of_scheduler0(tmp_path):
     assert (s.execution.http_timeout, s.execution.process_timeout) == (30, 30)
     assert (s.execution.retry_delay, s.execution.retry_max) == (1, 10)
     assert (s.engine.max_workers, s.engine.max_queue, s.callbacks.payload_max_mb) == (1, 1, 2)
-    assert "config.yml:7: `Bootstrap` has no effect: the nodes found the cluster" in loaded.notes[0]
+    assert "config.yml:7: `Bootstrap` has no effect: the nodes form the cluster" in loaded.notes[0]
     assert len(loaded.notes) == 7
     assert loaded.origins["server.port"] == "config.yml:4"
     assert s.database.url.startswith("sqlite:"), "one node alone needs no cluster"
@@ -106,14 +106,14 @@ def test_the_configuration_of_djinn_scheduler(tmp_path):
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ('crypto {\n salt "a\n}', ":2: a quoted text has no closing"),
+        ('crypto {\n salt "a\n}', ":2: a string has no closing"),
         ("crypto {\n", ":1: the block `crypto` has no closing }"),
         ("\n}\n", ":2: expected a name, not `}`"),
         ("pidfile\n", ":1: `pidfile` has no value"),
         ("pidfile 1 2\n", ":1: expected a name, not `2`"),
         ("pidfile 1\npidfile 2\n", ":2: `pidfile` is already set in line 1"),
-        ("drivers [1]", ":1: `drivers` takes texts in quotes"),
-        ('drivers ["a"\n', ":1: `drivers` takes texts in quotes up to ]"),
+        ("drivers [1]", ":1: `drivers` needs quoted strings"),
+        ('drivers ["a"\n', ":1: `drivers` needs quoted strings and a closing ]"),
         ('\ndatabase { adr "h" }', ":2: unknown key `database.adr`"),
         ("{ b " * 12, "expected a name"),
         ("a { " * 12, "nested too deeply"),

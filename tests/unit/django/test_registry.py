@@ -106,7 +106,7 @@ def test_a_chain_without_an_end_is_cut():
         a={**note, "then": "b"}, b={**note, "then": ["c", "report"]}, c={**note, "then": "a"}
     )
     (problem,) = jobs.problems
-    assert problem.message.startswith("the jobs start each other without an end: ")
+    assert problem.message.startswith("the jobs start each other in a cycle: ")
     links = {name: [one.job for one in definition(jobs, name).then] for name in ("a", "b", "c")}
     assert sum(map(len, links.values())) == 3
     assert "report" in links["b"]

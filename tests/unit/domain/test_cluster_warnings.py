@@ -35,7 +35,7 @@ def test_nodes_that_agree_have_nothing_to_say() -> None:
             {"name": "one", "host": "far", "pid": 7},
             "name",
             (
-                "another living process (far, pid 7) has the name 'one' too: give each its own"
+                "another live process (far, pid 7) has the name 'one' too: give each its own"
                 " node.name"
             ),
         ),
@@ -58,9 +58,9 @@ def test_a_restarted_node_does_not_conflict_with_its_killed_predecessor() -> Non
 def test_a_cluster_without_workers_or_schedulers_has_a_warning() -> None:
     alone = replace(ME, roles=("scheduler", "api"))
     worker = replace(OTHER, roles=("worker",))
-    text = "no living node has the role worker: runs wait in the queue, see node.roles"
+    text = "no live node has the role worker: runs wait in the queue, see node.roles"
     assert notices(alone, [alone], NOW) == {"roles": text}
     assert notices(alone, [alone, worker], NOW) == {}
     assert notices(alone, [alone, replace(worker, state="left")], NOW) == {"roles": text}
-    text = "no living node has the role scheduler: no slot is decided, see node.roles"
+    text = "no live node has the role scheduler: no slot is decided, see node.roles"
     assert notices(worker, [worker], NOW) == {"roles": text}

@@ -41,7 +41,7 @@ LATE = Run(
         ),
         (
             {"state": "queued", "started_us": None, "trigger": "manual", "reason": "queue"},
-            "queued, started by hand: queue",
+            "queued, started manually: queue",
         ),
         ({"state": "skipped"}, "skipped: previous run still active"),
     ],

@@ -143,7 +143,7 @@ class AsyncHolds:
     ) -> Hold:
         """Start no new runs of ``all`` jobs, a ``project`` or a ``job`` until the hold is released.
 
-        With ``until`` it ends automatically; ``then`` decides about the runs missed by then: once,
+        With ``until`` it ends automatically; ``then`` decides on the runs missed by then: once,
         each or skip.
         """
         body = given(
@@ -156,7 +156,7 @@ class AsyncHolds:
         return AsyncPages(self._core, Ask("holds_list"), Hold)
 
     async def release(self, hold: int | Hold, missed: str) -> Hold:
-        """Release a hold; ``missed`` decides about runs missed during it: once, each or skip."""
+        """Release a hold; ``missed`` decides on runs missed during it: once, each or skip."""
         key = hold.id if isinstance(hold, Hold) else hold
         return await self._core.data(Ask("holds_release", key, body={"missed": missed}), Hold)
 

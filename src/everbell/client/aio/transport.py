@@ -50,7 +50,7 @@ class AsyncTransport:
             # Proxies from the environment aren't used, because they must not see the key.
             self._session = aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar())
             # aiohttp repeats PUT and DELETE automatically, even conditional ones, and has no public
-            # option to disable that. Only AsyncCore decides about retries.
+            # option to disable that. Only AsyncCore decides on retries.
             self._session._retry_connection = False  # noqa: SLF001
         return self._session.request(
             request.method,
@@ -142,4 +142,4 @@ def client_error(request: Request, error: Exception) -> ClientError:
     why = str(error) or type(error).__name__
     if isinstance(error, _NEVER_SENT):
         return never_sent(request, why)
-    return AnswerLost(f"{request}: {why}", hint="read again to see whether it was done")
+    return AnswerLost(f"{request}: {why}", hint="check whether the request took effect")

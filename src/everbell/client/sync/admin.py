@@ -82,7 +82,7 @@ class Credentials:
         api_key: str | None = None,
         api_secret: str | None = None,
     ) -> Credential:
-        """Create a credential. Only this answer contains its secret.
+        """Create a credential. Only this response contains its secret.
 
         ``api_key`` and ``api_secret``: those that programs use already, from another server.
         This isn't repeated if the answer is lost: find it by name, revoke it, and create another.

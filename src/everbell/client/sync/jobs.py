@@ -77,7 +77,7 @@ class Jobs:
         days: int | None = None,
         uuids: Mapping[str, str] | None = None,
     ) -> Plan:
-        """Change the jobs of an owner to the given ones; repeating it changes nothing.
+        """Make an owner's jobs match the given ones; repeating it changes nothing.
 
         ``prune`` removes the owner's other jobs. ``plan`` only returns what would be done, with the
         run times of the next ``days``. ``uuids`` are those of new jobs, by name.
@@ -223,7 +223,7 @@ class Jobs:
     ) -> Hold:
         """Hold a job until the hold is released, or until a time.
 
-        ``then`` decides about runs missed during the hold: once, each or skip.
+        ``then`` decides on runs missed during the hold: once, each or skip.
         """
         body = given(reason=reason, until=until, then=then)
         return self._core.data(Ask("jobs_hold", job, {"project": project}, body), Hold)

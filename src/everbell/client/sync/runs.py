@@ -144,7 +144,7 @@ class Holds:
     ) -> Hold:
         """Start no new runs of ``all`` jobs, a ``project`` or a ``job`` until the hold is released.
 
-        With ``until`` it ends automatically; ``then`` decides about the runs missed by then: once,
+        With ``until`` it ends automatically; ``then`` decides on the runs missed by then: once,
         each or skip.
         """
         body = given(
@@ -157,7 +157,7 @@ class Holds:
         return Pages(self._core, Ask("holds_list"), Hold)
 
     def release(self, hold: int | Hold, missed: str) -> Hold:
-        """Release a hold; ``missed`` decides about runs missed during it: once, each or skip."""
+        """Release a hold; ``missed`` decides on runs missed during it: once, each or skip."""
         key = hold.id if isinstance(hold, Hold) else hold
         return self._core.data(Ask("holds_release", key, body={"missed": missed}), Hold)
 

@@ -204,7 +204,7 @@ def _reason(error: Exception) -> str:
 
 def answer_lost(request: Request, error: Exception) -> AnswerLost:
     """Return the error for an answer that did not come, or not as a whole."""
-    hint = "read again to see whether it was done"
+    hint = "check whether the request took effect"
     if isinstance(error, ConnectionResetError) and request.url.startswith("http:"):
         hint += "; if the server uses TLS, write https://"
     return AnswerLost(f"{request}: {_reason(error)}", hint=hint)

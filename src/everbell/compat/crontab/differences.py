@@ -41,7 +41,7 @@ def of_entry(entry: Entry, schedule: Schedule, now_us: int) -> list[Finding]:
     command = entry.command
     found = [_note("schedule", warning) for warning in schedule.lint(now_us)]
     if _HASHED.search(entry.schedule):
-        what = "H and ~ choose one time for good; cronie chooses a new one for ~ at each start"
+        what = "H and ~ choose one fixed time; cronie chooses a new one for ~ at each start"
         found.append(_note("hashed", what, "`everbell job next NAME` shows the time"))
     if _LAST.search(entry.schedule):
         what = "Debian's cron doesn't support L, W and # and ignores this line"

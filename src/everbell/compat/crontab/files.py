@@ -79,5 +79,5 @@ def owner_of(file: str, host: str, user: str | None) -> Owner:
 
 
 def _full_path(file: str) -> str:
-    """Return the absolute path. Links stay: the file behind them may change with each release."""
+    """Return the absolute path. Symlinks are kept: their target may change with each release."""
     return os.path.abspath(file)  # noqa: PTH100

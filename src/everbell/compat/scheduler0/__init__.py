@@ -39,7 +39,7 @@ SETTINGS = {
     "MaxWorkers": Setting(("engine.max_workers",)),
     "MaxQueue": Setting(("engine.max_queue",)),
     "HTTPExecutorPayloadMaxSizeMb": Setting(("callbacks.payload_max_mb",)),
-    "Bootstrap": Setting(note="has no effect: the nodes found the cluster together"),
+    "Bootstrap": Setting(note="has no effect: the nodes form the cluster together"),
     "RaftAddress": Setting(("cluster.address",)),
     "RaftTransportMaxPool": Setting(note="has no effect: rqlite chooses the number"),
     "RaftTransportTimeout": Setting(("cluster.connect_timeout",)),

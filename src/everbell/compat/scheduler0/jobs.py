@@ -42,7 +42,7 @@ EXECUTOR = "scheduler0-executor"
 MAX_PASSES = 3
 """How often the jobs of a changed executor are compared with it."""
 MAX_TASK = 100_000
-"""Most jobs in the id of a request."""
+"""Maximum jobs in the id of a request."""
 _NO_TIME = "0001-01-01T00:00:00Z"
 _SHOWN_ONLY = ("id", "accountId", "dateCreated", "dateModified", "lastExecutionDate", "executionId")
 _USES = re.compile(rf"{EXECUTOR}=([0-9]{{1,18}})")

@@ -23,7 +23,7 @@ from everbell.domain.times import iso, parse_time
 from everbell.ports.store import RunFilter
 
 MAX_RUNS = 10_000
-"""Most runs that a list of executions, and its total, can contain."""
+"""Maximum runs that a list of executions, and its total, can contain."""
 _MINUTE_US = 60 * US
 _STATES: dict[str, tuple[State, ...]] = {
     "scheduled": UNFINISHED,
@@ -189,7 +189,7 @@ def _credential(request: ClientRequest, it: Record) -> Record:
 
 @route("POST /credentials", "admin", status=201)
 async def create_credential(request: ClientRequest) -> Record:
-    """Create a credential. Only this answer contains its secret."""
+    """Create a credential. Only this response contains its secret."""
     scopes = request.field("scopes")
     body = {"scopes": ["read", "run", "write"] if scopes is None else scopes}
     if lasts_s := request.field("expiresInSeconds"):

@@ -44,7 +44,7 @@ def to_us(instant: datetime) -> int:
 
 
 class Schedule(ABC):
-    """When a job runs: a rising series of points in time, called slots, which may be endless.
+    """When a job runs: an increasing series of points in time, called slots, which may be endless.
 
     Immutable and hashable; schedules with equal arguments are equal. All times are ``int``
     microseconds since the Unix epoch, except in ``slots`` and ``previous``, which use aware

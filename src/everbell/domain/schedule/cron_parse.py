@@ -1,4 +1,4 @@
-"""Parses cron texts with 5, 6 or 7 fields, as described in docs/reference/cron-dialect.md."""
+"""Parses cron expressions with 5, 6 or 7 fields, as described in docs/reference/cron-dialect.md."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def parse_descriptor(options: Options, word: str, at: int) -> WallSchedule:
             options.fail(
                 at,
                 "@reboot has no time: a server's start is not a slot",
-                "use a cron text or @every, and run the job by hand after a restart",
+                "use a cron expression or @every, and run the job by hand after a restart",
             )
         lowered = word.lower()
         known = (*DESCRIPTORS, *_OTHERS[:2])
@@ -79,7 +79,7 @@ def _wrong_count(options: Options, words: list[tuple[str, int]], at: int) -> Non
         options.fail(words[0][1], f"can't read {words[0][0][:20]!r} as a schedule", _FORMS)
     position = words[7][1] if count > 7 else words[-1][1]
     hint = _FORMS if count < 5 else "give the schedule only, without a command after it"
-    options.fail(position, f"a cron text has 5, 6 or 7 fields, not {count}", hint)
+    options.fail(position, f"a cron expression has 5, 6 or 7 fields, not {count}", hint)
 
 
 def build_cron(options: Options, words: list[tuple[str, int]], whole: str) -> WallSchedule:

@@ -63,7 +63,7 @@ class Calendar:
                 f"{len(entries)} exclusions are too many",
                 text=entries[MAX_ENTRIES][:MAX_ENTRY],
                 position=0,
-                hint=f"at most {MAX_ENTRIES}; join neighbours to ranges such as --12-24..--12-31",
+                hint=f"at most {MAX_ENTRIES}; use ranges such as --12-24..--12-31",
                 index=MAX_ENTRIES,
             )
         self.entries = tuple(entries)

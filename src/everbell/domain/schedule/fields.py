@@ -1,4 +1,4 @@
-"""Parses the fields of a cron text into bit masks, with a position for every error."""
+"""Parses the fields of a cron expression into bit masks, with a position for every error."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class Field(msgspec.Struct, frozen=True, kw_only=True):
         return self.mask == full
 
     def values(self) -> list[int]:
-        """Return the values in rising order."""
+        """Return the values in ascending order."""
         return [value for value in range(self.mask.bit_length()) if self.mask >> value & 1]
 
 

@@ -50,7 +50,7 @@ class EverySchedule(Schedule):
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:  # noqa: ARG002
         """Return a warning about very short intervals."""
         if self._interval <= SECOND_US:
-            return [f"runs every {duration_words(self._interval)}: is this meant?"]
+            return [f"runs every {duration_words(self._interval)}: is this intended?"]
         return []
 
 

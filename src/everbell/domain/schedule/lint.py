@@ -1,4 +1,4 @@
-"""Warns about cron texts that are valid, but often not what was meant."""
+"""Warns about cron expressions that are valid, but often not what was meant."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def _uneven(field: Field) -> list[str]:
         elif last == field.kind.high and first < step and span % step:
             found.append(
                 f"{field.text} is uneven: the step {step} starts again at every "
-                f"{_AROUND[field.kind.name]}; for an even rhythm use every {step} "
+                f"{_AROUND[field.kind.name]}; for even spacing use every {step} "
                 f"{field.kind.name}s"
             )
     return found

@@ -195,14 +195,14 @@ def _check_files(files: dict[str, str | None]) -> None:
                 pass
         except OSError as error:
             message = f"redis.tls.{name} can't be read: {file} ({error.strerror})"
-            raise ConfigError(message, hint="check the path and its rights") from None
+            raise ConfigError(message, hint="check the path and its permissions") from None
     context = ssl.create_default_context()
     try:
         if files["ca"]:
             context.load_verify_locations(files["ca"])
     except ssl.SSLError:
         message = f"redis.tls.ca is not a valid certificate: {files['ca']}"
-        raise ConfigError(message, hint="a file in PEM form") from None
+        raise ConfigError(message, hint="use a PEM file") from None
     try:
         if files["cert"]:
             context.load_cert_chain(files["cert"], files["key"])
@@ -213,10 +213,10 @@ def _check_files(files: dict[str, str | None]) -> None:
 
 _MEANING: tuple[tuple[type[BaseException], str, str], ...] = (
     (BusyLoadingError, "Redis is still loading its data", "the node tries again automatically"),
-    (OutOfMemoryError, "Redis has no memory left", "raise its maxmemory, or empty what is in it"),
+    (OutOfMemoryError, "Redis has no memory left", "raise its maxmemory, or delete data"),
     (ReadOnlyError, "Redis is a replica that can't be written to", "name the primary: redis.addr"),
-    (NoPermissionError, "the user of Redis lacks a right", "grant it: ACL SETUSER in redis-cli"),
-    (AuthenticationError, "Redis refuses the login", "check redis.password and redis.username"),
+    (NoPermissionError, "the Redis user lacks a permission", "grant it: ACL SETUSER in redis-cli"),
+    (AuthenticationError, "Redis rejected the login", "check redis.password and redis.username"),
 )  # fmt: skip
 
 
@@ -225,20 +225,20 @@ def meaning(error: BaseException) -> tuple[str, str]:
     text = (str(error) or type(error).__name__).splitlines()[0][:200]
     # The order matters: the driver reports a refused login as a lost connection.
     if "NOAUTH" in text or "WRONGPASS" in text or "invalid username-password" in text.lower():
-        return "Redis refuses the login", "check redis.password and redis.username"
+        return "Redis rejected the login", "check redis.password and redis.username"
     if "DB index" in text or "Invalid Database" in text:
-        return "Redis has no database of that number", "check redis.db"
+        return "Redis has no database with that number", "check redis.db"
     for kind, words, hint in _MEANING:
         if isinstance(error, kind):
             return words, hint
     if isinstance(error, ResponseError):
-        return f"Redis refuses: {text}", "check the names of keys in the section redis"
+        return f"Redis refuses: {text}", "check the key names in the redis section"
     if isinstance(error, TimeoutError) or "Timeout" in type(error).__name__:
         return "Redis does not answer in time", "check the server, or raise redis.timeout"
     if "SSL" in text or "certificate" in text.lower() or _has(error, ssl.SSLError):
         hint = "check redis.tls.ca and the host in redis.addr, and that both sides speak TLS"
         return f"no trusted connection to Redis ({text})", hint
-    return f"Redis can't be reached ({text})", "check that it runs, and redis.addr"
+    return f"Redis can't be reached ({text})", "check redis.addr, and that Redis is running"
 
 
 def _has(error: BaseException | None, kind: type[BaseException]) -> bool:

@@ -92,8 +92,8 @@ class RedisMessages:
             return [f"queue {first.key}: {said}"] * len(group)
         stored = answer if isinstance(answer, int) else 0
         full = (
-            f"queue {first.key} holds {first.max_length} messages, as many as it may; do its "
-            "consumers run, and remove what they have done? (queues.max_length)"
+            f"queue {first.key} holds {first.max_length} messages, its maximum; are its "
+            "consumers running, and deleting processed messages? (queues.max_length)"
         )
         return [""] * stored + [full] * (len(group) - stored)
 

@@ -76,7 +76,7 @@ class RedisWakeUps:
                 await self._link.clock.sleep(0.05)
 
     async def _subscribe(self) -> None:
-        """Subscribe to the channel. Raises StoreError, also if the server refuses."""
+        """Subscribe to the channel. Raises StoreError, even if the server refuses."""
         await self._connection.drop()
         [answer] = await self._connection.call(("SUBSCRIBE", self._channel))
         if isinstance(answer, ResponseError):

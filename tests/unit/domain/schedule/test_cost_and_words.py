@@ -123,7 +123,7 @@ def test_describe(text, words):
         ("0 0 */2 * *", "UTC", "starts again on the 1st"),
         ("0 0 * * 2/5", "UTC", "includes Sunday"),
         ("* 3 * * *", "UTC", "write 0 as minute"),
-        ("every second", "UTC", "is this meant"),
+        ("every second", "UTC", "is this intended"),
         ("30 2 * * *", "Europe/Stockholm", "occurs twice on 2025-10-26"),
         ("*/30 2 * * *", "Europe/Stockholm", "it runs twice"),
         ("@daily", "America/Havana", "00:00 occurs twice"),

@@ -58,7 +58,7 @@ class Command(BaseCommand):
         which.add_argument("--clear", action="store_true", help="use the schedule in the code")
         hold = add("hold", "Start no new runs of a job, or of all jobs, until `release`", job=False)
         hold.add_argument("name", nargs="?", help="name of a job (default: all jobs)")
-        hold.add_argument("--reason", default="", help="why; shown with the hold")
+        hold.add_argument("--reason", default="", help="reason, shown with the hold")
         release = add("release", "Start new runs again", job=False)
         release.add_argument("name", nargs="?", help="name of a job (default: all jobs)")
         release.add_argument(
