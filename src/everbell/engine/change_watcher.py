@@ -42,7 +42,7 @@ class ChangeWatcher(Service):
         self._store = store
         self._run_loop = run_loop
         self._has_wakeups = has_wakeups
-        self._counter: int | None = None
+        self.counter: int | None = None
         self._must_verify = False
         self._is_idle = False
         self._is_distrusted = False
@@ -73,7 +73,7 @@ class ChangeWatcher(Service):
         polled = Moment(self.clock.now_us(), int(self.clock.monotonic() * US))
         counter = await self._store.change_counter()
         claims, inflight = self._run_loop.claims, self._run_loop.inflight
-        has_changed = self._counter is not None and counter != self._counter
+        has_changed = self.counter is not None and counter != self.counter
         if has_changed or self._must_verify or claims.has_unreturned():
             self._must_verify = self._is_distrusted = False
             try:
@@ -82,7 +82,7 @@ class ChangeWatcher(Service):
             except BaseException:
                 self._must_verify = True
                 raise
-        self._counter = counter
+        self.counter = counter
         if self._is_distrusted:
             return 0.0  # the refused run wasn't among those that were verified
         self._polled_s = polled.monotonic_us / US

@@ -15,11 +15,15 @@ from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)
 
+UNCHANGED_S = 30.0
+"""Holds are read this often even without a change: a failover may repeat a value of the counter."""
+
 
 class HoldEnds(Service):
     """Releases holds at their ``until_us``, and calls ``on_released``.
 
     If the clock was just set forward, the earliest possible time counts, so no hold ends too early.
+    ``changes`` returns the change counter of the last poll; None = unknown.
     """
 
     name = "holds"
@@ -30,16 +34,26 @@ class HoldEnds(Service):
         clock: NodeClock,
         store: Store,
         on_released: Callable[[], None],
+        changes: Callable[[], int | None] = lambda: None,
     ) -> None:
         super().__init__(clock)
         self._store = store
         self._on_released = on_released
+        self._changes = changes
+        # The change counter at which no hold had an end: a new hold moves it.
+        self._idle_at: int | None = None
+        self._read_at_s = 0.0
 
     async def step(self) -> float:
         """Release expired holds; return the seconds until the next one expires, or ``period_s``."""
         if not self.clock.agrees_with_database():
             return self.period_s
+        counter, now_s = self._changes(), self.clock.monotonic()
+        if counter is not None and counter == self._idle_at and now_s < self._read_at_s:
+            return self.period_s
         ends = [hold for hold in await self._store.list_holds() if hold.until_us is not None]
+        self._idle_at = None if ends else counter
+        self._read_at_s = now_s + UNCHANGED_S
         now = self.clock.certain_us()
         over = [hold for hold in ends if hold.until_us is not None and hold.until_us <= now]
         for hold in over:

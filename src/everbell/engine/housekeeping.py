@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
+from everbell.domain.records import LIVING, Node
 from everbell.domain.settle import Defaults, Settlement, recover
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
@@ -66,10 +67,19 @@ class Recovery(Service):
         self._on_stored_time = on_stored_time
         self.period_s = period_s
         self._check_orphans_at_s = -math.inf
+        self._is_alone = False
+
+    def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
+        """Poll for dead nodes often only while there are others that can die."""
+        was_alone, me = self._is_alone, self._heartbeat.node_id
+        self._is_alone = all(node.id == me or node.state not in LIVING for node in nodes)
+        if was_alone and not self._is_alone:
+            self.wake()
 
     async def step(self) -> float:
         """Check leases. Look for orphaned runs if a node died, and every ``period_s``."""
-        pause_s = min(DEAD_POLL_S, self.period_s) if self._store.sees_deaths else self.period_s
+        polls_often = self._store.sees_deaths and not self._is_alone
+        pause_s = min(DEAD_POLL_S, self.period_s) if polls_often else self.period_s
         if not self._heartbeat.lease_checks_reliable():
             return pause_s
         lease_check_time_us = self._heartbeat.lease_check_time_us()

@@ -103,7 +103,7 @@ class NodeEngine:
             on_recovered=self._on_released,
             period_s=max(settings.node.lease / 3, 0.2),
         )
-        self.holds = HoldEnds(clock, store, self._on_released)
+        self.holds = HoldEnds(clock, store, self._on_released, lambda: self.watcher.counter)
         self.retention = Retention(
             clock,
             store,
@@ -289,6 +289,7 @@ class NodeEngine:
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Log once if the living nodes disagree on something."""
         self.heartbeat.on_nodes_seen(nodes)
+        self.recovery.on_nodes_seen(nodes)
         me = next((node for node in nodes if node.id == self.node_id), None)
         if me is None:
             return

@@ -24,7 +24,6 @@ from everbell.domain.decision import Decision, DueJob
 from everbell.domain.errors import StoreError, StoreUnknownOutcome
 from everbell.domain.job import US, ExternalAction, Job
 from everbell.domain.planner import Plan, PlannerOptions, plan, quarantine
-from everbell.domain.records import Project
 from everbell.domain.run import PLANNED, NewRun, Outcome, Run, RunKey
 from everbell.domain.settle import Settlement, settle
 from everbell.domain.sharing import Capacity
@@ -58,7 +57,7 @@ EARLY_OFFER_US = US // 2
 BLOCKED_S = 0.05
 """Shortest pause while due slots can't be decided."""
 CALLBACKS_PER_TURN = 16
-"""Then the event loop gets a turn, so that a burst reuses connections as answers arrive."""
+"""Then the event loop gets a turn, so that a burst reuses connections as responses arrive."""
 NEVER_US = 1 << 62
 NO_SLOTS = Share(shards=(), behind_us=1 << 60)
 """The share of a node that decides no slots."""
@@ -143,6 +142,7 @@ class RunLoop(Service):
         self._expected_us = NEVER_US
         self._plan_singly: set[int] = set()
         self._others_at_s = 0.0
+        self._read_until_us = 0
 
     @property
     def node_id(self) -> str:
@@ -198,9 +198,8 @@ class RunLoop(Service):
             if not self._accept(node_id, taken):
                 return 0.0
         progress, wait_us = await self._decide(node_id, self._queue_space())
-        if len(taken) == self._batch_size:
-            return 0.0
-        return await self._pause(wait_us, progress=progress)
+        has_more = len(taken) == self._batch_size
+        return 0.0 if has_more else await self._pause(wait_us, progress=progress)
 
     async def _decide(self, node_id: str, free: int) -> tuple[bool, int | None]:
         """Do steps 1 to 3 for the slots of due jobs; claim at most ``free`` of them.
@@ -231,6 +230,7 @@ class RunLoop(Service):
         until_us = self.clock.now_us() + (0 if self._is_starting else self._planning.look_ahead_us)
         size, labels = self._batch_size, self._labels
         due = await self._store.due(until_us, size, self._share, labels=labels)
+        self._read_until_us = until_us if due else 0
         active = {job.id for job in due if job.active}
         if active and active & self.finisher.unstored_jobs():
             # A run that has ended, but whose result isn't stored yet, must not skip the next slot.
@@ -264,10 +264,9 @@ class RunLoop(Service):
             made = self._plan(job, now_us, is_full=free <= 0)
             if made is not None:
                 plans.append((job, made))
-            if made is not None and made.decision is not None:
-                free -= len(made.decision.claims)
-                slots -= len(made.decision.claims)
-                slots -= sum(slot.count for slot in made.decision.marks)
+            if made is not None and (decision := made.decision) is not None:
+                free -= len(decision.claims)
+                slots -= len(decision.claims) + sum(slot.count for slot in decision.marks)
         return plans
 
     def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan | None:
@@ -426,8 +425,6 @@ class RunLoop(Service):
         run = attempt.run
         LOG_SUBJECT.set(run)
         try:
-            job: Job | None
-            project: Project | None
             known = self.catalog.known(run.key.job_id, run.version, run.project_id)
             job, project = known or await until_available(self.clock, run, self.catalog.read)(run)
             if run.trigger not in PLANNED:
@@ -525,8 +522,7 @@ class RunLoop(Service):
                 self._notifier.notify()
         run = answer.run
         if answer.outcome == "stored" and run is not None and run.state == "claimed":
-            # The next attempt: back to step 4.
-            self.inflight.add([run])
+            self.inflight.add([run])  # the next attempt: back to step 4
             if run.cancel_requested or local.run.cancel_requested:
                 self.claims.cancel([run.key])
         if self._has_overdue:
@@ -560,10 +556,11 @@ class RunLoop(Service):
             return self._poll_s
         if next_us > now_us:
             self._expected_us = next_us
-        seconds = (next_us - ahead_us - now_us) / US
-        if seconds > 0:
-            # Slots that follow one another closely are claimed together, still well ahead.
-            return min(max(seconds, ahead_us / US / PASSES_PER_LOOK_AHEAD), self._poll_s)
+        # Slots that follow one another closely are claimed together, still well ahead.
+        read_us = min(self._read_until_us, now_us + ahead_us)
+        at_us = max(next_us, read_us + ahead_us // PASSES_PER_LOOK_AHEAD) - ahead_us
+        if next_us > read_us and at_us > now_us:
+            return min((at_us - now_us) / US, self._poll_s)
         if progress:
             return 0.0
         if wait_us is not None and wait_us > now_us:

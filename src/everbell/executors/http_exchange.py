@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from datetime import UTC
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import aiohttp
 from aiohttp.abc import AbstractResolver
@@ -18,6 +18,7 @@ from aiohttp.connector import Connection
 from aiohttp.http import RawResponseMessage
 from aiohttp.streams import StreamReader
 from aiohttp.tracing import Trace
+from msgspec import Struct
 from yarl import URL
 
 from everbell.config.schema import Callbacks
@@ -46,14 +47,14 @@ PIECE = 8 * 1024
 """Bytes parsed between two checks of these limits; also the maximum overhead of a body."""
 
 
-class Signed(NamedTuple):
+class Signed(Struct, frozen=True):
     """Headers and body. They are created when they are sent, because the signature has the time."""
 
     headers: dict[str, str]
     body: bytes | None
 
 
-class Request(NamedTuple):
+class Request(Struct, frozen=True):
     """One request. ``max_wait_s``: how long it may wait for the rate limit of its destination.
 
     ``timed_out`` returns, after a cancellation, whether the reason was a timeout. ``keep_bytes`` of
@@ -193,8 +194,16 @@ class Exchange:
         self, request: Request, sink: OutputSink, admission: Admission | None
     ) -> Outcome:
         """Send the request, store the response, and report the result to the gate."""
+        before = _HOLDS.set(request.holds)
         try:
-            response = await self._request(request)
+            signed = request.sign()
+            response = await self._pool().request(
+                request.method,
+                request.target,
+                data=None if signed.body is None else aiohttp.BytesPayload(signed.body),
+                headers=signed.headers,
+                allow_redirects=False,
+            )
         except BaseException as error:
             failed = isinstance(error, Exception) or request.timed_out()
             ours = isinstance(error, RefusedError | _LeaseInDoubt)  # the target was not called
@@ -203,6 +212,8 @@ class Exchange:
             if ours or not isinstance(error, Exception):
                 raise
             return _failure(error, request.target)
+        finally:
+            _HOLDS.reset(before)
         if admission is not None:
             admission.report("failed" if response.status >= 500 else "succeeded")
         try:
@@ -217,20 +228,6 @@ class Exchange:
             else:
                 response.close()
         return self._outcome(request, response)
-
-    async def _request(self, request: Request) -> aiohttp.ClientResponse:
-        before = _HOLDS.set(request.holds)
-        try:
-            signed = request.sign()
-            return await self._pool().request(
-                request.method,
-                request.target,
-                data=None if signed.body is None else aiohttp.BytesPayload(signed.body),
-                headers=signed.headers,
-                allow_redirects=False,
-            )
-        finally:
-            _HOLDS.reset(before)
 
     def _outcome(self, request: Request, response: aiohttp.ClientResponse) -> Outcome:
         status = response.status

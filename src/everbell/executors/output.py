@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, MutableSequence
 from functools import partial
 
 from everbell.config.schema import Settings
@@ -75,7 +75,7 @@ class BoundedSink:
         self._on_kept = on_kept
         self._head_room = limit - limit // 2
         self._tail_limit = limit // 2
-        self._head: deque[tuple[str, bytearray]] = deque()
+        self._head: list[tuple[str, bytearray]] = []
         self._tail: deque[tuple[str, bytearray]] = deque()
         self._tail_size = 0
         self._head_switches = 0
@@ -162,7 +162,7 @@ class BoundedSink:
         self.dropped_bytes += lost
 
 
-def _append(segments: deque[tuple[str, bytearray]], stream: str, data: bytes) -> None:
+def _append(segments: MutableSequence[tuple[str, bytearray]], stream: str, data: bytes) -> None:
     """Add to the last segment if it has the same stream, so that small writes are cheap."""
     if segments:
         last_stream, last = segments[-1]
@@ -172,7 +172,7 @@ def _append(segments: deque[tuple[str, bytearray]], stream: str, data: bytes) ->
     segments.append((stream, bytearray(data)))
 
 
-def _cut(segments: deque[tuple[str, bytearray]]) -> list[tuple[str, bytes]]:
+def _cut(segments: MutableSequence[tuple[str, bytearray]]) -> list[tuple[str, bytes]]:
     if not segments:
         return []
     return [

@@ -17,6 +17,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Literal, Protocol, runtime_checkable
 
+from msgspec.structs import asdict
+
 from everbell.domain.decision import Claim, Decision, DueJob, SlotDecision, UndecidedSlots
 from everbell.domain.job import Definition, Job, JobVersion, Record
 from everbell.domain.records import Credential, Hold, Project, ReleaseChoice
@@ -67,6 +69,10 @@ class NewJob(Record, frozen=True):
     next_slot_us: int | None
     enabled: bool = True
     copy_of: int = 0
+
+    def stored(self, job_id: int, now_us: int) -> Job:
+        """Return the job as it is after it was stored."""
+        return Job(id=job_id, version=1, created_us=now_us, updated_us=now_us, **asdict(self))
 
 
 PAGE_BYTES = 2_097_152

@@ -84,7 +84,7 @@ async def add_jobs(
         count = await sql.value("SELECT count(*) FROM jobs WHERE project_id = $1", owner)
         if most is not None and count > most:
             raise too_many_jobs(count, most)
-    return await get_jobs(sql, ids)
+    return [job.stored(job_id, now_us) for job_id, job in zip(ids, jobs, strict=True)]
 
 
 async def _check_new(sql: Sql, jobs: Sequence[NewJob], owners: Sequence[int]) -> None:

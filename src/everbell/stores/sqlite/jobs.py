@@ -89,17 +89,7 @@ def _add_job(sql: apsw.Cursor, job: NewJob, now_us: int, job_id: int) -> Job:
     )
     if job.definition.limits:
         limits.name_limits(sql, job_id, job.project_id, job.definition.limits)
-    return Job(
-        id=job_id,
-        uuid=job.uuid,
-        project_id=job.project_id,
-        definition=job.definition,
-        version=1,
-        enabled=job.enabled,
-        created_us=now_us,
-        updated_us=now_us,
-        next_slot_us=job.next_slot_us,
-    )
+    return job.stored(job_id, now_us)
 
 
 def get_job(sql: apsw.Cursor, key: int | str) -> Job:
