@@ -317,7 +317,7 @@ async def test_bad_addresses(source, postgres_server, tmp_path):
     assert "wrong" not in caught.value.message
     postgres_server.sql("DO $$ BEGIN CREATE ROLE other_role LOGIN;"
                         " EXCEPTION WHEN duplicate_object THEN NULL; END $$")  # fmt: skip
-    with pytest.raises(StoreUnavailable, match=r"lacks a right|may not make a schema"):
+    with pytest.raises(StoreUnavailable, match=r"lacks a privilege|may not make a schema"):
         await moved(source, postgres_server.url(name, "other_role"))
     await usable(source)
 

@@ -43,7 +43,7 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
     """Return the message for a request without a usable response."""
     place = where(target)
     if isinstance(error, EndlessAnswer):
-        return f"{place} sent interim responses (1xx) or headers without end"
+        return f"{place} sent interim responses (1xx) or headers endlessly"
     if isinstance(error, aiohttp.ClientConnectorDNSError):
         return f"no address found for host {target.raw_host}"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):

@@ -359,7 +359,7 @@ def find_program(name: str, path: str, cwd: str | None) -> str:
     """
     if _SHELL_LINE.search(name) and not os.path.exists(name):  # noqa: PTH110
         hint = f"a pipe, a redirection or several words need a shell: sh -c {shlex.quote(name)}"
-        raise RefusedError(f"{name[:100]!r} is a line for a shell, not a program", hint=hint)
+        raise RefusedError(f"{name[:100]!r} is a shell command, not a program", hint=hint)
     if os.sep not in name:
         found = shutil.which(name, path=path)
         if found is None:

@@ -67,7 +67,7 @@ class QueueExecutor:
         close = difflib.get_close_matches(action.driver, known, n=3)
         hint = f"add it to `queues.drivers` (also `drivers`); known: {', '.join(known) or 'none'}"
         if close:
-            hint = f"did you mean {' or '.join(close)}? Else {hint}"
+            hint = f"did you mean {' or '.join(close)}? Otherwise {hint}"
         message = f"driver {action.driver[:80]!r} is not listed in `queues.drivers`"
         problem = FieldProblem("/action/driver", message, hint=hint)
         raise ValidationError(message, hint=hint, problems=(problem,))

@@ -245,7 +245,7 @@ async def test_interim_responses_are_skipped(http):
 async def test_a_target_that_never_comes_to_its_final_response_is_given_up(http, endless):
     outcome, _, place = await answered_with(http, endless + FINAL)
     assert outcome.state == "failed"
-    assert outcome.error == f"{place} sent interim responses (1xx) or headers without end"
+    assert outcome.error == f"{place} sent interim responses (1xx) or headers endlessly"
     assert outcome.retryable
 
 

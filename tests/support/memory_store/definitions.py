@@ -307,7 +307,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         data = self._data
         for other in data.holds.values():
             if (hold.scope, hold.target_id) == (other.scope, other.target_id):
-                message = f"this is held already ({hold.scope})"
+                message = f"this is already held ({hold.scope})"
                 raise ConflictError(message, hint="release it first, or leave it")
         added = replace(hold, id=data.new_id("hold"))
         data.holds[added.id] = added

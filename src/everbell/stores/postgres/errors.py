@@ -45,8 +45,8 @@ _STATES: dict[str, tuple[str, str]] = {
         "make it with CREATE DATABASE, or change the name in database.url, or database.name",
     ),
     "42501": (
-        "the role lacks a right",
-        "grant it: the role must own the schema everbell, or may use all of its tables",
+        "the role lacks a privilege",
+        "grant it: the role must own the schema everbell, or have access to its tables",
     ),
     "25P03": (
         "the database ended a change that this node did not continue for 2 seconds",
@@ -56,14 +56,14 @@ _STATES: dict[str, tuple[str, str]] = {
         "the server is a standby, which can't be written to",
         "name the primary in database.url (or database.addr), or several hosts with commas",
     ),
-    "53": ("the server is out of a resource", "see the server's log: disk, memory, connections"),
+    "53": ("the server is out of resources", "see the server's log: disk, memory, connections"),
     "53100": ("the server's disk is full", "free space on it; nothing acknowledged is lost"),
     "53200": (
         "the server is out of memory, or of locks",
         "raise its max_locks_per_transaction (kept days take some), or lower engine.history_days",
     ),
     "53300": (
-        "the server has no connection left",
+        "the server has no connections left",
         "raise max_connections, or lower database.connections",
     ),
     "55P03": (
@@ -127,7 +127,7 @@ def translate(error: BaseException, where: str, *, unknown: bool) -> StoreError 
             hint = "nodes try again automatically"
             message = f"another transaction writes the same rows: {where} ({_short(error)})"
             return StoreUnavailable(message, hint=hint)
-        message = f"{where} does not have the shape that this version expects ({_short(error)})"
+        message = f"{where} does not have the schema that this version expects ({_short(error)})"
         return StoreCorrupt(message, hint="was it changed by hand? " + RESTORE)
     if isinstance(error, asyncpg.TargetServerAttributeNotMatched):
         message, hint = _STATES[READ_ONLY]

@@ -43,7 +43,7 @@ async def add_hold(sql: Sql, hold: Hold) -> Hold:
             hold.then,
         )
     except asyncpg.UniqueViolationError as error:
-        message = f"this is held already ({hold.scope} {hold.target_id or ''})".replace(" )", ")")
+        message = f"this is already held ({hold.scope} {hold.target_id or ''})".replace(" )", ")")
         raise ConflictError(message, hint="release it first, or leave it") from error
     if hold.scope == "all":
         await locks.stop_claims(sql)

@@ -236,7 +236,7 @@ class Server:
                 if refusals and self._settings.tls.cert:
                     log.error("a certificate was refused; check cluster.tls: %s", refusals[-1])
                 elif refusals:
-                    log.error("the other nodes have another .everbell file; copy theirs here")
+                    log.error("the other nodes have a different .everbell file; copy theirs here")
                 # rqlite doesn't ask to join if the leader was still sending it its removal.
                 if any("not part of stable configuration" in it for it in self.last_lines()[-2:]):
                     log.error("this node was removed from the cluster; restart it to join again")

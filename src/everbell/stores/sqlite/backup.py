@@ -67,7 +67,7 @@ def back_up(source: Path, target: Path, *, force: bool = False, now_us: int = 0)
     OSError.
     """
     if not source.exists():
-        raise NotFoundError(f"no database {source}", hint="`everbell init` makes one")
+        raise NotFoundError(f"no database {source}", hint="`everbell init` creates one")
     if target.exists() and (not force or target.samefile(source)):
         hint = "--force replaces it" if not target.samefile(source) else "name another file"
         raise ConflictError(f"{target} is already there", hint=hint)
@@ -91,7 +91,7 @@ def examine(path: Path, now_us: int = 0) -> Content:
     Raises NotFoundError, StoreCorrupt (damaged, another program's, or a newer version's).
     """
     if not path.is_file():
-        raise NotFoundError(f"no file {path}", hint="`everbell backup FILE` makes a backup")
+        raise NotFoundError(f"no file {path}", hint="`everbell backup FILE` creates a backup")
     with _opened(path) as db, translated(str(path)):
         _check(db, path)
         slot = "SELECT max(coalesce(until_us, slot_us)) FROM runs WHERE slot_us <= ?"

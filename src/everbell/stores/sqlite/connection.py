@@ -119,7 +119,7 @@ def open_read_only_file(path: str) -> apsw.Connection:
     """
     if not Path(path).is_file():
         message = f"no file {path}"
-        raise StoreUnavailable(message, hint="name a database of Everbell, or a backup of one")
+        raise StoreUnavailable(message, hint="name an Everbell database, or a backup of one")
     # Without a log file, no process is writing. With one, it is part of the database.
     live = Path(f"{path}-wal").exists()
     uri = f"{Path(path).absolute().as_uri()}?{'mode=ro' if live else 'immutable=1'}"
@@ -130,7 +130,7 @@ def open_read_only_file(path: str) -> apsw.Connection:
             _check_header(db, path)
             if db.pragma("application_id") != APPLICATION_ID:
                 message = f"{path} is not an Everbell database"
-                raise StoreCorrupt(message, hint="name a database of Everbell, or a backup")
+                raise StoreCorrupt(message, hint="name an Everbell database, or a backup")
             if moved.schema_of(db.pragma("user_version")) < migrations()[-1][0]:
                 db = _newer_copy(db)
             db.execute("PRAGMA query_only = ON")
@@ -159,7 +159,7 @@ def _check_directory(path: str) -> None:
         is_file = not Path(path).is_dir()
     except OSError as error:
         message = f"the database {path} can't be reached: {error.strerror}"
-        raise StoreUnavailable(message, hint="check the rights of its directory") from error
+        raise StoreUnavailable(message, hint="check the permissions of its directory") from error
     if not exists:
         message = f"the directory of the database does not exist: {parent}"
         raise StoreUnavailable(message, hint=f"create it: mkdir -p {parent}")

@@ -95,7 +95,9 @@ class translated:  # noqa: N801  (reads as a statement: `with translated(path):`
             message = "a number is larger than 64 bits"
             raise ValidationError(message, hint="use whole numbers below 2**63") from error
         if isinstance(error, UnicodeEncodeError):
-            message = "a text holds a character that UTF-8 can't carry (half a surrogate pair)"
+            message = (
+                "a string contains a character that is not valid UTF-8 (half a surrogate pair)"
+            )
             raise ValidationError(message, hint="send valid UTF-8 text") from error
 
 
@@ -114,6 +116,6 @@ def translate(error: apsw.Error, path: str, *, committing: bool = False) -> Stor
         if isinstance(error, kind):
             return StoreUnavailable(f"{message}: {path} ({error})", hint=hint)
     return StoreCorrupt(
-        f"{path} does not have the shape that this version expects ({error})",
+        f"{path} does not have the schema that this version expects ({error})",
         hint="was the file changed by hand? " + RESTORE,
     )

@@ -264,7 +264,7 @@ def add_hold(sql: apsw.Cursor, hold: Hold) -> Hold:
             ),
         ).fetchone()
     except apsw.ConstraintError as error:
-        message = f"this is held already ({hold.scope} {hold.target_id or ''})".replace(" )", ")")
+        message = f"this is already held ({hold.scope} {hold.target_id or ''})".replace(" )", ")")
         raise ConflictError(message, hint="release it first, or leave it") from error
     _count_holds(sql, hold)
     return rows.hold(row)

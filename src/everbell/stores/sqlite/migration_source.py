@@ -69,7 +69,7 @@ def _connected(path: Path) -> apsw.Connection:
 def _schema(sql: apsw.Cursor, path: str) -> int:
     if sql.execute("PRAGMA application_id").get != APPLICATION_ID:
         message = f"{path} is not an Everbell database"
-        raise StoreCorrupt(message, hint="name the one that database.url of its node names")
+        raise StoreCorrupt(message, hint="use the database.url of its node")
     newest, version = migrations()[-1][0], moved.schema_of(sql.execute("PRAGMA user_version").get)
     if version > newest:
         message = f"{path} has schema version {version}, this Everbell knows {newest}"
