@@ -34,7 +34,7 @@ class HoldEnds(Service):
         clock: NodeClock,
         store: Store,
         on_released: Callable[[], None],
-        changes: Callable[[], int | None] = lambda: None,
+        changes: Callable[[], int | None],
     ) -> None:
         super().__init__(clock)
         self._store = store

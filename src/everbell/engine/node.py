@@ -31,6 +31,8 @@ BEHIND_US = 250_000
 """How late (us) a slot must be before nodes decide it that don't own its shard."""
 FIRST_HEARTBEAT_TRIES = 5
 """The first heartbeat also opens a connection, so it may time out on a busy machine."""
+RECENT_CHANGES = 1000
+"""How many entries of the audit log a new node checks for times in the future."""
 LEAVE_S = 10.0
 """Time limit for storing the last results when a node stops."""
 
@@ -141,12 +143,10 @@ class NodeEngine:
         # The times that earlier nodes left in the database may be the only other clock.
         nodes = await store.list_nodes()
         certain_us = max((node.certain_us for node in nodes), default=0)
-        changes = [] if certain_us else await store.list_audit(None, 1)
-        self.clock.resume(
-            certain_us,
-            max((node.heartbeat_us for node in nodes), default=0),
-            max((entry.at_us for entry in changes), default=0),
-        )
+        # Commands may have used a wrong clock while no node was running.
+        changes_us = [entry.at_us for entry in await store.list_audit(None, RECENT_CHANGES)] or [0]
+        newest_us = max(changes_us + [node.heartbeat_us for node in nodes])
+        self.clock.resume(certain_us, newest_us, changes_us[0])
         for tries_left in reversed(range(FIRST_HEARTBEAT_TRIES)):
             try:
                 await self.heartbeat.step()

@@ -109,8 +109,7 @@ class NodeClock:
         """Continue from the time at which earlier nodes stopped.
 
         ``certain_us`` is the latest time that they had confirmed, ``newest_us`` the latest that
-        they used; 0 = there were no nodes. ``changed_us``: when the database was last changed,
-        possibly by a command.
+        they or commands used; 0 = none. ``changed_us``: when the database was last changed.
         """
         now_us, at_s = self.now_us(), self.monotonic()
         if not certain_us:

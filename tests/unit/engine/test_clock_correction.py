@@ -7,9 +7,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from everbell.domain.decision import SlotDecision
+from everbell.domain.job import US
 from everbell.engine.clock_correction import ClockCorrection
+from support import small_cluster
 from support.contracts.making import NOW, SEC, add_job, decision, new_run, node
 from support.contracts.rewind import undo
+from support.engine_bench import passes
 from support.memory_store import MemoryStore
 
 LATER = NOW + 3600 * SEC
@@ -101,3 +104,17 @@ async def test_a_lease_that_is_ahead_ends_only_if_its_node_stops_renewing_it():
         await store.heartbeat(node("alive", lease=beat_us + 6 * SEC, heartbeat_us=beat_us))
         await correction.step()
         assert await store.declare_dead(RIGHT + SEC) == dead
+
+
+def test_a_new_node_corrects_what_a_command_did_by_a_wrong_clock_while_no_node_ran():
+    async def story(small):
+        await small.cluster.stop(small.cluster.lives[0], 1)
+        small.clock.leap(86_400 * US)
+        job = await small.job("ahead", schedule="@every 1s")
+        small.clock.leap(-86_400 * US)
+        await small.job("a later change")
+        small.boot()
+        await passes(5)
+        return await small.rows(job)
+
+    assert [run.state for run in small_cluster.story(story)][:3] == ["succeeded"] * 3

@@ -24,6 +24,9 @@ class Clock:
     def certain_us(self):
         return self.us
 
+    def monotonic(self):
+        return self.us / SEC
+
 
 @pytest.fixture(params=["memory", "sqlite"])
 async def store(request):
@@ -32,9 +35,9 @@ async def store(request):
     await opened.close()
 
 
-def service(store, clock):
+def service(store, clock, changes=lambda: None):
     on_released = Mock()
-    made = HoldEnds(clock, store, on_released)
+    made = HoldEnds(clock, store, on_released, changes)
     return made, on_released
 
 
@@ -85,5 +88,21 @@ async def test_no_hold_ends_by_a_clock_that_is_not_right(store):
     assert await ends.step() == 1.0
     assert len(await store.list_holds()) == 1
     clock.is_right = True
+    await ends.step()
+    assert await store.list_holds() == []
+
+
+@pytest.mark.parametrize("counter_moves", [True, False])
+async def test_holds_are_read_again_after_a_change_or_a_while(store, counter_moves):
+    clock, changes = Clock(), Mock(return_value=1)
+    ends, on_released = service(store, clock, changes)
+    await ends.step()
+    await store.add_hold(replace(hold(), until_us=NOW))
+    await ends.step()
+    assert not on_released.called
+    if counter_moves:
+        changes.return_value = 2
+    else:
+        clock.us += 31 * SEC
     await ends.step()
     assert await store.list_holds() == []

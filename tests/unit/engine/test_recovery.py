@@ -105,3 +105,11 @@ async def test_a_node_that_may_not_declare_deaths_sends_no_queries() -> None:
     store.may_judge = False
     await steps(one, clock, 5.0)
     assert store.asked == {"declare_dead": 0, "orphans": 0}
+
+
+async def test_a_node_polls_for_the_dead_often_only_while_others_live() -> None:
+    one = recovery(Graves(sees_deaths=True), HandClock())
+    one.on_nodes_seen([Mock(id="n2", state="left")])
+    assert await one.step() == 2.0
+    one.on_nodes_seen([Mock(id="n3", state="up")])
+    assert await one.step() == DEAD_POLL_S

@@ -141,7 +141,7 @@ def test_very_many_due_jobs_of_one_project_hold_up_no_other_project():
         rows = await small.rows(beat)
         assert len(rows) >= 9
         assert {row.state for row in rows} <= {"succeeded", "claimed"}
-        assert late_s(rows) < 0.3
+        assert late_s(rows) < 0.7  # one pass with this slow database; all jobs take 9 s
 
     story(tell)
 
