@@ -1,6 +1,5 @@
 # Everbell: one command each. `make help` lists them.
 # QUIET=1 prints only what failed. PYTHON=python3.12 picks another interpreter.
-PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.everbell-setup

@@ -56,9 +56,9 @@ def environment(version: str, python: str) -> Path:
     with (home.with_name(f"{home.name}.lock")).open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # another checkout may be installing it
         if not (is_complete := home / ".complete").exists():
-            subprocess.run([python, "-m", "venv", "--clear", str(home)], check=True)
-            pip = (str(home / "bin/python"), "-m", "pip", "install", "--quiet")
-            subprocess.run((*pip, *packages), check=True)
+            subprocess.run([python, "-m", "venv", "--clear", "--without-pip", home], check=True)
+            pip = (sys.executable, "-m", "pip", "--python", home, "install", "--quiet")
+            subprocess.run((*pip, "--no-compile", *packages), check=True)
             is_complete.touch()
     return home / "bin/python"
 

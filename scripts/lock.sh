@@ -4,7 +4,7 @@ set -eu
 cd "$(dirname "$0")/.."
 {
     echo "# Exact versions of the development environment. Written by scripts/lock.sh."
-    .venv/bin/python -m pip freeze --exclude-editable --exclude everbell |
+    .venv/bin/python -m pip freeze --all --exclude setuptools --exclude-editable --exclude everbell |
         grep -v -e ' @ ' -e '^-e' -e '://' |
         grep -v -x -F -f requirements/bench.lock
 } >requirements/dev.lock.tmp

@@ -1,8 +1,19 @@
 #!/bin/sh
 # Creates the environment: needs Python 3.11 or newer with venv and pip, nothing else.
 set -eu
-PYTHON="${PYTHON:-python3}"
 VENV="${VENV:-.venv}"
+
+version() { # of a Python that can create an environment
+    "$1" -c 'import ensurepip, sys; print(sys.version_info[:2])' 2>/dev/null
+}
+
+# Of two builds of one version, prefer the system's: it is optimized, and those of pyenv are not.
+if [ -z "${PYTHON:-}" ]; then
+    PYTHON=python3
+    if system=$(version /usr/bin/python3) && [ "$system" = "$(version python3)" ]; then
+        PYTHON=/usr/bin/python3
+    fi
+fi
 
 "$PYTHON" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
     echo "error: $PYTHON is older than Python 3.11 or does not run" >&2
@@ -14,6 +25,10 @@ VENV="${VENV:-.venv}"
     echo "hint: on Debian and Ubuntu: apt-get install python3-venv" >&2
     exit 2
 }
-# The build backend is in the lock too, so the second step fetches nothing.
-"$VENV/bin/python" -m pip install --quiet -r requirements/dev.lock
-"$VENV/bin/python" -m pip install --quiet --no-deps --no-build-isolation -e .
+install="-m pip install --quiet --no-compile"
+"$VENV/bin/python" $install -c requirements/dev.lock pip # an old pip takes three times as long
+"$VENV/bin/python" $install -r requirements/dev.lock
+# The build backend is in the lock too, so this fetches nothing.
+"$VENV/bin/python" $install --no-deps --no-build-isolation -e .
+# On all cores, unlike pip. Python also runs without these files, only slower.
+"$VENV/bin/python" -W ignore -m compileall -qq -j 0 "$VENV/lib" src || true
