@@ -1,12 +1,15 @@
 """What all tests share. Kept minimal: fixtures live next to the tests that use them."""
 
 import gc
+import os
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from everbell.stores.sqlite.connection import empty_database
 from support.effort import EFFORT
 from support.postgres_server import PostgresServer
 from support.redis_server import RedisServer
@@ -22,6 +25,8 @@ settings.register_profile(
 settings.load_profile("own")
 # After `make test &`, this process and those that it starts would ignore Ctrl-C.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+# No test calls a public server, and each process would parse the certificates of all authorities.
+os.environ["SSL_CERT_FILE"] = os.devnull
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -33,6 +38,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
     items.sort(key=limit, reverse=True)
     gc.freeze()  # otherwise each full collection visits all tests, and pauses the running one
+
+
+@pytest.fixture
+def sqlite_file(tmp_path: Path) -> Path:
+    """An empty database that needs no migrations."""
+    path = tmp_path / "everbell.db"
+    path.write_bytes(empty_database())
+    return path
 
 
 @pytest.fixture(scope="session")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 
@@ -21,7 +20,7 @@ SERVERS = [pytest.param(name, marks=pytest.mark.server) for name in NAMES]
 
 
 @pytest.fixture(params=["memory", "sqlite", "sqlite-inline", *SERVERS])
-async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Store]:
+async def store(request: pytest.FixtureRequest) -> AsyncIterator[Store]:
     """An empty store of each engine."""
     opened: Store
     if request.param == "memory":
@@ -41,6 +40,6 @@ async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
     elif request.param == "sqlite-inline":
         opened = SqliteStore.in_memory()
     else:
-        opened = await SqliteStore.open(tmp_path / "everbell.db")
+        opened = await SqliteStore.open(request.getfixturevalue("sqlite_file"))
     yield opened
     await opened.close()

@@ -1,4 +1,4 @@
-"""One world per test: the API over each store engine, with its own clock and random numbers."""
+"""One world per test: the API with its own store, clock and random numbers."""
 
 import hashlib
 from dataclasses import dataclass, field
@@ -9,7 +9,9 @@ from everbell.api.app import create_app
 from everbell.config.schema import Api, Callbacks, Execution, Settings
 from everbell.domain.errors import RefusedError
 from everbell.services.context import Services
+from everbell.stores.sqlite import SqliteStore
 from support.asgi import AsgiClient
+from support.memory_store import MemoryStore
 
 T0 = 1_770_000_000_000_000  # 2026-02-02T02:40:00Z
 
@@ -116,21 +118,13 @@ class World:
 @pytest.fixture
 async def memory_world():
     """For what has nothing to do with the store."""
-    from support.memory_store import MemoryStore
-
     return World(MemoryStore())
 
 
-@pytest.fixture(params=["memory", "sqlite"])
-async def world(request, tmp_path):
-    if request.param == "memory":
-        from support.memory_store import MemoryStore
-
-        store = MemoryStore()
-    else:
-        from everbell.stores.sqlite import SqliteStore
-
-        store = await SqliteStore.open(tmp_path / "everbell.db")
+@pytest.fixture
+async def world(sqlite_file):
+    """On SQLite; the contract tests show that the other stores behave the same."""
+    store = await SqliteStore.open(sqlite_file)
     try:
         yield World(store)
     finally:

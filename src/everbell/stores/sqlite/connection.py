@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 from collections.abc import Sequence
@@ -76,6 +77,25 @@ def open_writer(
             db.close()
             raise
     return db
+
+
+def open_memory() -> apsw.Connection:
+    """Open an empty database that only exists in this process."""
+    db = connect(":memory:")
+    with contextlib.closing(connect(":memory:")) as empty:
+        empty.deserialize("main", empty_database())  # copied, because it couldn't exceed 1 GB
+        with db.backup("main", empty, "main") as copying:
+            copying.step()
+    _prepare(db, ":memory:", "off", 0)
+    return db
+
+
+@functools.cache
+def empty_database() -> bytes:
+    """Return the bytes of a new database. Copying them is much faster than migrating."""
+    with contextlib.closing(connect(":memory:")) as db:
+        migrate(db)
+        return db.serialize("main")
 
 
 def _keep_private(path: str, *, create: bool) -> None:

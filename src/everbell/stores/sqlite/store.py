@@ -23,7 +23,12 @@ from everbell.stores.sqlite import (
     output,
     queue,
 )
-from everbell.stores.sqlite.connection import open_read_only_file, open_reader, open_writer
+from everbell.stores.sqlite.connection import (
+    open_memory,
+    open_read_only_file,
+    open_reader,
+    open_writer,
+)
 from everbell.stores.sqlite.operations import reads, writes
 from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.sql_store import SqlStore
@@ -107,8 +112,7 @@ class SqliteStore(SqlStore):
     @classmethod
     def in_memory(cls) -> SqliteStore:
         """Return an empty store that only exists in this process."""
-        db = open_writer(":memory:", synchronous="off", busy_timeout_s=0)
-        only = Inline(Transaction(db, ":memory:", write=True))
+        only = Inline(Transaction(open_memory(), ":memory:", write=True))
         return cls(only, only)
 
     @classmethod
