@@ -81,7 +81,7 @@ def service(
 
 
 def is_ready(node: NodeProcess) -> bool:
-    """Return whether the node answers; the script does not wait for that."""
+    """Return whether the node answers."""
     try:
         return node.call("GET", "/readyz")[0] == 200
     except OSError:
@@ -141,7 +141,8 @@ def stand_in() -> Iterator[tuple[Path, Callable[..., subprocess.CompletedProcess
     """
     home = Path(tempfile.mkdtemp(prefix="everbell-init-"))
     home.chmod(0o777)
-    (home / "everbell").write_text("#!/bin/sh\nid -u > who\nsleep 600 & wait\n")
+    waits = "echo Ctrl-C to stop; while sleep 1; do :; done"
+    (home / "everbell").write_text(f"#!/bin/sh\nid -u > who\n{waits}\n")
     (home / "everbell").chmod(0o755)
     (home / ".everbell").write_text("{}")
     other = "nobody" if os.geteuid() == 0 else getpass.getuser()
