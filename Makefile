@@ -17,7 +17,6 @@ WORKERS ?= logical
 DATES ?= +1y +10y 2028-02-29T12:00 2028-03-26T01:58@Europe/Berlin 2028-10-29T02:58@Europe/Berlin
 DATED := tests/unit tests/contract tests/integration tests/docs
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
-export WORKERS
 # Tests start hundreds of processes: without bytecode files, each compiles everything again.
 unexport PYTHONDONTWRITEBYTECODE
 

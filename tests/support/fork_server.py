@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import gc
 import io
@@ -103,8 +104,22 @@ def _prepare(given: tuple[list[str], str, dict[str, str]], files: Sequence[int])
     return words
 
 
+def _leave(code: object) -> None:
+    """Exit without freeing each object, which would copy the memory that all processes share."""
+    assert isinstance(code, int)
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(code)
+
+
 if __name__ == "__main__":
     words = serve(sys.argv[1])
     from everbell.cli.main import main
 
-    main(words)
+    code: object = 1
+    atexit.register(lambda: _leave(code))  # after the command's threads and exit functions
+    try:
+        main(words)
+    except SystemExit as end:
+        code = end.code
+        raise

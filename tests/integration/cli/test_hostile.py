@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from support import program
 from support.cli import everbell
 from support.free_ports import free_port
 
@@ -26,6 +27,10 @@ def sh(home, line, **extra):
         cwd=home, env={**env(), **extra}, stdin=subprocess.DEVNULL,
         capture_output=True, text=True, timeout=120, check=False,
     )  # fmt: skip
+
+
+def run(home, command, **extra):
+    return program.run(command.split(), home, {**env(), **extra})
 
 
 @pytest.fixture
@@ -49,7 +54,7 @@ def test_start_with_closed_streams_still_says_why_by_its_exit_code(home):
         port = str(taken.getsockname()[1])
         done = sh(home, "everbell start >&- 2>&- <&-", EVERBELL_SERVER_PORT=port)
         assert done.returncode == 2
-        result = sh(home, "everbell start", EVERBELL_SERVER_PORT=port)
+        result = run(home, "start", EVERBELL_SERVER_PORT=port)
     assert result.returncode == 2
     assert f"can't listen on 127.0.0.1:{port}" in result.stderr
     assert "is a node already running?" in result.stderr
@@ -57,7 +62,7 @@ def test_start_with_closed_streams_still_says_why_by_its_exit_code(home):
 
 @pytest.mark.parametrize("host", ["203.0.113.5", "nosuch.invalid"])
 def test_a_host_that_is_not_here_is_not_called_a_taken_port(home, host):
-    done = sh(home, "everbell start", EVERBELL_SERVER_HOST=host, EVERBELL_SERVER_PORT="0")
+    done = run(home, "start", EVERBELL_SERVER_HOST=host, EVERBELL_SERVER_PORT="0")
     assert done.returncode == 2
     assert "must be an address of this machine" in done.stderr
     assert "already running" not in done.stderr
@@ -66,7 +71,7 @@ def test_a_host_that_is_not_here_is_not_called_a_taken_port(home, host):
 @pytest.mark.parametrize("command", ["start", "job list"])
 def test_lost_secrets_are_not_replaced_beside_a_database(home, command):
     (home / ".everbell").unlink()
-    done = sh(home, f"everbell {command}")
+    done = run(home, command)
     assert done.returncode == 2
     assert "restore it from a backup" in done.stderr
 
@@ -78,7 +83,7 @@ def test_a_damaged_database_is_reported_in_one_line_and_not_written(home, comman
     middle = len(raw) // 2 // 4096 * 4096
     raw[middle : middle + 8192] = b"\xa5" * 8192
     file.write_bytes(raw)
-    done = sh(home, f"everbell {command}")
+    done = run(home, command)
     assert done.returncode == 1
     lines = done.stderr.splitlines()
     assert lines[0].startswith("error: ")
@@ -93,7 +98,7 @@ def test_a_manually_changed_file_is_reported_once(home):
 
     with apsw.Connection(str(home / "everbell.db")) as db:
         db.execute("PRAGMA foreign_keys = OFF; DROP TABLE runs")
-    done = sh(home, "everbell run list")
+    done = run(home, "run list")
     assert done.returncode == 1
     assert done.stderr.count("no such table") == 1
     assert done.stderr.startswith("error: ")
