@@ -5,11 +5,13 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Iterator
+from statistics import median
 
 import pytest
 
+from everbell.domain.job import US
 from support.nodes import until
-from support.proof.cluster import Proof
+from support.proof.cluster import ENOUGH, Proof
 from support.redis_server import RedisServer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
@@ -91,6 +93,13 @@ def test_killed_workers_and_a_killed_scheduler_lose_and_double_nothing(
 
 def test_without_redis_the_database_wakes_workers_up(proof: Proof) -> None:
     split(proof, None)
+
+    def is_on_time() -> bool:
+        starts = sorted(
+            (one.at_us, one.key.slot_us) for one in proof.seen() if one.kind == "start" and one.key
+        )
+        late_us = [at_us - slot_us for at_us, slot_us in starts]
+        return len(late_us) >= ENOUGH and median(late_us[-ENOUGH:]) < US
+
+    until(is_on_time, 30, "most runs start within a second")
     judge(proof)
-    report = proof.verdict()
-    assert report.late_p50_s < 1

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from support.nodes import FAST_NODE, STEADY_NODE, NodeProcess, until
+from support.nodes import FAST_NODE, NodeProcess, until
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -183,7 +183,7 @@ def test_after_kill_9_jobs_continue_without_waiting_for_a_lease(
 def test_two_nodes_on_one_file_run_each_slot_once(
     new_node: Callable[..., NodeProcess], tmp_path: Any
 ) -> None:
-    one = new_node("shared", config=STEADY_NODE)
+    one = new_node("shared")
     one.start()
     log = tmp_path / "outside.log"
     jobs = [one.make("/api/v1/jobs", _job(f"job-{k}", str(log))) for k in range(10)]

@@ -16,7 +16,7 @@ import pytest
 
 from support.certificates import make_certificates
 from support.free_ports import free_port
-from support.nodes import FAST_NODE, NodeProcess, until
+from support.nodes import STEADY_NODE, NodeProcess, until
 
 pytestmark = pytest.mark.timeout(240)
 PAGE = Path(__file__).resolve().parents[2] / "docs/how-to/deploy.md"
@@ -55,7 +55,7 @@ def test_the_proxies_of_the_page_pass_requests_on(
 ) -> None:
     make_certificates(tmp_path)
     trusted = 'trusted_proxies = ["127.0.0.1"]\n'
-    node = new_node(config=FAST_NODE.replace("[node]", f"{trusted}\n[node]"))
+    node = new_node(config=STEADY_NODE.replace("[node]", f"{trusted}\n[node]"))
     admin = json.loads(node.cli("credential", "create", "--scope", "admin", "--json"))["data"]
     node.headers = {"x-api-key": admin["api_key"], "x-secret-key": admin["api_secret"]}
     node.start()

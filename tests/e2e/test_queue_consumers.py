@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from support import program
-from support.nodes import FAST_NODE, NodeProcess, until
+from support.nodes import STEADY_NODE, NodeProcess, until
 from support.redis_server import RedisServer
 
 pytestmark = pytest.mark.timeout(240)
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(240)
 EXAMPLES = Path(__file__).parents[2] / "examples"
 MODULES = Path(__file__).parent / "seed_client" / "node_modules"
 QUEUES = (
-    FAST_NODE
+    STEADY_NODE
     + """
 [redis]
 addr = "{addr}"

@@ -121,7 +121,7 @@ def test_a_second_ctrl_c_ends_the_node_at_once(new_node: Make) -> None:
 
 
 def test_everbell_stop_ends_a_node_of_its_directory(new_node: Make) -> None:
-    node = new_node(config=STEADY_NODE)
+    node = new_node()
     other = node.sibling()
     try:
         for one in (node, other):

@@ -35,7 +35,7 @@ shutdown_grace = 3.0
 kill_grace = 1.0
 """
 STEADY_NODE = FAST_NODE.replace("lease = 1.5", "lease = 10")
-"""For tests that fail if a node counts as dead because a busy machine has paused it."""
+"""The default: a node must not count as dead because a busy machine has paused it."""
 PATIENT_SERVERS = {
     "UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "120",
     "GUNICORN_CMD_ARGS": "--timeout 120",
@@ -44,6 +44,8 @@ PATIENT_SERVERS = {
 
 BUSY = 4
 """Waiting may take this many times longer while other tests use the machine."""
+TRIES = 3
+"""How often to measure a time that was too long: the machine may have been busy."""
 
 
 def until(condition: Callable[[], Any], seconds: float, what: str) -> Any:
@@ -68,7 +70,7 @@ class NodeProcess:
 
     headers: dict[str, str]
 
-    def __init__(self, directory: Path, config: str = FAST_NODE) -> None:
+    def __init__(self, directory: Path, config: str = STEADY_NODE) -> None:
         self._place(directory)
         directory.mkdir(parents=True, exist_ok=True)
         (directory / "everbell.toml").write_text(config.format(port=self.port))

@@ -304,6 +304,8 @@ class Chaos:
     async def change(self) -> None:
         """Change, disable or enable a job: it continues with the next slot."""
         jobs = [job for job in await self._jobs() if job.definition.name in JOBS]
+        if not jobs:  # a restarted rqlite answers while it still replays its log
+            return
         job = self.dice.choice(jobs)
         now, cursor = self.now(), job.next_slot_us
         after = now - now % HOUR_US + HOUR_US
