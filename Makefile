@@ -11,7 +11,7 @@ FAST := tests/unit tests/architecture tests/contract/stores/test_contract.py -m 
 PAIRS ?= 5
 # How many times as long `make test-deep` searches.
 EFFORT ?= 20
-# For tests that use the CPU; those that wait run beside them. WORKERS=0: one test after the other.
+# How many tests that use the CPU run at once (in `make test`: 4). 0: one test after the other.
 WORKERS ?= logical
 # A year and ten years from now, a leap day, and a clock that soon goes forward, or back.
 DATES ?= +1y +10y 2028-02-29T12:00 2028-03-26T01:58@Europe/Berlin 2028-10-29T02:58@Europe/Berlin
@@ -51,7 +51,7 @@ test: test-setup ## run all tests (ARGS="-k name" to choose)
 	$(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) $(ARGS)
 
 check: setup ## run the fast tests, for every edit: under a minute
-	$(BIN)/python -m pytest $(PYTEST_FLAGS) -n $(WORKERS) --dist worksteal $(FAST) $(ARGS)
+	WORKERS=$(WORKERS) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) $(FAST) $(ARGS)
 
 test-dates: test-setup ## run tests as on other dates (DATES=+1y ARGS="-k cron" to choose)
 	$(BIN)/python scripts/on_dates.py $(DATES) -- $(PYTEST_FLAGS) -n $(WORKERS) --maxprocesses 4 \

@@ -43,13 +43,13 @@ def main(words: list[str]) -> int:
     # except groups that share what is expensive to start.
     chunks = ("-n", workers, "--dist", "worksteal")
     one_by_one = ("-n", WAITING_WORKERS, "--dist", "loadgroup")
-    if workers == "0" or any(Path(word.partition("::")[0]).exists() for word in words):
-        return subprocess.run((*pytest, *chunks), check=False).returncode
     ignored = (f"--ignore={path}" for path in WAITING)
     with ExitStack() as stack:
         scratch = stack.enter_context(tempfile.TemporaryDirectory(dir=ram_disk()))
         Path(scratch).chmod(0o1777)  # like /tmp: servers and commands run as other users
         env = {**os.environ, "TMPDIR": scratch}
+        if workers == "0" or any(Path(word.partition("::")[0]).exists() for word in words):
+            return subprocess.run((*pytest, *chunks), env=env, check=False).returncode
         outputs = [stack.enter_context(tempfile.TemporaryFile()) for _ in range(2)]
 
         def start(*command: str, output: IO[bytes] | None = None) -> subprocess.Popen[bytes]:

@@ -17,9 +17,10 @@ from support.rqlite_cluster import RqliteCluster
 # The whole suite on three nodes takes a minute of CPU time, so only `make test-deep` runs that.
 NAMES = ["postgres", "rqlite", *(["rqlite_three"] if EFFORT > 1 else [])]
 SERVERS = [pytest.param(name, marks=pytest.mark.server) for name in NAMES]
+FILE = pytest.param("sqlite", marks=pytest.mark.slow)
 
 
-@pytest.fixture(params=["memory", "sqlite", "sqlite-inline", *SERVERS])
+@pytest.fixture(params=["memory", FILE, "sqlite-inline", *SERVERS])
 async def store(request: pytest.FixtureRequest) -> AsyncIterator[Store]:
     """An empty store of each engine."""
     opened: Store

@@ -11,6 +11,8 @@ import pytest
 
 from everbell.telemetry.clock import SystemClock
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ready(ready):

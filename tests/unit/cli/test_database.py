@@ -9,6 +9,8 @@ import pytest
 from everbell import Everbell
 from everbell.domain.errors import ConfigError
 
+pytestmark = pytest.mark.slow
+
 
 def remove_database():
     for file in Path().glob("everbell.db*"):

@@ -13,6 +13,8 @@ from everbell.ports.store import JobFilter, NewRun, Page, RunFilter
 from everbell.stores.sqlite import SqliteStore, backup
 from support.contracts import making
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_800_000_000_000_000
 
 
