@@ -31,8 +31,6 @@ class Refusals:
         self._checking = asyncio.Lock()
         self._not_logged = 0
         self._logged_s: float | None = None
-        self.unauthenticated = 0
-        self.forbidden = 0
 
     def turn(self, address: str, now_s: float) -> AbstractAsyncContextManager[None]:
         """Return a context to hold while a login is checked."""
@@ -63,12 +61,8 @@ class Refusals:
         return max(0.0, MINUTE_S - (now_s - since_s))
 
     def note(self, error: EverbellError, request: str, address: str, now_s: float) -> None:
-        """Count a refusal. Log it, but not too often, and without keys or secrets."""
-        if isinstance(error, AuthenticationError):
-            self.unauthenticated += 1
-        elif isinstance(error, ForbiddenError):
-            self.forbidden += 1
-        elif not isinstance(error, RateLimited):
+        """Log a refusal, but not too often, and without keys or secrets."""
+        if not isinstance(error, AuthenticationError | ForbiddenError | RateLimited):
             return
         if self._logged_s is not None and now_s - self._logged_s < LOG_EVERY_S:
             self._not_logged += 1

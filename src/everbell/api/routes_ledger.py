@@ -121,7 +121,9 @@ async def why_job(call: Call) -> Response:
         Param("zone", "Time zone (default: the job's, or UTC).", _ZONE),
         Param("job", "Id or uuid of a job; its name together with project.", NAMED),
         PROJECT,
-        Param("takes", "Seconds that each run lasts (0).", {**_INT, "maximum": 86_400}),
+        Param(
+            "takes", "Seconds that each run lasts (0).", {**_INT, "maximum": simulate.TAKES_MAX_S}
+        ),
         LIMIT,
         Param("cursor", "next from the previous response.", {**_INT, "maximum": 1 << 53}),
     ),
@@ -140,7 +142,7 @@ async def simulate_outage(call: Call) -> Response:
         down=tuple((call.typed("down") or "").split(",")),
         day=call.typed("date") or "today",
         zone=zone,
-        takes_s=float(call.integer("takes", 0, 0, 86_400)),
+        takes_s=float(call.integer("takes", 0, 0, simulate.TAKES_MAX_S)),
         project_id=None if project is None else project.id,
         job=job,
         after=call.integer("cursor", 0, 0, 1 << 53),

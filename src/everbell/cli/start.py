@@ -33,6 +33,7 @@ from everbell.config.loader import Loaded, load_settings, without_password
 from everbell.config.schema import Server
 from everbell.config.secrets import create_secrets, permission_note, require_secrets
 from everbell.domain.errors import ConfigError, NotFoundError
+from everbell.domain.machines import MAX_PORT
 
 STOP_EXTRA_S = 15.0
 """How much longer than ``execution.shutdown_grace`` a node may take to stop."""
@@ -48,7 +49,7 @@ def other_flags(function: Any) -> Any:
 
 @click.command(cls=Command)
 @click.option("--host", help="Listen on this address (server.host).")
-@click.option("--port", metavar="N", type=click.IntRange(0, 65535), help="Listen on this port.")
+@click.option("--port", metavar="N", type=click.IntRange(0, MAX_PORT), help="Listen on this port.")
 @click.option("--log-level", help="ERROR, WARN, INFO or DEBUG (log.level).")
 @click.option(
     "--app", "target", metavar="MODULE:NAME", help="Also run the jobs of this Python program."
@@ -255,7 +256,7 @@ _SCRIPT = "import json, sys\nprint('data:', json.load(sys.stdin))\nprint('sum:',
 @click.option(
     "--port",
     metavar="N",
-    type=click.IntRange(0, 65535),
+    type=click.IntRange(0, MAX_PORT),
     help=f"Port (default: {DEMO_PORT}, or a free one).",
 )
 @click.option("--keep", is_flag=True, help="Keep the directory at the end.")

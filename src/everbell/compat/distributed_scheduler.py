@@ -9,6 +9,7 @@ from typing import Any
 from everbell.compat.names import JobField
 from everbell.domain.errors import ConfigError, FieldProblem
 from everbell.domain.job import Definition
+from everbell.domain.machines import MAX_PORT
 from everbell.domain.shebang import read_shebang
 from everbell.domain.times import parse_duration
 
@@ -40,8 +41,10 @@ def settings_from_flags(given: Mapping[str, str]) -> dict[str, str]:
         if host_flag not in given and port_flag not in given:
             continue
         host, port = given.get(host_flag, "127.0.0.1"), given.get(port_flag, default_port)
-        if not (port.isascii() and port.isdigit() and 0 < int(port[:9]) <= 65535):
-            raise _refused(f"--{port_flag} is not a port: `{port[:80]}`", "a number up to 65535")
+        if not (port.isascii() and port.isdigit() and 0 < int(port[:9]) <= MAX_PORT):
+            raise _refused(
+                f"--{port_flag} is not a port: `{port[:80]}`", f"a number up to {MAX_PORT}"
+            )
         if ":" in host and not host.startswith(("/", "[")):
             host = f"[{host}]"
         settings[FLAGS[host_flag][0]] = f"{host}:{port}"

@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from everbell.domain.job import Record
+from everbell.domain.machines import MAX_PORT
 
 POSTGRES_PORT = 5432
 REDIS_PORT = 6379
@@ -35,7 +36,7 @@ def split_host_port(text: str, port: int) -> tuple[str, int]:
     if not found:
         raise ValueError("must be a host and a port, not " + repr(text[:80]))
     number = int(found["port"] or port)
-    if not 0 < number <= 65535:
+    if not 0 < number <= MAX_PORT:
         raise ValueError(f"has the invalid port {number}")
     return found["host"].strip("[]"), number
 
@@ -73,7 +74,7 @@ def check_postgres_url(url: str) -> None:
         )
     for one in place.rpartition("@")[2].split(","):
         port = one.rpartition("]")[2].rpartition(":")[2] if ":" in one.rpartition("]")[2] else ""
-        if port and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65535):
+        if port and not (port.isascii() and port.isdigit() and 0 < int(port) <= MAX_PORT):
             raise ValueError("has an invalid port")
 
 

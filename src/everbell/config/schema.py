@@ -13,10 +13,10 @@ import msgspec
 from msgspec import Meta
 
 from everbell.domain.job import Record
-from everbell.domain.machines import LABEL
+from everbell.domain.machines import LABEL, MAX_PORT
 from everbell.domain.run_rules import NOTICE_US
 
-Port = Annotated[int, Meta(ge=0, le=65535)]
+Port = Annotated[int, Meta(ge=0, le=MAX_PORT)]
 Positive = Annotated[int, Meta(ge=1, le=1_000_000_000)]
 Count = Annotated[int, Meta(ge=0, le=1_000_000_000)]
 NotNegative = Annotated[float, Meta(ge=0, le=1_000_000_000)]

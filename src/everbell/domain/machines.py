@@ -13,6 +13,7 @@ import re
 from collections.abc import Collection, Iterable
 
 _LABEL = r"[A-Za-z0-9_.-]{1,64}=[A-Za-z0-9_.:/-]{1,190}"
+MAX_PORT = 65535
 LABEL = re.compile(rf"{_LABEL}\Z")
 RUN_ON = re.compile(rf"(each|each {_LABEL}|{_LABEL})?\Z")
 EACH = "each"

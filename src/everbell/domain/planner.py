@@ -27,7 +27,7 @@ class PlannerOptions(Record, frozen=True):
     """How far ahead slots are claimed, and how late they may be before the misfire policy decides.
 
     ``ranges`` False = one row for each slot, because the store has rows within a range. ``waits``:
-    why the node can't start the runs itself (``domain.run.WAITS``); slots are then queued when they
+    why the node can't start the runs itself (such as ``worker``); slots are then queued when they
     are due, for any node that can. Empty = they are claimed ahead.
     """
 

@@ -26,10 +26,6 @@ Trigger = Literal["schedule", "catch_up", "manual", "retry", "chain", "backfill"
 BY_HAND = "by_hand"
 """Reason (or its first word) of a slot that a user skipped, possibly in advance."""
 
-WAITS: frozenset[str] = frozenset({"limit", "overlap", "project_limit", "queue", "worker"})
-"""Why a planned run is ``queued``: a shared limit, an active earlier run, the limit of its project,
-earlier queued runs, or no free worker. The reason is kept, because it explains why the run started
-late."""
 PLANNED: frozenset[Trigger] = frozenset({"schedule", "catch_up"})
 
 _RESULTS: frozenset[State] = frozenset({"succeeded", "failed", "timed_out", "cancelled", "skipped"})

@@ -20,7 +20,7 @@ from everbell.services.context import Actor, Services
 
 DOWN_MAX = 20
 SLOTS_MAX = 200
-TAKES_MAX_S = 86_400.0
+TAKES_MAX_S = 86_400
 _CLOCK = "([01]?[0-9]|2[0-4]):([0-5][0-9])"
 SPAN = f"{_CLOCK}-{_CLOCK}"
 """The pattern of an outage: ``22:00-2:00``."""
@@ -74,8 +74,6 @@ class Simulated(Record, frozen=True):
 async def simulate(services: Services, actor: Actor, request: SimulateRequest) -> Simulated:
     """Return what would happen to planned runs if no node is running. Raises ValidationError."""
     outages = _outages_of(request, services.clock.now_us())
-    if not 0 <= request.takes_s <= TAKES_MAX_S:
-        raise _invalid("/takes", f"is {request.takes_s:g}", "seconds, 0 to 86400")
     engine = services.settings.engine
     limits = PlannerOptions(
         look_ahead_us=int(engine.look_ahead * US), grace_us=int(engine.misfire_grace * US)

@@ -27,7 +27,7 @@ def test_no_request_waits_without_a_limit():
         it.failed("a", 0.0)
 
 
-def test_refusals_are_counted_and_logged_at_intervals(caplog):
+def test_refusals_are_logged_at_intervals(caplog):
     caplog.set_level(logging.WARNING, logger="everbell.api")
     it = Refusals(3)
     wrong = AuthenticationError("the API key or its secret is wrong")
@@ -40,4 +40,3 @@ def test_refusals_are_counted_and_logged_at_intervals(caplog):
     ]
     it.note(ForbiddenError("no"), "POST /jobs", "1.2.3.4", LOG_EVERY_S)
     assert caplog.records[-1].getMessage().endswith("no (5 more since the last such line)")
-    assert (it.unauthenticated, it.forbidden) == (5, 2)
