@@ -278,7 +278,7 @@ EXIT_CODES = {
     4: "not allowed: no valid credential, or a scope is missing",
     5: "not found",
     6: "conflict: the name is taken, or the version is old",
-    7: "unavailable: no answer, or the database is locked or full; trying again may help",
+    7: "unavailable: no response, or the database is locked or full; trying again may help",
     8: "pending: `--timeout` passed before the run ended, or `apply --plan` found changes",
     130: "interrupted by Ctrl-C",
 }
@@ -291,7 +291,7 @@ ERRORS_PAGE = """\
 Programs should check `code`. The message and the hint are for people and may change.
 
 {codes}
-Answers with status 429 and 503 have a `retry-after` header. An answer with status 500 shows no
+Responses with status 429 and 503 have a `retry-after` header. A response with status 500 shows no
 details: search the server's log for its `request_id`.
 
 ## Codes of single fields

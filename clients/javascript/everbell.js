@@ -305,7 +305,7 @@ class Core {
           return envelope
         }
       } catch { /* reported below */ }
-      throw new AnswerUnreadable("the answer is not in this API's format",
+      throw new AnswerUnreadable("the response is not in this API's format",
         'is this an Everbell server?')
     })
   }

@@ -179,7 +179,7 @@ def make_heartbeat(store: Any, clock: Any, identity: Identity) -> Heartbeat:
 class Bench:
     """The run loop of a node with a fake store. It also implements ``RunEvents``.
 
-    If ``lease_holds`` is False, nothing may start. Withdrawals are always known at once.
+    If ``lease_holds`` is False, nothing may start. Changes are always known at once.
     """
 
     node_id = "n1"

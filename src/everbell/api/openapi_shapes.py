@@ -93,8 +93,8 @@ def _job_patch(native: dict[str, Any]) -> dict[str, Any]:
     del properties["project"]
     return {
         "title": JOB_PATCH,
-        "description": "What to change of a job; null restores the default. Read-only names that an"
-        " answer shows are ignored.",
+        "description": "What to change of a job; null restores the default. Read-only names that a"
+        " response shows are ignored.",
         "type": "object",
         "properties": properties,
         "additionalProperties": False,

@@ -16,6 +16,6 @@ async def call_monitor(url: str) -> None:
     try:
         async with aiohttp.ClientSession(timeout=TIMEOUT) as session, session.get(url) as answer:
             if not answer.ok:
-                log.warning("notifications.heartbeat_url answered %d", answer.status)
+                log.warning("notifications.heartbeat_url returned %d", answer.status)
     except (aiohttp.ClientError, TimeoutError) as error:
         log.warning("can't call notifications.heartbeat_url: %s", type(error).__name__)

@@ -80,7 +80,7 @@ class Api:
         try:
             answer: dict[str, Any] = json.loads(reply.body)
         except ValueError:
-            message = "the answer is not JSON: is this an Everbell server?"
+            message = "the response is not JSON: is this an Everbell server?"
             raise AnswerUnreadable(message, hint="check --server") from None
         return answer
 

@@ -175,7 +175,7 @@ def api_error(status: int, raw: bytes, retry_after_s: float | None = None) -> Ap
     except msgspec.DecodeError:
         problem = Problem()
     if not problem.code:
-        detail = f"the server answered {status}, not in this API's format"
+        detail = f"the server returned {status}, not in this API's format"
         problem = Problem(status=status, detail=detail, hint="is this an Everbell server?")
     kind = _BY_STATUS.get(status, ServerFailed if status >= 500 else ApiError)
     if problem.code == "invalid_schedule":

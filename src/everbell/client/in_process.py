@@ -103,7 +103,7 @@ class LocalStream(Stream):
         head = await self._messages.get()
         if head is None:
             await self._task
-            raise AnswerLost("the application gave no answer")
+            raise AnswerLost("the application sent no response")
         self._head = head
 
     async def _call(self) -> None:

@@ -217,7 +217,7 @@ def _envelope(raw: bytes, kind: Any) -> Any:
         return _decoder(kind).decode(raw)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise AnswerUnreadable(
-            f"the answer is not in this API's format: {error}",
+            f"the response is not in this API's format: {error}",
             hint="is this an Everbell server, and is this client up to date?",
         ) from error
 

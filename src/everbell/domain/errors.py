@@ -186,7 +186,7 @@ class StoreCorrupt(StoreError):
 
 
 class StoreUnknownOutcome(StoreError):
-    """The answer was lost, so the operation may have been done. Read again by key."""
+    """The response was lost, so the operation may have been done. Read again by key."""
 
     code = "store_unknown_outcome"
 

@@ -111,7 +111,7 @@ class AttemptRunner:
                 reason = checked.reason or "nothing_to_do"  # a function may return its own reason
                 return Outcome(state="skipped", reason=reason, code=checked.code)
             if found == "unsure":
-                answer = checked.error or f"it answered {checked.code}"
+                answer = checked.error or f"it returned {checked.code}"
                 text = f"the check failed, so the job runs: {answer}\n"
                 attempt.sink.write("err", text.encode())
         # 3. Store the start of a run that must not be repeated, in case this node dies.

@@ -122,7 +122,7 @@ class Claims:
                 attempt.cancel.set()
 
     async def _kill(self, cancelled: Collection[RunKey]) -> None:
-        """Kill those of the running attempts that have no time to clean up."""
+        """Kill the running attempts that get no time to clean up."""
         running = {
             kill_scope(key): attempt
             for key in cancelled

@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 BATCH_MAX = 1000
 IDLE_S = 3600.0
 LOCKED_S = 0.05
-"""First pause before a result is retried whose run or job is locked by another process."""
+"""First pause before retrying a result whose run or job is locked by another process."""
 LOCKED_MAX_S = 0.5
 NAMED_MAX = 5
 """How many runs one log line names."""
@@ -86,7 +86,7 @@ class Finisher(Service):
         self.wake()
 
     def finish(self, finish: Finish, on_stored: Callable[[Finished], None]) -> None:
-        """Store the result of an attempt soon, then pass the database's answer to ``on_stored``."""
+        """Store the result of an attempt soon, then pass the database's reply to ``on_stored``."""
         self._ends.append(_End(finish, on_stored))
         self._accepted = (self._accepted[0] + 1, self._accepted[1])
         self.wake()

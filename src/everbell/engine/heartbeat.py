@@ -173,7 +173,7 @@ class Heartbeat(Service):
             self._run_loop.wake()
             self.on_nodes_seen(await self._store.list_nodes())
             return 0.0
-        # 3. The lease counts again only after the claims were checked: some may be gone.
+        # 3. The lease is valid again only after the claims were checked: some may be gone.
         self.clock.compare(begun_s, reply.store_us, elsewhere=reply.elsewhere)
         if not self.lease_holds():
             await self._run_loop.claims.verify()
@@ -181,7 +181,7 @@ class Heartbeat(Service):
         self._renewed_s = begun_s
         if self.lease_checks_reliable():
             self._note_steady_clock()
-        # 4. Act on the database's answer.
+        # 4. Act on the database's reply.
         self._placement.on_epoch(reply.epoch)
         self._check_schema(reply.schema)
         self._check_drain(reply.drained)

@@ -73,7 +73,7 @@ class HoldEnds(Service):
             project_id=hold.target_id if hold.scope == "project" else await self._project_of(hold),
         )
         try:
-            # The hold decides about slots up to its end; the misfire policy about later ones.
+            # The hold applies to slots up to its end; the misfire policy to later ones.
             await self._store.audited(entry).release(hold.id, hold.then, hold.until_us or now_us)
         except NotFoundError:
             # Another node or a user has released it.

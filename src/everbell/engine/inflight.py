@@ -108,7 +108,7 @@ class Attempt:
 class InFlight:
     """All runs that this node has claimed, by key.
 
-    Runs wait here until they are due by the wall clock, never less. One timer serves all of them
+    Runs wait here until they are due by the wall clock. One timer serves all of them
     and passes due runs to ``on_due``. If a run may have been cancelled since the last poll of the
     database, it is kept back and ``on_unverified`` is called; ``on_polled`` releases it.
     A newer claim of a run replaces the older one. An attempt of the older claim that still runs

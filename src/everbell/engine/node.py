@@ -28,7 +28,7 @@ from everbell.ports.registry import ProcessInfo
 log = logging.getLogger(__name__)
 
 BEHIND_US = 250_000
-"""How late (us) a slot must be before nodes decide it that don't own its shard."""
+"""How late (us) a slot must be before nodes that don't own its shard decide it."""
 FIRST_HEARTBEAT_TRIES = 5
 """The first heartbeat also opens a connection, so it may time out on a busy machine."""
 RECENT_CHANGES = 1000

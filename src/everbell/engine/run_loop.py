@@ -1,7 +1,7 @@
 """The life of a run on a node, from its slot to its stored result. Read it from top to bottom.
 
 1. Due: read the jobs whose next slot comes soon.
-2. Plan: the domain's rules decide about each slot.
+2. Plan: the domain's rules decide what happens to each slot.
 3. Claim: store the decisions. The slots that this node has won are its runs. It also claims queued
    runs (manual, chained, or taken over).
 4. Wait until the run is due. One timer serves all runs.
@@ -270,7 +270,7 @@ class RunLoop(Service):
         return plans
 
     def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan | None:
-        """Plan a job's slots. If that fails, put the job into quarantine."""
+        """Plan a job's slots. If that fails, quarantine the job."""
         entry = self.catalog.get(job.id, job.version)
         if entry is None:
             return None

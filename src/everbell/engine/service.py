@@ -75,7 +75,7 @@ class Service:
     """Repeats ``step`` in one task.
 
     ``step`` returns the seconds until its next call; ``wake`` ends that wait early. If the database
-    is unavailable, ``step`` is retried with growing pauses. Any other error is a bug: it is passed
+    is unavailable, ``step`` is retried with backoff. Any other error is a bug: it is passed
     to ``on_failure``, which stops the node.
     """
 

@@ -187,5 +187,5 @@ def refuse_unless_allowed(host: str, answers: list[Address], policy: AddressPoli
             log.info("callbacks to %s (%s) are refused: %s", host, address, problem)
             hint = "an operator can list the network under callbacks.allow"
             if kind_of(address) is Kind.NEVER:
-                hint = "no setting allows it: name the host that answers"
+                hint = "no setting allows it: use the target's own address"
             raise RefusedError(f"callbacks to {host} are refused: {problem}", hint=hint)

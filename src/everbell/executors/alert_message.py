@@ -89,7 +89,7 @@ class Message(NamedTuple):
         return "\n\n".join(parts) + "\n"
 
     def html(self) -> str:
-        """Return the message as HTML, without pictures, scripts and links."""
+        """Return the message as HTML, without images, scripts or links."""
         mono = "font-family:ui-monospace,Menlo,Consolas,monospace;font-size:13px"
         page = "margin:0;padding:24px;color:#223;font:15px/1.5 system-ui,sans-serif"
         cell = "padding:3px 16px 3px 0;vertical-align:top"

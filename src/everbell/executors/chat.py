@@ -46,7 +46,7 @@ async def send(message: ChatMessage, cancel: asyncio.Event) -> Outcome:
             await process.wait()
     if done is None:
         if deadline.timed_out:
-            return Outcome(state="timed_out", error=f"{service}: no answer in {TIMEOUT_S:g} s")
+            return Outcome(state="timed_out", error=f"{service}: no response in {TIMEOUT_S:g} s")
         return Outcome(state="cancelled")
     if process.returncode == 0:
         return Outcome(state="succeeded")

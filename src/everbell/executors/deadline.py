@@ -19,7 +19,7 @@ WATCH_AFTER_S = 0.2
 
 
 class LeaseCheck:
-    """Checks whether the node still has the run; ``held`` is the last answer."""
+    """Checks whether the node still has the run; ``held`` is the last result."""
 
     __slots__ = ("_holds", "held")
 
@@ -39,7 +39,7 @@ def interrupted(deadline: Deadline, place: str, timeout_s: float, *, held: bool)
         return Outcome(
             state="cancelled", error="cancelled, connection closed" if held else NOT_SENT
         )
-    error = f"no complete answer from {place} within {timeout_s:g} s"
+    error = f"no complete response from {place} within {timeout_s:g} s"
     if not held:
         error = f"not sent within {timeout_s:g} s: {NO_LEASE}"
     return Outcome(state="timed_out", error=error)

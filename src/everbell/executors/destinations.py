@@ -68,14 +68,14 @@ class CircuitBreaker:
         return self._epoch
 
     def succeeded(self, epoch: int) -> None:
-        """Record that the target answered."""
+        """Record that the target responded."""
         if epoch == self._epoch:
             self.consecutive_failures = 0
             if self.state == "half_open":
                 self._change("closed")
 
     def failed(self, epoch: int, now_s: float) -> None:
-        """Record that the target did not answer, or answered with a server error."""
+        """Record that the target did not respond, or returned a server error."""
         if epoch == self._epoch:
             self.consecutive_failures += 1
             if self.state == "half_open" or self.consecutive_failures >= self._failures:
@@ -182,7 +182,7 @@ class Admission:
         self._epoch = epoch
 
     def report(self, result: Literal["succeeded", "failed", "dropped"]) -> None:
-        """Report an answer (5xx is a failure), no answer, or a request that we gave up."""
+        """Report a response (5xx is a failure), no response, or an abandoned request."""
         self._gate.record(self._destination, self._epoch, result)
 
 
@@ -214,7 +214,7 @@ class Gate:
         if wait_s := to.breaker.wait_s(now_s()):  # it may have changed meanwhile
             return self._paused(target, wait_s)
         if to.breaker.state == "open":
-            log.info("sending one callback to %s to check whether it answers again", to.name)
+            log.info("sending one callback to %s to check whether it responds again", to.name)
         return Admission(self, to, to.breaker.begin())
 
     def record(
@@ -242,7 +242,7 @@ class Gate:
                 text, destination.name, self._callbacks.breaker_open, breaker.consecutive_failures
             )
         else:
-            log.info("callbacks to %s resume: it answers again", destination.name)
+            log.info("callbacks to %s resume: it responds again", destination.name)
 
     def destinations(self) -> list[DestinationState]:
         """Return the state of every known destination, the most recently used first."""

@@ -34,7 +34,7 @@ _REASONS = {
     errno.ECONNRESET: "connection reset by {}",
     errno.EHOSTUNREACH: "no route to {}",
     errno.ENETUNREACH: "network of {} is unreachable",
-    errno.ETIMEDOUT: "{} does not answer",
+    errno.ETIMEDOUT: "{} does not respond",
     errno.EPIPE: "connection closed by {}",
 }
 
@@ -53,11 +53,11 @@ def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
     if isinstance(error, aiohttp.ClientSSLError):
         return f"no TLS connection to {place}"
     if isinstance(error, aiohttp.ServerDisconnectedError):
-        return f"{place} closed the connection without an answer"
+        return f"{place} closed the connection without a response"
     if isinstance(error, aiohttp.ClientPayloadError):
-        return f"{place} closed the connection before the end of its answer"
+        return f"{place} closed the connection before the end of its response"
     if isinstance(error, aiohttp.ClientResponseError):
-        return f"{place} gave an answer that is not HTTP"
+        return f"{place} sent a response that is not HTTP"
     number = getattr(error, "errno", None)
     if number in _REASONS:
         return _REASONS[number].format(place)

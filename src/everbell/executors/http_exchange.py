@@ -233,7 +233,7 @@ class Exchange:
         status = response.status
         if request.is_success(status):
             return Outcome(state="succeeded", code=status)
-        error = f"{where(request.target)} answered {status_text(status)}"
+        error = f"{where(request.target)} returned {status_text(status)}"
         if 300 <= status < 400:
             error += " (redirects are not followed)"
         return Outcome(
@@ -282,7 +282,7 @@ class Exchange:
 def _failure(error: Exception, target: URL) -> Outcome:
     if isinstance(error, aiohttp.ClientError | OSError):
         return Outcome(state="failed", error=error_text(error, target))
-    text = f"{where(target)} gave an answer that can't be read ({type(error).__name__})"
+    text = f"{where(target)} sent a response that can't be read ({type(error).__name__})"
     return Outcome(state="failed", error=text)
 
 

@@ -15,7 +15,7 @@ from everbell.config.schema import Smtp
 
 CONNECT_S = 30.0
 ANSWER_S = 240.0
-"""How long the mail server may take for an answer. It is long, because a message whose acceptance
+"""How long the mail server may take to reply. It is long, because a message whose acceptance
 is not noticed is sent again."""
 SUBJECT_MAX = 200
 
@@ -44,7 +44,7 @@ def compose(
 
 
 def send(server: Smtp, mail: EmailMessage, sender: str, to: Sequence[str]) -> dict[str, str]:
-    """Send a message; blocks. Return the recipients that the server refused, with its answers.
+    """Send a message; blocks. Return the recipients that the server refused, with its replies.
 
     Raises OSError, which includes all errors of smtplib.
     """
@@ -71,6 +71,6 @@ def send(server: Smtp, mail: EmailMessage, sender: str, to: Sequence[str]) -> di
 
 
 def answer(code: int, text: bytes | str) -> str:
-    """Return an answer of the mail server in one line."""
+    """Return a reply from the mail server in one line."""
     shown = text.decode("utf-8", "replace") if isinstance(text, bytes) else text
     return f"{code} {' '.join(shown.split())[:300]}"

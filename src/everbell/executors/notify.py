@@ -42,7 +42,7 @@ from everbell.ports.output import end_of_text
 from everbell.ports.store import RunFilter, Store
 
 THREADS = 4
-"""Most mails at the same time. The threads are separate, so a slow mail server delays no job."""
+"""Maximum concurrent emails. The threads are separate, so a slow mail server delays no job."""
 TAIL_BYTES, TAIL_LINES = 4096, 20
 STREAK_MAX = 200
 _SENT = Outcome(state="succeeded")

@@ -89,7 +89,7 @@ class QueueExecutor:
         if error is None:
             state = "the message may have been stored" if pending.sent else "it was not sent"
             if deadline.timed_out:
-                late = f"no answer from the queue within {work.timeout_s:g} s; {state}"
+                late = f"no response from the queue within {work.timeout_s:g} s; {state}"
                 return Outcome(state="timed_out", error=late)
             return Outcome(state="cancelled", error=f"cancelled; {state}")
         if error:

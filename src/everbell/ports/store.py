@@ -139,7 +139,7 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
       version raise StoreConflict if the stored one differs.
     - ``change_job`` raises StoreConflict if the stored ``version`` differs from the given one. It
       increases the version, records a JobVersion and sets the cursor.
-    - ``change_job`` also stores the marks of ``left_behind``, with the version that it replaces. It
+    - ``change_job`` also stores the marks of ``undecided``, with the version that it replaces. It
       raises StoreConflict if the cursor has changed or a range contains rows. The run ``instead``
       is queued in the same batch. ``ranged_until_us`` of a job is the end of the last range that
       was stored for it.
@@ -223,7 +223,7 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         job: Job,
         expected_version: int,
         now_us: int,
-        left_behind: UndecidedSlots | None = None,
+        undecided: UndecidedSlots | None = None,
     ) -> Job:
         """Store definition, enabled, parked, quarantined, failures and cursor of ``job``."""
         ...

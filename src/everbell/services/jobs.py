@@ -479,7 +479,7 @@ async def _swap(
 
     for tried in range(TRIES):
         was = await _readable_version(services, job)
-        now_us, changed, behind = await services.offload.run(compute, job, was, not tried)
+        now_us, changed, undecided = await services.offload.run(compute, job, was, not tried)
         # Invalid fields are reported first; the expected version only matters for a valid change.
         _check_version(job, request.expected)
         if changed is job:
@@ -488,7 +488,7 @@ async def _swap(
             quotas.check_bytes(services, request.actor)
         try:
             store = audited_store(services, request.actor, request.what, job)
-            stored = await store.change_job(changed, job.version, now_us, behind)
+            stored = await store.change_job(changed, job.version, now_us, undecided)
         except StoreConflict:
             job = await services.store.get_job(job.id)
             continue

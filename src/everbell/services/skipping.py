@@ -86,7 +86,7 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     if instead is not None:
         why += f": {RunKey(instead.at_us, job.id, instead.trigger_id).id} runs instead"
     why += f": {request.reason}" if request.reason else ""
-    behind = UndecidedSlots(
+    undecided = UndecidedSlots(
         cursor_us=cursor_us,
         marks=(SlotDecision(slot_us=slot_us, state="skipped", reason=why),),
         instead=instead,
@@ -98,7 +98,7 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
         services, actor, "job.run_instead" if request.instead else "job.skip_next", job
     )
     stored = await store.change_job(
-        replace(job, next_slot_us=next_us, updated_us=now_us), job.version, now_us, behind
+        replace(job, next_slot_us=next_us, updated_us=now_us), job.version, now_us, undecided
     )
     services.hints.changed(Change(jobs=(job.id,)))
     run = None

@@ -69,8 +69,8 @@ async def test_it_is_left_alone_then_tried_once_then_called_again(server, caplog
     name = f"http://127.0.0.1:{server.port}"
     assert logged == [
         f"callbacks to {name} are paused for 20 s: 3 requests in a row failed",
-        f"sending one callback to {name} to check whether it answers again",
-        f"callbacks to {name} resume: it answers again",
+        f"sending one callback to {name} to check whether it responds again",
+        f"callbacks to {name} resume: it responds again",
     ]
 
 

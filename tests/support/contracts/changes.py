@@ -56,12 +56,12 @@ class ChangesContract:
         assert await store.list_runs(RunFilter(), 10) == [run]
         assert (await store.get_job(job.id)).next_slot_us == cursor
 
-    async def test_slots_left_behind_are_marked_under_the_old_version(self, store: Store) -> None:
+    async def test_undecided_slots_are_marked_under_the_old_version(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW - 3 * SEC)
         marks = (mark(NOW - 3 * SEC, "skipped", "disabled"), mark(NOW - SEC, "skipped", "disabled"))
         off = replace(job, enabled=False, next_slot_us=None)
-        behind = UndecidedSlots(cursor_us=NOW - 3 * SEC, marks=marks)
-        await store.change_job(off, 1, NOW, behind)
+        undecided = UndecidedSlots(cursor_us=NOW - 3 * SEC, marks=marks)
+        await store.change_job(off, 1, NOW, undecided)
         found = await store.list_runs(RunFilter(), 10)
         assert [(run.key.slot_us, run.state, run.reason, run.version) for run in found] == [
             (NOW - SEC, "skipped", "disabled", 1),
@@ -72,11 +72,13 @@ class ChangesContract:
     async def test_a_run_in_the_place_of_a_slot_is_queued_with_its_mark(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)
         instead = ReplacementRun(at_us=NOW + SEC, trigger_id="i1", reason="instead")
-        behind = UndecidedSlots(cursor_us=AHEAD, marks=(mark(AHEAD, "skipped"),), instead=instead)
+        undecided = UndecidedSlots(
+            cursor_us=AHEAD, marks=(mark(AHEAD, "skipped"),), instead=instead
+        )
         with pytest.raises(StoreConflict):
-            await store.change_job(job, 7, NOW, behind)
+            await store.change_job(job, 7, NOW, undecided)
         assert await store.list_runs(RunFilter(), 10) == []
-        await store.change_job(replace(job, next_slot_us=AHEAD + SEC), job.version, NOW, behind)
+        await store.change_job(replace(job, next_slot_us=AHEAD + SEC), job.version, NOW, undecided)
         row, run = await store.list_runs(RunFilter(), 10)
         assert (row.key, row.state) == (RunKey(AHEAD, job.id), "skipped")
         assert (run.key, run.state) == (RunKey(NOW + SEC, job.id, "i1"), "queued")
@@ -84,24 +86,22 @@ class ChangesContract:
         assert await store.take_queued("n1", NOW, 10) == []
         assert len(await store.take_queued("n1", NOW + SEC, 10)) == 1
 
-    async def test_slots_left_behind_that_were_decided_meanwhile_are_a_conflict(
-        self, store: Store
-    ) -> None:
+    async def test_slots_that_were_decided_meanwhile_are_a_conflict(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW)
-        behind = UndecidedSlots(cursor_us=NOW - SEC, marks=(mark(NOW - SEC, "skipped"),))
+        undecided = UndecidedSlots(cursor_us=NOW - SEC, marks=(mark(NOW - SEC, "skipped"),))
         with pytest.raises(StoreConflict):
-            await store.change_job(replace(job, enabled=False), 1, NOW, behind)
+            await store.change_job(replace(job, enabled=False), 1, NOW, undecided)
         assert await store.get_job(job.id) == job
         assert await store.list_runs(RunFilter(), 10) == []
 
-    async def test_a_range_left_behind_that_meets_a_row_is_a_conflict(self, store: Store) -> None:
+    async def test_an_undecided_range_that_meets_a_row_is_a_conflict(self, store: Store) -> None:
         job = await add_job(store, cursor=NOW)
         await claimed(store, job)
         await store.change_job(replace(job, next_slot_us=NOW - SEC), 1, NOW)
         whole = replace(mark(NOW - SEC, "skipped"), until_us=NOW + SEC, count=3)
-        behind = UndecidedSlots(cursor_us=NOW - SEC, marks=(whole,))
+        undecided = UndecidedSlots(cursor_us=NOW - SEC, marks=(whole,))
         with pytest.raises(StoreConflict):
-            await store.change_job(replace(job, enabled=False), 2, NOW, behind)
+            await store.change_job(replace(job, enabled=False), 2, NOW, undecided)
         assert len(await store.list_runs(RunFilter(), 10)) == 1
 
     async def test_changes_move_the_change_counter(self, store: Store) -> None:

@@ -182,7 +182,7 @@ class Data:
             ranged = max(self.jobs[job.id].ranged_until_us, mark.until_us)
             self.jobs[job.id] = replace(self.jobs[job.id], ranged_until_us=ranged)
 
-    def leave_behind(self, job: Job, left: UndecidedSlots, now_us: int) -> None:
+    def mark_undecided(self, job: Job, left: UndecidedSlots, now_us: int) -> None:
         """Mark slots of a job with its version, and queue the run that replaces one of them."""
         for mark in left.marks:
             self.mark(job, job.version, mark, now_us)

@@ -238,7 +238,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         job: Job,
         expected_version: int,
         now_us: int,
-        left_behind: UndecidedSlots | None = None,
+        undecided: UndecidedSlots | None = None,
     ) -> Job:
         """See DefinitionStore."""
         data = self._data
@@ -247,15 +247,15 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             raise no_such("job", job.id)
         if old.version != expected_version:
             raise job_changed(job.id, old.version, expected_version)
-        if left_behind is not None and (
-            left_behind.cursor_us != old.next_slot_us or data.overlaps(job.id, left_behind.marks)
+        if undecided is not None and (
+            undecided.cursor_us != old.next_slot_us or data.overlaps(job.id, undecided.marks)
         ):
             raise slots_decided(job.id)
         for other in data.jobs.values():
             if other.id != old.id and (other.project_id, other.name) == (old.project_id, job.name):
                 raise job_name_taken(job.name)
-        if left_behind is not None:
-            data.leave_behind(old, left_behind, now_us)
+        if undecided is not None:
+            data.mark_undecided(old, undecided, now_us)
             old = data.jobs[job.id]
         data.own_changes += 1
         changed = replace(

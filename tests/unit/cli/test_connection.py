@@ -91,7 +91,7 @@ def test_a_missing_key_is_reported_with_the_variables_that_set_it(cli, server, m
 
 def test_errors_of_the_api_and_of_other_servers(cli, server):
     assert cli("node", "list", "--server", server) == 7
-    assert "the server answered 502, not in this API's format" in cli.err
+    assert "the server returned 502, not in this API's format" in cli.err
     assert cli("hold", "list", "--server", server) == 7
     assert "is this an Everbell server?" in cli.err
     api = Api(Transport(5, None), server)

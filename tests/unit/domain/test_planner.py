@@ -330,7 +330,7 @@ def test_ten_thousand_missed_minutes_cost_little_and_make_one_range():
     assert [one.slot_us for one in singles] == list(range(first, now, 60 * US))
 
 
-def test_slots_left_behind_are_marked_up_to_now():
+def test_undecided_slots_are_marked_up_to_now():
     first = MINUTES.next_us(T0)
     now = first + 120 * US
     behind = mark_undecided(first, MINUTES, now, "disabled", ranges=True)
@@ -342,7 +342,7 @@ def test_slots_left_behind_are_marked_up_to_now():
         assert mark_undecided(*nothing, "disabled", ranges=True) is None
 
 
-def test_more_slots_than_can_be_left_behind_are_refused():
+def test_more_slots_than_can_be_marked_are_refused():
     with pytest.raises(LimitError, match="undecided"):
         mark_undecided(T0, EVERY_S, T0 + 2_000_000 * US, "disabled", ranges=True)
     [whole] = mark_undecided(T0, EVERY_S, T0 + 50_000 * US, "disabled", ranges=True).marks

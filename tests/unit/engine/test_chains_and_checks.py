@@ -37,12 +37,12 @@ URL = HttpAction(url="http://example.com/x")
     [
         (CHECK, DONE, "succeeded", ""),
         (CHECK, FAILED, "skipped", ""),
-        (CHECK, Outcome(state="failed", code=2), "succeeded", "it answered 2"),
+        (CHECK, Outcome(state="failed", code=2), "succeeded", "it returned 2"),
         (CHECK, Outcome(state="failed", error="no such program"), "succeeded", "no such program"),
         (CHECK, Outcome(state="timed_out", error="too slow"), "succeeded", "too slow"),
         (URL, Outcome(state="succeeded", code=200), "succeeded", ""),
         (URL, Outcome(state="succeeded", code=204), "skipped", ""),
-        (URL, Outcome(state="failed", code=500), "succeeded", "it answered 500"),
+        (URL, Outcome(state="failed", code=500), "succeeded", "it returned 500"),
         (URL, Outcome(state="failed", error="refused"), "succeeded", "refused"),
     ],
 )

@@ -99,7 +99,7 @@ def is_unsent(error: BaseException | None) -> bool:
 
 
 def is_lost(error: BaseException, *, closed: bool) -> bool:
-    """Return whether the connection was lost, together with the server's answer."""
+    """Return whether the connection was lost, together with the server's reply."""
     if isinstance(error, asyncpg.PostgresError):
         state = error.sqlstate or ""
         return state.startswith("08") or state in {IDLE, "57P01", "57P02", READ_ONLY}

@@ -1,4 +1,4 @@
-"""Stores ends of attempts: one call for ended runs, one for retries, one for unusual cases."""
+"""Stores attempts' results: one call for ended runs, one for retries, one for unusual cases."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ def _next_attempt(it: Finish, now_us: int, token: int) -> Run:
 async def _settle(
     session: Session, finishes: dict[int, Finish], now_us: int
 ) -> dict[int, Finished]:
-    """End attempts of any kind, one after the other; return an answer for each."""
+    """End attempts of any kind, one after the other; return a result for each."""
     given = [
         replace(it, error=arrays.clean(it.error), reason=arrays.clean(it.reason))
         for it in finishes.values()

@@ -202,7 +202,7 @@ async def change_job(
     job: Job,
     expected_version: int,
     now_us: int,
-    left_behind: UndecidedSlots | None = None,
+    undecided: UndecidedSlots | None = None,
 ) -> Job:
     """See DefinitionStore.change_job."""
     await locks.lock_definitions(sql)
@@ -216,12 +216,12 @@ async def change_job(
         raise no_such("job", job.id)
     version, name, stored, old_cursor = row
     _check_version(job.id, version, expected_version)
-    if left_behind is not None:
-        await _mark_undecided(sql, job, (version, old_cursor, now_us), left_behind)
+    if undecided is not None:
+        await _mark_undecided(sql, job, (version, old_cursor, now_us), undecided)
     text = encode(job.definition)
     if text != stored and job.definition == placeholder(name):
         raise unreadable_definition()
-    ranged_us = reach(left_behind.marks) if left_behind is not None else 0
+    ranged_us = reach(undecided.marks) if undecided is not None else 0
     await _store_change(sql, job, text, now_us, ranged_us)
     await queue.skip_of_disabled(sql, [job.id], now_us)
     if text != stored:

@@ -1,4 +1,4 @@
-"""Projects, credentials, stored answers, and named values."""
+"""Projects, credentials, stored responses, and named values."""
 
 from __future__ import annotations
 

@@ -141,7 +141,7 @@ class Pool:
             self._idle.pop().terminate()
 
     def drop(self) -> None:
-        """Close all connections, because the server doesn't respond and callers would wait in vain.
+        """Close all connections, because the server doesn't respond and callers would hang.
 
         Until ``recovered``, most calls fail at once.
         """
@@ -283,7 +283,7 @@ class Session:
         except FAILURES as error:
             lost = is_lost(error, closed=con.is_closed())
             if lost:
-                # This connection can't receive an answer any more.
+                # This connection can't receive a reply any more.
                 self._pool.lost(con)
             await self._undo(con)
             raise translate(error, self._where, unknown=committing and lost) from error
@@ -325,7 +325,7 @@ class Session:
     async def execute_with_deadline(self, timeout_s: float, query: str, *values: Any) -> Any:
         """Run ``fetch_one`` within ``timeout_s``, including the time to connect.
 
-        Raises StoreUnknownOutcome if there is no answer in time. Then all connections are closed,
+        Raises StoreUnknownOutcome if there is no reply in time. Then all connections are closed,
         because the server is unreachable.
         """
         try:
@@ -349,7 +349,7 @@ class Session:
         """Run one statement in its own transaction; return its rows.
 
         It is repeated if it couldn't get its locks. Raises NeedsFullPath if the statement refused
-        the batch, StoreUnavailable (nothing was done), StoreUnknownOutcome if the answer was lost.
+        the batch, StoreUnavailable (nothing was done), StoreUnknownOutcome if the reply was lost.
         """
         sent = False
         for _ in range(TRIES - 1):

@@ -1,6 +1,6 @@
 """The frequent operations on runs: each stores a whole batch with one request.
 
-The statements of a batch share their values, which are JSON lists. The first one judges every item
+The statements of a batch share their values, which are JSON lists. The first one checks every item
 by the conditions that ``stores.sqlite`` checks one by one; the others leave out what it refused.
 """
 
@@ -78,7 +78,7 @@ def _json(items: Sequence[Any]) -> str:
 
 
 def _refused(text: str) -> dict[int, str]:
-    """Return why items of a batch were refused, by their place."""
+    """Return why items of a batch were refused, by position."""
     return msgspec.json.decode(text, type=dict[int, str])
 
 
@@ -99,7 +99,7 @@ _JUDGE_DECISIONS = _REFUSE.format(
     f" met AS (SELECT decision FROM {_MARKS} m WHERE until IS NOT NULL AND EXISTS (SELECT 1"
     " FROM runs r WHERE r.job_id = m.job AND r.slot_us BETWEEN m.slot AND m.until"
     " AND r.trigger_id = '')),"
-    # Without MATERIALIZED, SQLite would judge a refused decision twice.
+    # Without MATERIALIZED, SQLite would check a refused decision twice.
     " judged AS MATERIALIZED"
     " (SELECT place, CASE WHEN EXISTS (SELECT 1 FROM holds WHERE scope = 'all')"
     " OR NOT EXISTS (SELECT 1 FROM jobs j WHERE j.id = d.job AND j.version = d.version"

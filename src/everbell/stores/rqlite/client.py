@@ -31,11 +31,11 @@ Statement = list[Any]
 LEADER_S = 2
 """How long a node waits for a leader that doesn't answer."""
 ANSWER_S = 10.0
-"""Time limit for the answer of a node."""
+"""Time limit for the reply of a node."""
 START_S = 2.0
 """A node that was killed is running again after this time."""
 SLOW_S = 0.2
-"""How often to check for a new leader while an answer is missing."""
+"""How often to check for a new leader while a reply is missing."""
 PAUSE_MIN_S = 0.02
 PAUSE_MAX_S = 0.25
 _HEADERS = {"Content-Type": "application/json"}
@@ -50,7 +50,7 @@ _PLACEHOLDER = re.compile(r"\?(\d*)")
 
 
 class Result(msgspec.Struct, omit_defaults=True):
-    """The answer to one statement. After an error, there are no answers to later statements."""
+    """The reply to one statement. After an error, there are no replies to later statements."""
 
     columns: list[str] = []
     types: list[str] = []
@@ -87,7 +87,7 @@ class _NotRunning(_NotExecuted):
 
 
 class _UnknownOutcome(Exception):
-    """There was no clear answer, so the statements may have been executed."""
+    """There was no clear reply, so the statements may have been executed."""
 
 
 def statement(sql: str, values: Iterable[Any]) -> Statement:
@@ -206,7 +206,7 @@ class Client:
         return await self._send(path, statements, stores=stores)
 
     async def execute(self, statements: Sequence[Statement]) -> list[Result]:
-        """Write in one transaction, like ``transact``, but without rows in the answer."""
+        """Write in one transaction, like ``transact``, but without rows in the reply."""
         path = f"/db/execute?transaction&timeout={LEADER_S}s"
         return await self._send(path, statements, stores=True)
 
@@ -256,7 +256,7 @@ class Client:
     async def _send(
         self, path: str, statements: Sequence[Statement], *, stores: bool
     ) -> list[Result]:
-        """Send statements to one node after another until there is a clear answer.
+        """Send statements to one node after another until there is a clear reply.
 
         If the previous call got none, this one doesn't wait either.
         """
@@ -295,7 +295,7 @@ class Client:
         raise StoreUnavailable(message, hint=self._hint)
 
     async def _post_to_leader(self, url: str, body: bytes) -> list[Result]:
-        """Wait for the answer only until there is a new leader: a lost machine never answers."""
+        """Wait for the reply only until there is a new leader: a lost machine never answers."""
         leader = self._leader
         answer = asyncio.create_task(self._post(url, body))
         try:

@@ -25,7 +25,7 @@ _NUMBERS = (
 LAST_BATCH = "SELECT coalesce(max(number), 0) FROM batches"
 """Increases with every change except heartbeats."""
 TOKENS = 1_000_000
-"""So many fencing tokens may be used while the database is replaced."""
+"""This many fencing tokens may be used while the database is replaced."""
 _NEW_VERSIONS = (
     "INSERT INTO job_versions (job_id, version, since_us, enabled, definition)"
     " SELECT job_id, v.version + ?1, since_us, v.enabled, definition FROM job_versions v"

@@ -70,7 +70,7 @@ class _Side:
     async def _mark(self, old: Move | None, new: Move, *more: Statement) -> None:
         """Replace the mark, together with other statements. Raises ConflictError, StoreError."""
         text = encode_move(new)
-        # The new mark is there if the request was sent again because its answer was lost.
+        # The new mark is there if the request was sent again because its reply was lost.
         guard = [_MARK_IS_NOT, encode_move(old) if old else "", text]
         await self._execute([guard, [moved.WRITE_MARK, text], *more])
 

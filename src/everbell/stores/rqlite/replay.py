@@ -1,8 +1,8 @@
 """Runs the operations of the SQLite store on rqlite, which has no interactive transactions.
 
-An operation is a function of a cursor. It runs until it needs an answer that isn't known yet. Then
-it is stopped, the answer is fetched, and it runs again from its beginning with all known answers.
-Answers to reads after writes come from a transaction that is always undone. At the end, one
+An operation is a function of a cursor. It runs until it needs a result that isn't known yet. Then
+it is stopped, the result is fetched, and it runs again from its beginning with all known results.
+Results of reads after writes come from a transaction that is always undone. At the end, one
 transaction contains all writes and, for each read, a guard: it fails if the read would give another
 answer now. Then nothing is stored, and everything starts again.
 """
@@ -29,12 +29,12 @@ GUARD = "INSERT INTO guard SELECT 0 WHERE "
 UNDO: Statement = [GUARD + "1"]
 NEW_BATCH = "INSERT INTO batches (id) VALUES (?)"
 SENT_BEFORE = "batches.id"
-"""Part of the error if a batch was stored at an earlier attempt whose answer was lost."""
+"""Part of the error if a batch was stored at an earlier attempt whose reply was lost."""
 CHANGED = ["UPDATE changes SET number = number + 1"]
 
 
 class _Pending(BaseException):
-    """The operation needs the answer to its last statement."""
+    """The operation needs the result of its last statement."""
 
 
 class _Step:
@@ -76,7 +76,7 @@ class Rows:
 
 
 class Recording:
-    """The statements of one operation with their answers; the operation uses it as its cursor."""
+    """The statements of one operation with their results; the operation uses it as its cursor."""
 
     def __init__(self) -> None:
         self.steps: list[_Step] = []
@@ -92,7 +92,7 @@ class Recording:
         return self
 
     def rewind(self) -> None:
-        """Start again, with the known answers."""
+        """Start again, with the known results."""
         self._place = 0
 
     def has_writes(self) -> bool:
@@ -254,7 +254,7 @@ class Replay:
                 await self._fetch(recording, level)
 
     async def _fetch(self, recording: Recording, level: str) -> None:
-        """Fetch the answer to the last step, and those to all writes."""
+        """Fetch the result of the last step, and those of all writes."""
         *_, last = recording.steps
         if not recording.has_writes():
             [last.result] = await self._client.query([last.statement], level=level)

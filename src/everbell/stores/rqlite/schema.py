@@ -10,7 +10,7 @@ from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.connection import APPLICATION_ID, migrations
 
 BATCHES_KEPT = 50_000
-"""How many batches are remembered. One is sent again for a few seconds, if its answer was lost."""
+"""How many batches are remembered. One is sent again for a few seconds, if its reply was lost."""
 OWN_TABLES = ("guard", "batches", "changes")
 OWN = f"""
 CREATE TABLE IF NOT EXISTS guard (ok INTEGER CONSTRAINT guard CHECK (ok)) STRICT;

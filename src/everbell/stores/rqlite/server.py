@@ -39,7 +39,7 @@ LOG_BYTES = 8_388_608
 WAIT_LOG_S = 15.0
 """How often to log that the cluster isn't complete yet."""
 START_TRIES = 3
-"""A starting node gives up if rqlite ends at once so many times in a row."""
+"""A starting node gives up if rqlite exits at once this many times in a row."""
 SAFE_SNAPSHOTS = (8, 30, 5)
 """Older versions of rqlite need ``disk.request_full_snapshot``."""
 _ELECTION = "250ms"
@@ -134,8 +134,8 @@ class Server:
     def options(self) -> list[str]:
         """Return the command line of rqlite. It is the same at the first and at every other start.
 
-        With ``-bootstrap-expect``, nodes found a cluster only together. So a node that lost its
-        disk joins the others, instead of founding a second, empty cluster.
+        With ``-bootstrap-expect``, nodes form a cluster only together. So a node that lost its
+        disk joins the others, instead of forming a second, empty cluster.
         """
         it, directory = self._settings, self._directory
         tls = it.tls

@@ -156,7 +156,7 @@ def change_job(
     job: Job,
     expected_version: int,
     now_us: int,
-    left_behind: UndecidedSlots | None = None,
+    undecided: UndecidedSlots | None = None,
 ) -> Job:
     """See DefinitionStore.change_job."""
     row = sql.execute(
@@ -169,14 +169,14 @@ def change_job(
     version, name, stored, old_cursor = row
     if version != expected_version:
         raise job_changed(job.id, version, expected_version)
-    if left_behind is not None:
-        met = marks.overlap(sql.execute, job.id, left_behind.marks)
-        if left_behind.cursor_us != old_cursor or met:
+    if undecided is not None:
+        met = marks.overlap(sql.execute, job.id, undecided.marks)
+        if undecided.cursor_us != old_cursor or met:
             raise slots_decided(job.id)
-        for mark in left_behind.marks:
+        for mark in undecided.marks:
             marks.store(sql.execute, (job.id, job.project_id, version), mark, now_us)
-        if left_behind.instead is not None:
-            marks.queue(sql.execute, (job.id, job.project_id, version), left_behind.instead)
+        if undecided.instead is not None:
+            marks.queue(sql.execute, (job.id, job.project_id, version), undecided.instead)
     text = encode(job.definition)
     if text != stored and job.definition == placeholder(name):
         raise unreadable_definition()

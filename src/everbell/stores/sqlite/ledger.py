@@ -222,7 +222,7 @@ def _keep_attempt(sql: apsw.Cursor, run: Run, end: tuple[Any, ...]) -> None:
 
 
 def _repeated_finish(sql: apsw.Cursor, it: Finish) -> Finished:
-    """Answer a finish that changed nothing: it was repeated (its answer was lost) or superseded."""
+    """Answer a finish that changed nothing: it was repeated (its reply was lost) or superseded."""
     run = it.run
     now = get(sql, run.key)
     if now is None:

@@ -74,7 +74,7 @@ def name_limits(sql: apsw.Cursor, job_id: int, project_id: int, names: Sequence[
 
 
 class SharedLimits:
-    """The free places of shared limits; use one object per transaction."""
+    """The free capacity of shared limits; use one object per transaction."""
 
     def __init__(self, sql: apsw.Cursor) -> None:
         self._sql = sql
@@ -96,7 +96,7 @@ class SharedLimits:
         self._remaining |= {(project_id, name): left for project_id, name, left in room}
 
     def take(self, job_id: int) -> bool:
-        """Take a place under every limit of the job, or under none; return whether it worked."""
+        """Reserve capacity under every limit of the job, or none; return whether it worked."""
         named = self._named.get(job_id, ())
         if any(self._remaining[one] <= 0 for one in named):
             return False

@@ -61,7 +61,7 @@ SKIPS_MAX = 16
 class RunSelector:
     """Selects runs within the capacity of jobs, shared limits and the node; use one per call.
 
-    ``parts``: how far the queues of projects were read that are too long for one call.
+    ``parts``: the read position in each project's queue that is too long for one call.
     """
 
     def __init__(
@@ -129,7 +129,7 @@ class RunSelector:
         return after
 
     def _line(self, project_id: int, found: Iterable[Any]) -> Iterator[tuple[int, int, str]]:
-        """Yield the runs that can start, and take their places."""
+        """Yield the runs that can start, and reserve capacity for them."""
         for (
             _,
             slot_us,
