@@ -83,7 +83,7 @@ _ANSWERS = {
     "failed": "ran at {at} and failed",
     "timed_out": "ran at {at} and timed out",
     "running": "has been running since {at}",
-    "claimed": "starts at {at}",
+    "claimed": "has a pending run for {at}",
     "queued": "has been waiting since {at}",
     "skipped": "was skipped at {at}",
     "missed": "missed its run at {at}",

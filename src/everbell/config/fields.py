@@ -124,7 +124,8 @@ def expectation(field: Field) -> str:
     if get_origin(field.base) is Literal:
         return "one of " + ", ".join(str(item) for item in get_args(field.base))
     if _is_duration(field):
-        return f"a duration{_bounds(field)}, such as 30 or 30s"
+        example = min(30, _limits(field)[2] or 30)
+        return f"a duration{_bounds(field)}, such as {example} or {example}s"
     if field.base in {int, float}:
         noun = "a whole number" if field.base is int else "a number"
         return f"{noun}{_bounds(field)}"

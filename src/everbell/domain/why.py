@@ -58,6 +58,8 @@ def reason_text(run: Run) -> str:
 
     If a user started the run, return the reason that they gave. "" = nothing to explain.
     """
+    if run.cancel_requested and run.state in UNFINISHED:
+        return "being cancelled, waiting for a node to end it"
     if run.error:
         return run.error
     if run.state == "missed":

@@ -49,7 +49,8 @@ class Why(Record, frozen=True):
 async def why_run(services: Services, run: Run, job: Job) -> str:
     """Return why a run is in its state; for one that has not started, what it waits for now."""
     now_us, store = services.clock.now_us(), services.store
-    if run.state != "queued" and (run.state != "claimed" or run.started_us is not None):
+    is_waiting = run.state == "queued" or (run.state == "claimed" and run.started_us is None)
+    if run.cancel_requested or not is_waiting:
         return reason_text(run)
     if run.due_us > now_us + SOON_US:
         attempt = f"attempt {run.attempt} " if run.attempt > 1 else ""

@@ -63,6 +63,10 @@ def test_the_outcome_of_a_run(changes, words):
             {"state": "queued", "started_us": None, "reason": "", "attempt": 2},
             "attempt 2 starts at 2027-01-15T08:00:00Z",
         ),
+        (
+            {"state": "claimed", "started_us": None, "attempt": 2, "cancel_requested": True},
+            "being cancelled, waiting for a node to end it",
+        ),
         ({"trigger": "manual", "reason": "after the deploy"}, "after the deploy"),
         ({"trigger": "chain", "reason": "after 7-1 failed"}, "after 7-1 failed"),
     ],

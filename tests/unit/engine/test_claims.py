@@ -16,6 +16,7 @@ from everbell.ports.observer import Change
 from everbell.ports.store import Decided
 from everbell.services import jobs
 from everbell.services.context import LOCAL
+from everbell.services.explain_run import why_run
 from everbell.shapes.job import Draft
 from support import small_cluster
 from support.engine_bench import (
@@ -185,6 +186,7 @@ def test_a_cancelled_retry_ends_without_waiting_for_its_time(node):
         [run] = await small.rows(job)
         flagged = await store.request_cancel(run.key, small.clock.now_us())
         assert (flagged.state, flagged.attempt) == ("claimed", 2), "only its node may end it"
+        assert "being cancelled" in await why_run(small.services, flagged, job)
         if node == "stops":
             await small.cluster.stop(small.cluster.lives[0], 1)
         elif node == "dies":
