@@ -842,7 +842,7 @@ export interface OlderJobIn {
   override_interval?: string
 }
 
-/** What to change of a job; null restores the default. Read-only names that an answer shows are ignored. */
+/** Changes to a job; null restores the default. Read-only names that a response shows are ignored. */
 export interface JobPatch {
   /** Printable, no surrounding spaces, and not like an id */
   name?: string

@@ -93,7 +93,7 @@ def _job_patch(native: dict[str, Any]) -> dict[str, Any]:
     del properties["project"]
     return {
         "title": JOB_PATCH,
-        "description": "What to change of a job; null restores the default. Read-only names that a"
+        "description": "Changes to a job; null restores the default. Read-only names that a"
         " response shows are ignored.",
         "type": "object",
         "properties": properties,

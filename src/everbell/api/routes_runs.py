@@ -138,10 +138,7 @@ def _last_event(call: Call) -> tuple[int, int] | None:
 
 @Endpoint("POST /runs/{id}/cancel", "runs_cancel", "run", answer=RunOut, errors=(409,))
 async def cancel_run(call: Call) -> Response:
-    """Cancel a run.
-
-    A queued run ends at once. Other runs have `cancel_requested` set until a node ends them.
-    """
+    """Cancel a run. A queued run ends at once; others stay active until a node ends them."""
     run = await runs.cancel(call.services, call.actor, call.key)
     return answer(views.run(run, await _job(call, run)))
 

@@ -796,8 +796,8 @@ class Skipped(Record, frozen=True, kw_only=True):
 
 
 class JobPatch(Record, frozen=True, kw_only=True):
-    """What to change of a job; null restores the default. Read-only names that an answer shows
-    are ignored.
+    """Changes to a job; null restores the default. Read-only names that a response shows are
+    ignored.
     """
 
     name: str | UnsetType = UNSET

@@ -81,7 +81,7 @@ def action_problems(action: Action, *, check: bool = False) -> Iterator[FieldPro
         yield FieldProblem("/action/kind", "can't be used in a check", hint=hint)
     if isinstance(action, HttpAction):
         if check and action.batch:
-            hint = "remove it: each run waits for the result of its own check"
+            hint = "remove it: each run waits for the result of its check"
             yield FieldProblem("/action/batch", "can't be used in a check", hint=hint)
         yield from _http(action)
         yield from _masked("/action/headers", action.headers)

@@ -12,8 +12,9 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-_LABEL = r"[A-Za-z0-9_.-]{1,64}=[A-Za-z0-9_.:/-]{1,190}"
 MAX_PORT = 65535
+
+_LABEL = r"[A-Za-z0-9_.-]{1,64}=[A-Za-z0-9_.:/-]{1,190}"
 LABEL = re.compile(rf"{_LABEL}\Z")
 RUN_ON = re.compile(rf"(each|each {_LABEL}|{_LABEL})?\Z")
 EACH = "each"
