@@ -109,9 +109,18 @@ def answer_weak_reads(store: RqliteStore, monkeypatch: pytest.MonkeyPatch, resul
     post = store._client._post
 
     async def outdated(url: str, body: bytes) -> list[Result]:
-        return [result] if url.endswith("weak") else await post(url, body)
+        return [Result(values=[[0]]), result] if url.endswith("weak") else await post(url, body)
 
     monkeypatch.setattr(store._client, "_post", outdated)
+
+
+async def test_a_job_does_not_seem_deleted_while_a_leader_replays_its_log(
+    store: RqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    job = await add_job(store)
+    assert await store.get_jobs([job.id]) == [job]
+    answer_weak_reads(store, monkeypatch, Result())
+    assert await store.get_jobs([job.id]) == [job]
 
 
 async def test_a_leader_that_has_no_tables_yet_is_not_a_damaged_database(

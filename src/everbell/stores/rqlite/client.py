@@ -46,6 +46,7 @@ _DISK = ("database or disk is full", "disk I/O error")
 _LONG = aiohttp.ClientTimeout(total=None, sock_connect=1.0, sock_read=60.0)
 _SHORT = aiohttp.ClientTimeout(total=1.0)
 _QUERY = f"/db/query?timeout={LEADER_S}s&level="
+CHANGES: Statement = ["SELECT number FROM changes"]
 _PLACEHOLDER = re.compile(r"\?(\d*)")
 
 
@@ -129,6 +130,7 @@ class Client:
         self._node = 0
         self._patience_s = patience_s
         self._is_down = False
+        self._seen_changes = 0
         self._leader = ""
         self._ask_leader_at_s = 0.0
         self._hint = hint or QUORUM
@@ -162,11 +164,17 @@ class Client:
         too few nodes are running, one answers with what it knows.
         """
         try:
-            usual = "weak" if level == "none" else level
-            results = await self._send(f"{_QUERY}{usual}", statements, stores=False)
-            if usual == "weak" and any(result.error for result in results):
-                # A leader that has just started may not have rebuilt its tables yet.
-                return await self.query(statements, level="strong")
+            if level == "strong":
+                return await self._send(f"{_QUERY}strong", statements, stores=False)
+            seen = self._seen_changes
+            found = await self._send(f"{_QUERY}weak", [CHANGES, *statements], stores=False)
+            changes = found[0].values[0][0] if found[0].values else -1
+            if changes >= seen and not any(result.error for result in found):
+                self._seen_changes = max(self._seen_changes, changes)
+                return found[1:]
+            # A leader that has just started still replays its log: jobs would seem deleted.
+            results = await self.query(statements, level="strong")
+            self._seen_changes = 0  # after a restore, the counter really is smaller
             return results
         except StoreUnavailable:
             if level != "none":

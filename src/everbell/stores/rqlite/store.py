@@ -24,7 +24,7 @@ from everbell.ports.store import (
 )
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import Changed
-from everbell.stores.rqlite.client import Client
+from everbell.stores.rqlite.client import CHANGES, Client
 from everbell.stores.rqlite.replay import TRIES, Replay
 from everbell.stores.rqlite.schema import prepare
 from everbell.stores.sqlite import cluster, history, ledger, output, queue
@@ -49,7 +49,6 @@ class RqliteStore(SqlStore):
         self._uncounted = Replay(client)
         self._strong = Replay(client, level="strong")
         self._queue_parts: dict[int, queue.Position] = {}
-        self._claims_until_s = 0.0
 
     @classmethod
     async def open(
@@ -84,9 +83,7 @@ class RqliteStore(SqlStore):
     async def decide(self, node: str, decisions: Sequence[Decision], now_us: int) -> list[Decided]:
         """See RunStore."""
         with translated(self._client.where):
-            answers = await batches.decide(self._client, node, decisions, now_us)
-        self._note_claims([run for answer in answers for run in answer.runs], now_us)
-        return answers
+            return await batches.decide(self._client, node, decisions, now_us)
 
     async def take_queued(
         self,
@@ -112,17 +109,9 @@ class RqliteStore(SqlStore):
             except Changed:
                 continue  # other nodes were faster
             self._queue_parts = parts
-            self._note_claims(runs, now_us)
             return runs
         message = f"other nodes kept claiming the same runs ({self._client.where})"
         raise StoreUnavailable(message, hint="try again")
-
-    def _note_claims(self, runs: Sequence[Run], now_us: int) -> None:
-        """Note until when this process has claims that others can cancel."""
-        if runs:
-            ahead_s = max(run.due_us - now_us for run in runs) / 1_000_000
-            until_s = self._client.clock.monotonic() + ahead_s
-            self._claims_until_s = max(self._claims_until_s, until_s)
 
     async def mark_running(
         self,
@@ -205,8 +194,6 @@ class RqliteStore(SqlStore):
         await self._uncounted.call(lambda sql: cluster.report_loads(sql, loads, now_us))
 
     async def change_counter(self) -> int:
-        """See ClusterStore. While this process has claims for the future, it misses no change."""
-        is_ahead = self._client.clock.monotonic() <= self._claims_until_s
-        level = "strong" if is_ahead else "weak"
-        [found] = await self._client.query([["SELECT number FROM changes"]], level=level)
+        """See ClusterStore."""
+        [found] = await self._client.query([CHANGES])
         return int(found.rows()[0][0])
