@@ -187,6 +187,7 @@ class Heartbeat(Service):
         self._check_drain(reply.drained)
         if self.drained:
             try:
+                await self._run_loop.claims.verify()
                 await self._run_loop.claims.return_all()
             except StoreError as error:
                 text = "could not return claims, retrying at the next heartbeat: %s"

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.records import LIVING, Node
+from everbell.domain.run import RunKey
 from everbell.domain.settle import Defaults, Settlement, recover
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
@@ -68,6 +69,7 @@ class Recovery(Service):
         self.period_s = period_s
         self._check_orphans_at_s = -math.inf
         self._is_alone = False
+        self._cancelled: set[RunKey] = set()
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Poll for dead nodes often only while there are others that can die."""
@@ -89,10 +91,8 @@ class Recovery(Service):
             self._on_death()
         if self.clock.monotonic() < self._check_orphans_at_s:
             return pause_s
-        orphans, now_us = (
-            await self._store.orphans(lease_check_time_us, ORPHANS_MAX),
-            self.clock.now_us(),
-        )
+        orphans = await self._store.orphans(lease_check_time_us, ORPHANS_MAX)
+        now_us = self.clock.now_us()
         if orphans:
             ids = sorted({run.key.job_id for run in orphans})
             jobs: dict[int, Job] = {job.id: job for job in await self._store.get_jobs(ids)}
@@ -105,16 +105,18 @@ class Recovery(Service):
                 if state == "lost" and job is not None and known is not None:
                     then = await self._successors.find(run, job, Settlement(state="lost"), now_us)
                 verdicts.append(Verdict(run=run, state=state, reason=reason, then=then))
+                if run.cancel_requested and run.due_us > now_us:
+                    self._cancelled.add(run.key)
             count = await self._store.recover(verdicts, now_us)
             log.warning("recovered %s from dead nodes", _count(count, "run"))
             self._on_recovered()
             # Runs that were claimed while the clock was ahead must not wait for that time again.
             self._on_stored_time(max(min(it.claimed_us or 0, it.due_us) for it in orphans))
-            for run in orphans:
-                if run.cancel_requested and run.due_us > now_us:
-                    # Its node died before it could end it. Now it is queued, and ends at once.
-                    with contextlib.suppress(NotFoundError):
-                        await self._store.request_cancel(run.key, now_us)
+        # Their node died before it could end them. Now they are queued, and end at once.
+        for key in sorted(self._cancelled):
+            with contextlib.suppress(NotFoundError):
+                await self._store.request_cancel(key, now_us)
+            self._cancelled.remove(key)
         if len(orphans) == ORPHANS_MAX:
             return 0.0
         self._check_orphans_at_s = self.clock.monotonic() + self.period_s - DEAD_POLL_S / 2

@@ -174,7 +174,7 @@ def test_what_is_replaced_does_not_start_though_the_answer_was_lost():
     assert [one.state for one in bench.store.finished] == ["cancelled"]
 
 
-@pytest.mark.parametrize("node", ["lives", "stops", "dies"])
+@pytest.mark.parametrize("node", ["lives", "stops", "dies", "dies, and a reply is lost"])
 def test_a_cancelled_retry_ends_without_waiting_for_its_time(node):
     async def story(small):
         job = await small.job(
@@ -189,7 +189,14 @@ def test_a_cancelled_retry_ends_without_waiting_for_its_time(node):
         assert "being cancelled" in await why_run(small.services, flagged, job)
         if node == "stops":
             await small.cluster.stop(small.cluster.lives[0], 1)
-        elif node == "dies":
+        elif node.startswith("dies"):
+            recover = store.recover
+
+            async def without_reply(*args):
+                await recover(*args)
+                raise StoreUnknownOutcome("connection reset")
+
+            store.recover = recover if node == "dies" else without_reply
             small.cluster.crash(small.cluster.lives[0], "kill")
             small.boot()
         else:
