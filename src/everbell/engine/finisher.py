@@ -111,18 +111,19 @@ class Finisher(Service):
     async def step(self) -> float:
         """Store one batch of each kind."""
         await self._store_begins()
+        count = len(self._ends)  # later results wait for the next batch, as their output does
         if self._chunks:
             chunks = self._chunks[:]
             await self._store.append_output(chunks)
             del self._chunks[: len(chunks)]
             self._stored = (self._stored[0], self._stored[1] + len(chunks))
-        if self._ends:
-            await self._store_ends(self._ends)
+        if count:
+            await self._store_ends(self._ends, count)
         if not self._locked:
             self._locked_pause_s = LOCKED_S
             self._retry_locked_at_s = self.clock.monotonic() + LOCKED_S
         elif self.clock.monotonic() >= self._retry_locked_at_s:
-            await self._store_ends(self._locked)
+            await self._store_ends(self._locked, len(self._locked))
             self._locked_pause_s = min(self._locked_pause_s * 2, LOCKED_MAX_S)
             self._retry_locked_at_s = self.clock.monotonic() + self._locked_pause_s
         self._release_waiters()
@@ -143,9 +144,9 @@ class Finisher(Service):
                 if not one.answer.done():
                     one.answer.set_result(answer)
 
-    async def _store_ends(self, queue: deque[_End]) -> None:
+    async def _store_ends(self, queue: deque[_End], count: int) -> None:
         """Store the first results of a queue; those of locked runs move to a separate queue."""
-        batch = [queue[index] for index in range(min(len(queue), BATCH_MAX))]
+        batch = [queue[index] for index in range(min(count, BATCH_MAX))]
         now_us = self.clock.now_us()
         answers = await self._store.finish(
             [_clamp_times(it.finish, now_us) for it in batch], now_us

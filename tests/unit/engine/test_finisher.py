@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -147,3 +148,24 @@ def test_an_end_that_is_busy_holds_up_no_other_and_is_stored_later():
         await one.stop()
 
     virtually(story())
+
+
+def test_a_result_is_never_stored_before_its_output():
+    async def story():
+        store, results_before_output = FakeStore(), []
+
+        async def append_output(_):
+            await passes(0.1)
+            results_before_output.append(len(store.finished))
+
+        store.append_output = append_output
+        one = finisher(store)
+        for number in range(2):
+            one.output([Mock()])
+            one.finish(end(number), lambda _: None)
+            await passes(0.05)
+        await one.flush()
+        await one.stop()
+        return results_before_output, len(store.finished)
+
+    assert virtually(story()) == ([0, 1], 2)
