@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -173,7 +174,9 @@ def test_no_run_is_lost_or_doubled_when_one_of_two_runners_is_killed(
     calls = Counter((run, attempt) for run, attempt, _ in shop.ran())
     assert [call for call, count in calls.items() if count > 1] == []
     assert "every slot is accounted for" in shop.everbell("verify")
-    said = shop.everbell("job", "logs", "broken-check")
+    # Not the latest run: it may have been taken over, and not have started again.
+    runs = shop.everbell("run", "list", "--job", "broken-check", "--state", "succeeded", "--json")
+    said = shop.everbell("run", "logs", json.loads(runs)["data"][0]["id"])
     assert said.endswith("check failed, so the job runs: ValueError: no such table\nhello\n")
     log = (tmp_path / "log").read_text()
     assert "SCHEDULED_JOBS['no-module']: ModuleNotFoundError" in log

@@ -18,6 +18,8 @@ from support.sim.history import Start
 
 BASE_US = 1_790_000_000 * US
 JOBS = 60
+SETTLED_S = 30
+"""The first assignment may come before any duration is known. Three rebalancings correct it."""
 SETTINGS = Settings(
     node=NodeSettings(name="sim", heartbeat=2.0, lease=6.0),
     engine=Engine(max_workers=100),
@@ -95,6 +97,7 @@ def in_world(story: Any) -> None:
 def test_three_nodes_start_about_as_many_runs_each_and_in_time() -> None:
     async def story(world: World) -> None:
         await world.start()
+        await world.passes(SETTLED_S)
         since = world.loop.time()
         await world.passes(20)
         counts = world.starts(since)
@@ -108,6 +111,7 @@ def test_three_nodes_start_about_as_many_runs_each_and_in_time() -> None:
 def test_a_drained_node_starts_nothing_and_the_others_all_until_it_is_resumed() -> None:
     async def story(world: World) -> None:
         await world.start()
+        await world.passes(SETTLED_S)
         await world.store.drain("n1", "new kernel", BASE_US)
         await world.passes(4)
         since = world.loop.time()
