@@ -247,7 +247,7 @@ def cancel(run_id: str) -> None:
     """Cancel a run."""
     answer = connect(state()).call("runs_cancel", run_id)
     ended = answer["data"]["state"] == "cancelled"
-    _show_run(answer, "cancelled" if ended else "is being cancelled")
+    _show_run(answer, "cancelled" if ended else "is being cancelled, waiting for a node to end it")
 
 
 @run.command("retry")

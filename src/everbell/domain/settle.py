@@ -140,7 +140,7 @@ def settle(
 
 
 def recover(
-    run: Run, definition: Definition | None, defaults: Defaults
+    run: Run, definition: Definition | None, defaults: Defaults, now_us: int
 ) -> tuple[Literal["queued", "lost"], str]:
     """Decide whether a run whose node died is taken over or lost, and why.
 
@@ -150,7 +150,8 @@ def recover(
         return "lost", "job_unreadable"
     if definition.delivery == "at_most_once":
         return "lost" if run.state == "running" else "queued", "node_died"
-    if isinstance(definition.action, ExternalAction):
+    is_early = run.state == "claimed" and run.due_us > now_us
+    if is_early or isinstance(definition.action, ExternalAction):
         return "queued", "node_died"  # it only waits, so it can't have crashed the node
     if run.crashes + 1 > defaults.max_crashes:
         return "lost", "crash_limit"

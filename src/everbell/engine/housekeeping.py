@@ -100,7 +100,7 @@ class Recovery(Service):
             for run in orphans:
                 job = jobs.get(run.key.job_id)
                 known = job.definition if job is not None and not job.quarantined else None
-                state, reason = recover(run, known, self._defaults)
+                state, reason = recover(run, known, self._defaults, now_us)
                 then: tuple[NewRun, ...] = ()
                 if state == "lost" and job is not None and known is not None:
                     then = await self._successors.find(run, job, Settlement(state="lost"), now_us)

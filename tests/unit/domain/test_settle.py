@@ -151,14 +151,23 @@ def test_at_most_once_is_never_tried_again():
 
 
 def test_recovery_by_policy():
-    assert recover(run(), job(), DEFAULTS) == ("queued", "node_died")
+    assert recover(run(), job(), DEFAULTS, NOW) == ("queued", "node_died")
     once = job(delivery="at_most_once")
-    assert recover(run(), once, DEFAULTS) == ("lost", "node_died")
+    assert recover(run(), once, DEFAULTS, NOW) == ("lost", "node_died")
     claimed = replace(run(crashes=9), state="claimed")
-    assert recover(claimed, once, DEFAULTS) == ("queued", "node_died")
-    assert recover(run(), None, DEFAULTS) == ("lost", "job_unreadable")
-    assert recover(run(crashes=2), job(), DEFAULTS)[0] == "queued"
-    assert recover(run(crashes=3), job(), DEFAULTS) == ("lost", "crash_limit")
+    assert recover(claimed, once, DEFAULTS, NOW) == ("queued", "node_died")
+    assert recover(run(), None, DEFAULTS, NOW) == ("lost", "job_unreadable")
+    assert recover(run(crashes=2), job(), DEFAULTS, NOW)[0] == "queued"
+    assert recover(run(crashes=3), job(), DEFAULTS, NOW) == ("lost", "crash_limit")
+
+
+@pytest.mark.parametrize(
+    ("state", "due_us", "verdict"),
+    [("claimed", NOW + 1, "queued"), ("claimed", NOW, "lost"), ("running", NOW + 1, "lost")],
+)
+def test_a_retry_that_only_waits_is_not_lost_at_the_crash_limit(state, due_us, verdict):
+    retry = replace(run(crashes=3), state=state, due_us=due_us)
+    assert recover(retry, job(), DEFAULTS, NOW)[0] == verdict
 
 
 def test_timeout_of_the_job_wins_over_that_of_its_kind():
