@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -36,23 +37,26 @@ class World:
         self.cluster = Cluster(1, loop, self.store, settings=SETTINGS, base_us=BASE_US)
         self.cluster.faults.latency_s = 0.01
 
-    async def start(self, nodes: int = 3) -> None:
-        owner = await self.store.add_project(project())
+    async def add(self, count: int, schedule: str, first_us: int) -> None:
         jobs = [
             NewJob(
                 uuid=f"u{number}",
-                project_id=owner.id,
+                project_id=self.owner.id,
                 definition=Definition(
                     name=f"j{number}",
                     action=CommandAction(argv=("x",)),
-                    schedule="@every 1s",
+                    schedule=schedule,
                     overlap="allow",
                 ),
-                next_slot_us=BASE_US + US,
+                next_slot_us=first_us,
             )
-            for number in range(JOBS)
+            for number in range(count)
         ]
         await self.store.add_jobs(jobs, BASE_US)
+
+    async def start(self, nodes: int = 3, count: int = JOBS) -> None:
+        self.owner = await self.store.add_project(project())
+        await self.add(count, "@every 1s", BASE_US + US)
         for slot in range(nodes):
             self.cluster.boot(slot).executor.brisk = True
         await self.passes(12)
@@ -171,5 +175,24 @@ def test_one_node_left_of_three_takes_everything_in_time() -> None:
         assert world.starts(since)["n0"] == pytest.approx(10 * JOBS, abs=JOBS)
         assert world.lateness(since)[-1] < 0.05
         assert world.cluster.lives[0].engine.placement.share is None
+
+    in_world(story)
+
+
+@pytest.mark.parametrize("is_one_stuck", [False, True])
+def test_in_a_long_burst_nodes_decide_their_own_jobs_before_they_help(is_one_stuck: bool) -> None:
+    async def story(world: World) -> None:
+        await world.start(count=0)
+        for life in world.cluster.lives.values():
+            life.engine.run_loop._batch_size = 10
+        if is_one_stuck:
+            await world.cluster.lives[0].engine.run_loop.deciding.acquire()
+        world.cluster.faults.latency_s = 0.1
+        await world.add(600, "@yearly", BASE_US + 15 * US)
+        with patch.object(world.store, "decide", wraps=world.store.decide) as decide:
+            await world.passes(20)
+        assert sum(world.starts(0).values()) == 600
+        if not is_one_stuck:
+            assert sum(len(call.args[1]) for call in decide.call_args_list) < 750
 
     in_world(story)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Iterable
-from typing import Literal, NamedTuple
+from typing import Literal
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from everbell.domain.decision import Claim, Decision, DueJob, Release, SlotDecision, UndecidedSlots
@@ -37,7 +38,7 @@ class PlannerOptions(Record, frozen=True):
     waits: Literal["", "worker", "project_limit"] = ""
 
 
-class Plan(NamedTuple):
+class Plan(Struct, frozen=True):
     """A decision, and when to plan again.
 
     ``wait_until_us``: the time of the next slot, which can't be decided earlier because a run is
@@ -50,7 +51,7 @@ class Plan(NamedTuple):
     replace: bool = False
 
 
-class _Fire(NamedTuple):
+class _Fire(Struct, frozen=True):
     slot_us: int
     trigger: Trigger
 

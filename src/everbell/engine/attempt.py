@@ -157,7 +157,6 @@ class AttemptRunner:
             return Outcome(
                 state="failed", error=f"this node has no executor for {tag!r}", retryable=False
             )
-        late = Outcome(state="timed_out", error=f"did not end after {timeout_s:g} s")
         attempt.deadline_s = self._clock.monotonic() + timeout_s + OVERRUN_GRACE_S
         try:
             outcome = await executor.run(work, attempt.cancel, attempt.sink)
@@ -165,9 +164,9 @@ class AttemptRunner:
             task = asyncio.current_task()
             if not attempt.is_overrun or task is None or task.uncancel():
                 raise
-            return late
+            return _timed_out(timeout_s)
         except TimeoutError:
-            return late
+            return _timed_out(timeout_s)
         except (RefusedError, UserError) as error:
             return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
         except Bug:
@@ -215,3 +214,7 @@ class AttemptRunner:
             )
             attempt.output_offset += len(data)
         self._finisher.output(chunks)
+
+
+def _timed_out(timeout_s: float) -> Outcome:
+    return Outcome(state="timed_out", error=f"did not end after {timeout_s:g} s")

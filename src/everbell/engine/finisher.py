@@ -6,8 +6,8 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from everbell.domain.run import Run
@@ -28,12 +28,12 @@ NAMED_MAX = 5
 """How many runs one log line names."""
 
 
-class _End(NamedTuple):
+class _End(Struct, frozen=True):
     finish: Finish
     on_stored: Callable[[Finished], None]
 
 
-class _Begin(NamedTuple):
+class _Begin(Struct, frozen=True):
     run: Run
     at_us: int
     answer: asyncio.Future[Marked]

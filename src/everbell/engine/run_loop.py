@@ -143,6 +143,7 @@ class RunLoop(Service):
         self._plan_singly: set[int] = set()
         self._others_at_s = 0.0
         self._read_until_us = 0
+        self._burst_slot_us = NEVER_US
 
     @property
     def node_id(self) -> str:
@@ -228,14 +229,20 @@ class RunLoop(Service):
     async def _due_jobs(self) -> list[DueJob]:
         """Return jobs whose next slot comes soon, those of this node's share first."""
         until_us = self.clock.now_us() + (0 if self._is_starting else self._planning.look_ahead_us)
-        size, labels = self._batch_size, self._labels
-        due = await self._store.due(until_us, size, self._share, labels=labels)
+        size, share = self._batch_size, self._share
+        read = partial(self._store.due, until_us, size, labels=self._labels)
+        # In a burst, help others only when this share is done: else all nodes plan the same jobs.
+        own = share and share.own_from(self._burst_slot_us, until_us)
+        due = await read(own)
+        if not due and own != share:
+            due = await read(share)
+        self._burst_slot_us = due[-1].next_slot_us if len(due) >= size else NEVER_US
         self._read_until_us = until_us if due else 0
         active = {job.id for job in due if job.active}
         if active and active & self.finisher.unstored_jobs():
             # A run that has ended, but whose result isn't stored yet, must not skip the next slot.
             await self.finisher.flush()
-            due = await self._store.due(until_us, size, self._share, labels=labels)
+            due = await read(share)
             unstored = self.finisher.unstored_jobs()
             due = [job for job in due if not (job.active and job.id in unstored)]
         now_s, is_full = self.clock.monotonic(), len(due) >= size
@@ -245,7 +252,7 @@ class RunLoop(Service):
         self._others_at_s = now_s + self._planning.look_ahead_us / US / 2
         counts = Counter(job.project_id for job in due)
         many = [it for it, count in counts.items() if count * FAIR_SHARE_DIVISOR > len(due)]
-        others = await self._store.due(until_us, size, self._share, without=many, labels=labels)
+        others = await read(share, without=many)
         known = {job.id for job in others}
         return others + [job for job in due if job.id not in known]
 
@@ -262,18 +269,17 @@ class RunLoop(Service):
             if job.id in waiting:
                 job = replace(job, waiting=waiting[job.id])  # noqa: PLW2901
             made = self._plan(job, now_us, is_full=free <= 0)
-            if made is not None:
-                plans.append((job, made))
-            if made is not None and (decision := made.decision) is not None:
+            plans.append((job, made))
+            if (decision := made.decision) is not None:
                 free -= len(decision.claims)
                 slots -= len(decision.claims) + sum(slot.count for slot in decision.marks)
         return plans
 
-    def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan | None:
+    def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan:
         """Plan a job's slots. If that fails, quarantine the job."""
         entry = self.catalog.get(job.id, job.version)
         if entry is None:
-            return None
+            return Plan(None)
         if entry.problem:
             return quarantine(job, entry.problem)
         try:
@@ -334,12 +340,11 @@ class RunLoop(Service):
                 node_id, until_us, most, room=room, labels=self._labels
             )
         except BaseException:
-            self._poll_requested = self._poll_requested or take_all
+            self._poll_requested |= take_all
             raise
         if self._expected_us <= now_us:
             self._expected_us = NEVER_US
-        # There may be more of them.
-        self._poll_requested = self._poll_requested or (take_all and len(taken) == most)
+        self._poll_requested |= take_all and len(taken) == most  # there may be more of them
         await self._load_jobs(taken)
         if take_all and len(taken) < most and self.inflight.ready.crowded:
             self.inflight.ready.clear_crowded(room, {self.catalog.lane(run) for run in taken})
@@ -568,8 +573,7 @@ class RunLoop(Service):
         # Blocked by active runs, whose end wakes this loop, or by a process that has locked the
         # jobs. New slots must not wait for that.
         seconds = max(ahead_us / US / 2, BLOCKED_S)
-        if next_us > now_us:
-            # A queued run can't be claimed before it is due.
+        if next_us > now_us:  # a queued run can't be claimed before it is due
             seconds = min(seconds, (next_us - now_us) / US)
         return min(seconds, self._poll_s)
 

@@ -8,7 +8,9 @@ from collections.abc import Awaitable, Callable, Generator
 from contextvars import copy_context
 from functools import partial
 from types import CoroutineType
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
+
+from msgspec import Struct
 
 from everbell.executors.threads import Threads
 from everbell.ports.functions import Function
@@ -19,7 +21,7 @@ WATCH_AFTER_S = 0.02
 StopReason = Literal["", "timed_out", "cancelled"]
 
 
-class Ended(NamedTuple):
+class Ended(Struct, frozen=True):
     """The result or the error of a call; ``begun`` False = it never started."""
 
     result: Any = None
@@ -27,7 +29,7 @@ class Ended(NamedTuple):
     begun: bool = True
 
 
-class Call(NamedTuple):
+class Call(Struct, frozen=True):
     """A function to call, and its time limits. ``stop`` receives the reason if it should end.
 
     A call that has to wait starts only while ``holds`` returns True.

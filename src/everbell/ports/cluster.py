@@ -32,6 +32,10 @@ class Share(Record, frozen=True):
     shards: tuple[int, ...]
     behind_us: int
 
+    def own_from(self, slot_us: int, until_us: int) -> Share:
+        """Return a share for which, at ``until_us``, other shards have only earlier slots due."""
+        return Share(shards=self.shards, behind_us=max(self.behind_us, until_us - slot_us + 1))
+
 
 class HeartbeatReply(Record, frozen=True):
     """The answer to a heartbeat.

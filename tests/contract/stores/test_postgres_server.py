@@ -18,7 +18,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter, Store
-from everbell.stores.postgres import PostgresStore, Tls
+from everbell.stores.postgres import PostgresStore, Tls, arrays
 from support.contracts.making import (
     NOW,
     add_job,
@@ -339,3 +339,16 @@ async def test_marks_and_claims_of_many_jobs_are_one_batch(store: Store) -> None
     given = [decision(job, marks=(mark(NOW - 1, "missed"),), claims=(claim(NOW),)) for job in jobs]
     assert {it.outcome for it in await store.decide("n1", given, NOW)} == {"done"}
     assert len(await store.list_runs(RunFilter(), 1000)) == 200
+
+
+async def test_array_literals_keep_every_value(postgres_server: PostgresServer) -> None:
+    texts = ["", "NULL", "null", " a ", "{a,b}", "[1]", '","', "\\", "\\n", "ä😀\u2028", None]
+    texts += [chr(code) for code in range(1, 128)]
+    rows = [(text, -(2**63), True) for text in texts] + [("", None, False)]
+    query = f"SELECT * FROM unnest({arrays.from_literals('text int8 bool')})"
+    con = await asyncpg.connect(postgres_server.url("postgres"))
+    try:
+        for given in ([], rows, *([row] for row in rows)):
+            assert list(map(tuple, await con.fetch(query, *arrays.literals(given, 3)))) == given
+    finally:
+        await con.close()

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+import msgspec
+
 from everbell.domain.run import Run
 from everbell.stores.rows import RUN, key_of, run_values
 
+_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"'})
 _RUN = RUN.split(", ")
 _KINDS = dict.fromkeys(_RUN, "bigint")
 _KINDS |= dict.fromkeys(
@@ -41,6 +44,27 @@ def numbered(count: int) -> str:
 def columns(rows: Iterable[Sequence[Any]], width: int) -> list[Sequence[Any]]:
     """Turn rows into ``width`` columns."""
     return list(zip(*rows, strict=True)) or [()] * width
+
+
+def from_literals(kinds: str, first: int = 1) -> str:
+    """Return the parameters for ``literals``: an array of each type in ``kinds``."""
+    return ", ".join(f"${at}::text::{kind}[]" for at, kind in enumerate(kinds.split(), first))
+
+
+def literals(rows: Iterable[Sequence[int | str | None]], width: int) -> list[str]:
+    """Turn rows into columns in PostgreSQL's text format, for statements that every run needs.
+
+    The driver inspects each element of an array, which took a tenth of a node's time.
+    """
+    found = []
+    for column in columns(rows, width):
+        text = msgspec.json.encode(column).decode()[1:-1]
+        if "\\" in text:  # only escapes differ from JSON
+            text = ",".join(
+                "null" if it is None else f'"{it.translate(_ESCAPES)}"' for it in column
+            )
+        found.append("{" + text + "}")
+    return found
 
 
 def clean(value: Any) -> Any:

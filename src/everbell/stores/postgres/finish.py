@@ -16,7 +16,10 @@ from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.rows import ended
 
-_FINISH = f"SELECT finish_3({arrays.numbered(15)})"
+_ENDS = arrays.from_literals(
+    "int8 int8 text int8 int8 text int8 int8 int8 text text int8 bool text int8"
+)
+_FINISH = f"SELECT finish_3({_ENDS})"
 _SETTLE = f"SELECT outcome, {arrays.RUN_IN} FROM settle_3($1, $2)"
 _RETRY = (
     "WITH locked AS MATERIALIZED (SELECT a.*, r.node FROM unnest($2::bigint[], $3::bigint[],"
@@ -90,7 +93,7 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
             run.state,
             run.started_us,
             run.finished_us,
-            run.code,
+            None if run.code is None else int(run.code),  # `sys.exit` also takes a bool
             run.error,
             run.reason,
             run.output_bytes,
@@ -101,7 +104,7 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
         for it, run in zip(finishes.values(), runs, strict=True)
     )
     try:
-        await session.fetch_one(_FINISH, *arrays.columns(values, 15))
+        await session.fetch_one(_FINISH, *arrays.literals(values, 15))
     except NeedsFullPath:
         return {}
     except StoreUnavailable as error:
