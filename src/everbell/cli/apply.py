@@ -170,7 +170,7 @@ def _show_times(step: dict[str, Any]) -> None:
     def times(listed: list[str]) -> str:
         return ", ".join(local_time(at, zone) for at in listed[:SHOWN_TIMES]) or "never"
 
-    until = local_time(found["until"], zone) + ("" if found["whole"] else " (too many for more)")
+    until = local_time(found["until"], zone) + ("" if found["whole"] else " (limit reached)")
     changes = f"{found['gone_count']} removed, {found['new_count']} new, {found['kept_count']} kept"
     click.echo(f"    scheduled times until {until}: {changes}")
     if step["what"] != "add":

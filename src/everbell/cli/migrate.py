@@ -157,7 +157,7 @@ def _schemas(found: Source, standing: TargetState) -> str:
         source += f", upgraded to {found.newest} first"
     target = str(standing.schema) if standing.schema else "none yet"
     if 0 < standing.schema < standing.newest:
-        target += f", to become {standing.newest} first"
+        target += f", upgraded to {standing.newest} first"
     return f"{source}; in the target {target}"
 
 

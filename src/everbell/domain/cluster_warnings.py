@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from everbell.domain.records import Node
 
 _GONE = frozenset({"dead", "left"})
-_WITHOUT_ROLE = {"scheduler": "no slot is decided", "worker": "runs wait in the queue"}
+_WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "runs wait in the queue"}
 
 
 def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
@@ -29,7 +29,7 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
             text = f"time zone rules are {node.tzdata} here and {other.tzdata} on {other.name}"
             warnings.setdefault("tzdata", f"{text}: install the same tzdata on both")
         if 0 < node.schema < other.schema:
-            text = f"this node is made for schema {node.schema}, node {other.name} for"
+            text = f"this node expects schema {node.schema}, node {other.name} expects"
             warnings.setdefault("schema", f"{text} {other.schema}: upgrade this one")
         if other.name == node.name and _were_both_up(node, other):
             text = f"another live process ({other.host}, pid {other.pid}) has the name"

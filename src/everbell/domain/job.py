@@ -113,7 +113,7 @@ class QueueAction(Record, frozen=True, tag_field="kind", tag="queue"):
 
 
 class ExternalAction(Record, frozen=True, tag_field="kind", tag="external"):
-    """Nothing runs here: another machine's cron, a CI or a laptop runs the job and sends pings.
+    """Nothing runs here: another machine's cron, a CI job or a laptop runs the job and sends pings.
 
     A run without a ping fails ``grace`` after its planned time. Another ``url_number`` gives the
     job a new ping URL, and the old one stops working.

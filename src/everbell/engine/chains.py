@@ -35,7 +35,7 @@ async def followers(
     found = wanted(job.definition, state)
     if found and links(run.key) >= LINKS_MAX:
         log.error(
-            "run %s: nothing follows, the chain has reached its limit of %d runs", run.id, LINKS_MAX
+            "run %s: chain stopped because it has reached its limit of %d runs", run.id, LINKS_MAX
         )
         return ()
     new: list[NewRun] = []

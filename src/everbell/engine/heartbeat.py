@@ -200,7 +200,7 @@ class Heartbeat(Service):
             self._schema = schema
         elif schema is not None and schema > self._schema and not self.newer_schema:
             self.newer_schema = (
-                f"the database has schema {schema}, but this program was made for"
+                f"the database has schema {schema}, but this program expects"
                 f" {self._schema}: upgrade it"
             )
             log.warning("schema: %s", self.newer_schema)

@@ -198,7 +198,7 @@ class NodeClock:
             return ""
         return (
             "the clock may be ahead: until NTP or the database's machine confirms it, or 10 minutes"
-            f" have passed, holds end and history is deleted as if it was {time_text(certain_us)}"
+            f" have passed, holds end and history is deleted as if it were {time_text(certain_us)}"
         )
 
     def agrees_with_database(self) -> bool:

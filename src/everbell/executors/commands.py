@@ -116,7 +116,7 @@ class CommandExecutor:
     def _unknown(self, name: str, *, by_line: bool) -> ValidationError:
         known = tuple(sorted(self._settings.interpreters))
         close = difflib.get_close_matches(name, known, n=3)
-        hint = f"allowed are {', '.join(known)}" if known else "execution.interpreters is empty"
+        hint = f"allowed: {', '.join(known)}" if known else "execution.interpreters is empty"
         if close:
             hint = f"did you mean {close[0]}? {hint}"
         message = f"unknown interpreter {name!r}"

@@ -24,7 +24,7 @@ def test_nodes_that_agree_have_nothing_to_say() -> None:
         (
             {"schema": 8},
             "schema",
-            "this node is made for schema 7, node two for 8: upgrade this one",
+            "this node expects schema 7, node two expects 8: upgrade this one",
         ),
         (
             {"tzdata": "2024b"},
@@ -62,5 +62,5 @@ def test_a_cluster_without_workers_or_schedulers_has_a_warning() -> None:
     assert notices(alone, [alone], NOW) == {"roles": text}
     assert notices(alone, [alone, worker], NOW) == {}
     assert notices(alone, [alone, replace(worker, state="left")], NOW) == {"roles": text}
-    text = "no live node has the role scheduler: no slot is decided, see node.roles"
+    text = "no live node has the role scheduler: no runs are scheduled, see node.roles"
     assert notices(worker, [worker], NOW) == {"roles": text}

@@ -49,7 +49,7 @@ _STATES: dict[str, tuple[str, str]] = {
         "grant it: the role must own the schema everbell, or have access to its tables",
     ),
     "25P03": (
-        "the database ended a change that this node did not continue for 2 seconds",
+        "the database aborted a change because this node was idle for 2 seconds",
         "the node was paused or overloaded; nothing was changed, so try again",
     ),
     "25006": (
@@ -70,7 +70,10 @@ _STATES: dict[str, tuple[str, str]] = {
         "another transaction holds a lock",
         "end it (see pg_stat_activity), or raise database.busy_timeout",
     ),
-    "57": ("the server stops, starts or ended the statement", "nodes try again automatically"),
+    "57": (
+        "the server is stopping or starting, or ended the statement",
+        "nodes try again automatically",
+    ),
     MOVED: ("the database was moved", "restart this node with the new database.url"),
     "58": ("the server's disk failed to read or write", "check that machine and its log"),
 }

@@ -155,7 +155,7 @@ class PostgresMigrationTarget(MigrationSession):
                     f"UPDATE {SCHEMA}.counters SET value = $2 WHERE name = $1", name, last
                 )
                 if done != "UPDATE 1":
-                    message = f"{self.where} counts no {name}"
+                    message = f"{self.where} has no counter {name}"
                     raise StoreCorrupt(message, hint="was it changed by hand? name an empty one")
 
     async def commit(self, move: Move) -> None:
