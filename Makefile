@@ -11,7 +11,7 @@ FAST := tests/unit tests/architecture tests/contract/stores/test_contract.py -m 
 PAIRS ?= 5
 # How many times as long `make test-deep` searches.
 EFFORT ?= 20
-# How many tests that use the CPU run at once (in `make test`: 4). 0: one test after the other.
+# How many tests that use the CPU run at once (in `make test`: 4). 0: one test at a time.
 WORKERS ?= logical
 # A year and ten years from now, a leap day, and a clock that soon goes forward, or back.
 DATES ?= +1y +10y 2028-02-29T12:00 2028-03-26T01:58@Europe/Berlin 2028-10-29T02:58@Europe/Berlin
@@ -53,11 +53,11 @@ test: test-setup ## run all tests (ARGS="-k name" to choose)
 check: setup ## run the fast tests, for every edit: under a minute
 	WORKERS=$(WORKERS) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) $(FAST) $(ARGS)
 
-test-dates: test-setup ## run tests as on other dates (DATES=+1y ARGS="-k cron" to choose)
+test-dates: test-setup ## run tests with a shifted date (DATES=+1y ARGS="-k cron" to choose)
 	$(BIN)/python scripts/on_dates.py $(DATES) -- $(PYTEST_FLAGS) -n $(WORKERS) --maxprocesses 4 \
 		--dist worksteal $(if $(findstring tests/,$(ARGS)),,$(DATED)) $(ARGS)
 
-test-deep: test-setup ## search twenty times as long for rare errors in schedules, placement and stores
+test-deep: test-setup ## search twenty times as long for rare bugs in schedules, placement and stores
 	EFFORT=$(EFFORT) $(BIN)/python -m pytest $(PYTEST_FLAGS) -n $(WORKERS) --timeout 3600 \
 		tests/unit/domain tests/unit/stores tests/contract/stores/test_contract.py \
 		tests/contract/stores/test_server_*.py tests/sim/test_seeds.py $(ARGS)
@@ -71,11 +71,11 @@ lint: setup ## ruff, format check, mypy, import contracts
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-cache
 
-format: setup ## rewrite the sources in the house style
+format: setup ## format the source code
 	$(BIN)/ruff check $(RUFF_FLAGS) --fix-only .
 	$(BIN)/ruff format $(RUFF_FLAGS) .
 
-bench: setup ## measure all beside peers (ARGS=--quick: a minute), or beside a commit (BASE=main)
+bench: setup ## benchmark against peers (ARGS=--quick: a minute), or against a commit (BASE=main)
 	$(BIN)/python -m pip install --quiet -r requirements/bench.lock
 	$(BIN)/python bench/$(if $(BASE),versions.py single $(BASE) --pairs $(PAIRS),run.py) $(ARGS)
 
@@ -83,7 +83,7 @@ ifdef BASE
 bench-cluster: test-setup
 	$(BIN)/python bench/versions.py cluster $(BASE) --pairs $(PAIRS) $(ARGS)
 else
-bench-cluster: test-setup ## many nodes on PostgreSQL, beside peers (ARGS=--quick: three minutes) or BASE
+bench-cluster: test-setup ## many nodes on PostgreSQL, against peers (ARGS=--quick: three minutes) or BASE
 	@test -x $(VENV)/peers/bin/python || $(BIN)/python -m venv $(VENV)/peers
 	$(VENV)/peers/bin/python -m pip install --quiet -r requirements/bench-cluster.lock
 	$(BIN)/python bench/cluster.py $(ARGS)
@@ -109,7 +109,7 @@ fuzz: setup ## fuzz the API for longer: make fuzz EXAMPLES=500 SEED=7
 	FUZZ_EXAMPLES=$(or $(EXAMPLES),200) FUZZ_SEED=$(SEED) FUZZ_SECONDS=3000 \
 		$(BIN)/python -m pytest $(PYTEST_FLAGS) tests/integration/api/test_fuzz.py
 
-docs: setup ## regenerate the reference pages under docs/, and what the clients take from them
+docs: setup ## regenerate the reference pages under docs/, and the generated parts of the clients
 	$(BIN)/python scripts/gen_openapi.py
 	$(BIN)/python scripts/gen_docs.py
 	$(BIN)/python scripts/gen_records.py

@@ -2,7 +2,7 @@
 
 ``attackers.py NAME SECONDS`` reads a line of JSON (the node's port, and the headers of an
 administrator and of a tenant's two keys), prepares, prints ``ready``, attacks after another line,
-and prints how often it got which answer. Everything is limited to the given time, and to 127.0.0.1.
+and prints a count of each response. Everything is limited to the given time, and to 127.0.0.1.
 
 An attack is a generator; the code before its ``yield`` is preparation. The administrator creates
 commands, so that the attack also works if tenants can't create them.

@@ -40,7 +40,7 @@ def _storm(
 ) -> dict[str, Any] | None:
     url = server.url(server.new_database())
     with nodes(url, each) as found:
-        time.sleep(2 + len(each))  # several have to agree who does what
+        time.sleep(2 + len(each))  # the nodes need time to assign shards
         instant = (now_us() // US + lead_s) * US
         jobs = [at(f"job-{number}", instant, function("noop")) for number in range(count)]
         asyncio.run(fill(url, jobs))

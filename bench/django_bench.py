@@ -55,7 +55,7 @@ def measure(count: int) -> dict[str, Any]:
     from django.core.management import call_command
 
     call_command("migrate", verbosity=0)
-    User.objects.create(username="anna")  # else the report has nothing to do
+    User.objects.create(username="anna")  # otherwise the report has nothing to do
 
     def outside() -> None:
         subprocess.run(DIRECT, check=True, capture_output=True)

@@ -1,19 +1,19 @@
 #!/bin/sh
 # `make run`: a node in ./.everbell-run on 127.0.0.1:9091 (or EVERBELL_SERVER_PORT) with one
 # job every 10 seconds.
-# Run it again: data and credentials stay. Remove the directory to start again.
+# Run it again: data and credentials stay. Remove the directory to start over.
 set -eu
 cd "$(dirname "$0")/.."
 bin="$PWD/.venv/bin"
 dir="${EVERBELL_RUN_DIR:-$PWD/.everbell-run}"
-unset EVERBELL_RUN_DIR # ours, and no setting: the node would refuse it
+unset EVERBELL_RUN_DIR # not a setting, so the node would reject it
 export PATH="$bin:$PATH"
 
 [ -e "$dir" ] || everbell init "$dir"
 cd "$dir"
 if [ ! -e .first-job ]; then
-    # The store is the meeting point, so a job can be created before the node starts.
-    # It may be there without the mark, if this was broken off in between.
+    # Commands write to the database, so a job can be created before the node starts.
+    # The job may exist without the marker file, if this script was interrupted.
     everbell job get hello >/dev/null 2>&1 ||
         everbell job create hello --every 10s -- /bin/echo "hello from everbell"
     : >.first-job

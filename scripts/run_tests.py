@@ -26,7 +26,7 @@ RAM_DISK, RAM_BYTES = Path("/dev/shm"), 8 << 30
 
 
 def ram_disk() -> Path | None:
-    """Return a directory in memory, if there is room: thousands of databases wait for no disk."""
+    """Return a directory in memory, if there is room: tests create thousands of databases."""
     if not RAM_DISK.is_dir():
         return None
     disk = os.statvfs(RAM_DISK)

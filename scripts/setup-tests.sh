@@ -2,7 +2,7 @@
 # Installs what the tests need besides Python: node and some packages for the JavaScript program
 # of the Scheduler0 page, rqlite, PostgreSQL, Redis, openssl, Go, nginx, Caddy, Chromium, systemd
 # and a C compiler (for scripts/on_dates.py).
-# Does nothing where they are there already.
+# Skips what is already installed.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -10,7 +10,7 @@ has() { # command: PostgreSQL's programs are not on the PATH of Debian
     command -v "$1" >/dev/null 2>&1 || ls /usr/lib/postgresql/*/bin/"$1" >/dev/null 2>&1
 }
 
-need() { # command packages: some nodejs packages bring npm along and conflict with Debian's
+need() { # command packages: some nodejs packages include npm and conflict with Debian's
     has "$1" && return
     if [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null 2>&1; then
         echo "installing $2 (the tests run real programs)"

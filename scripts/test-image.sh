@@ -1,5 +1,5 @@
 #!/bin/sh
-# Build the container image and use it as a stranger would, with podman. The base image is made from Debian
+# Build the container image and use it as a new user would, with podman. The base image is made from Debian
 # packages, because a build server may not reach a registry; elsewhere: BASE=docker.io/library/python:3.13-slim
 set -eu
 cd "$(dirname "$0")/.."

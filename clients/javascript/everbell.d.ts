@@ -11,7 +11,7 @@ export interface Options {
   apiSecret?: string
   /** Time limit of each attempt. Default: 30,000. */
   timeoutMs?: number
-  /** How often a request is repeated after a broken connection, 429 or 503. Default: 4. */
+  /** How many times a request is retried after a broken connection, 429 or 503. Default: 4. */
   retries?: number
   fetch?: typeof fetch
 }
@@ -70,7 +70,7 @@ export interface Projects {
 }
 
 export interface Credentials {
-  /** Only this answer contains the secret. */
+  /** Only this response contains the secret. */
   create (body?: schemas.CredentialIn): Promise<schemas.CredentialOut>
   list (query?: Slice): Pages<schemas.CredentialOut>
   get (credential: Key): Promise<schemas.CredentialOut>
@@ -123,7 +123,7 @@ export interface Runs {
   follow (run: RunRef, options?: { attempt?: number, after?: string }): AsyncGenerator<OutputEvent | EndEvent>
   /** Returns the run when it has ended. Throws WaitTimeout after `timeoutMs`. */
   wait (run: RunRef, options?: { timeoutMs?: number }): Promise<schemas.RunOut>
-  /** If the answer's `next` is set, there is more: repeat the call with it as `cursor`. */
+  /** If the response's `next` is set, there is more: repeat the call with it as `cursor`. */
   verify (query?: InProject & {
     job?: JobRef, from?: Instant, to?: Instant, cursor?: string
   }): Promise<schemas.VerifyOut>
@@ -226,9 +226,9 @@ export class RateLimited extends ApiError {}
 export class ServerFailed extends ApiError {}
 /** No connection could be made, so nothing was sent. */
 export class Unreachable extends EverbellError {}
-/** The request was sent, but its answer was lost, so it may have been done. */
+/** The request was sent, but its response was lost, so it may have been done. */
 export class AnswerLost extends EverbellError {}
-/** Not an answer of this API. */
+/** Not a response from this API. */
 export class AnswerUnreadable extends EverbellError {}
 /** The run did not end in time; it continues. */
 export class WaitTimeout extends EverbellError {}

@@ -133,9 +133,9 @@ export class RateLimited extends ApiError {}
 export class ServerFailed extends ApiError {}
 /** No connection could be made, so nothing was sent. */
 export class Unreachable extends EverbellError {}
-/** The request was sent, but its answer was lost, so it may have been done. */
+/** The request was sent, but its response was lost, so it may have been done. */
 export class AnswerLost extends EverbellError {}
-/** Not an answer of this API. */
+/** Not a response from this API. */
 export class AnswerUnreadable extends EverbellError {}
 /** The run did not end in time; it continues. */
 export class WaitTimeout extends EverbellError {}
@@ -153,7 +153,7 @@ function apiError (status, problem, retryAfterMs) {
 
 async function refusal (answer) {
   let problem = {}
-  try { problem = JSON.parse(await answer.text()) } catch { /* not an answer of this API */ }
+  try { problem = JSON.parse(await answer.text()) } catch { /* not a response from this API */ }
   if (!problem || typeof problem !== 'object' || !problem.code) {
     const detail = `the server answered ${answer.status}, not in this API's format`
     problem = { detail, hint: 'is this an Everbell server?' }

@@ -45,7 +45,7 @@ PATIENT_SERVERS = {
 BUSY = 4
 """Waiting may take this many times longer while other tests use the machine."""
 TRIES = 3
-"""How often to measure a time that was too long: the machine may have been busy."""
+"""How many times to measure a time that was too long: the machine may have been busy."""
 
 
 def until(condition: Callable[[], Any], seconds: float, what: str) -> Any:

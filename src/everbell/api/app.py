@@ -1,4 +1,4 @@
-"""The ASGI application: routes at /api/v1, /v1 and the root. Every answer has a request id."""
+"""The ASGI application: routes at /api/v1, /v1 and the root. Every response has a request id."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def create_app(
     """Return the API as an ASGI application.
 
     ``ready`` returns why the node is not ready, "" = it is; ``notices`` returns warnings.
-    ``extra_routes`` are added after the API's. ``answered`` is called after each answer with the
+    ``extra_routes`` are added after the API's. ``answered`` is called after each response with the
     method, the route (a pattern, not a URL) and the status. ``offload`` returns the executor for
     the computations of one request by a caller (``Actor.caller``).
     """
@@ -116,7 +116,7 @@ class _Resource:
         self._methods = methods
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a request. What it holds is released after the answer was sent."""
+        """Answer a request. What it holds is released after the response was sent."""
         async with AsyncExitStack() as held:
             response = await self._respond(Request(scope, receive, send), held)
             await response(scope, receive, send)
@@ -137,7 +137,7 @@ class _Resource:
                 )
             response = await _perform(endpoint, context, request, (request_id, held))
         except ClientDisconnect:
-            # No client reads this answer. It only ends the request cleanly.
+            # No client reads this response. It only ends the request cleanly.
             response = _refusal(request, UserError("client disconnected"), request_id)
         except Exception as error:  # noqa: BLE001  (HTTP boundary)
             if isinstance(error, UserError):
@@ -153,7 +153,7 @@ class _Resource:
 async def _perform(
     endpoint: Endpoint, context: _AppContext, request: Request, about: tuple[str, AsyncExitStack]
 ) -> Response:
-    """Return the answer. ``about``: the request's id, and what it holds until then."""
+    """Return the response. ``about``: the request's id, and what it holds until then."""
     (request_id, held), services, actor = about, context.services, LOCAL
     _check_head(request, services.settings.api.max_headers)
     if endpoint.scope is not None:

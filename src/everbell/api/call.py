@@ -1,4 +1,4 @@
-"""One request: the declaration of a route, the call for its handler, and the answer."""
+"""One request: the declaration of a route, the call for its handler, and the response."""
 
 from __future__ import annotations
 
@@ -50,8 +50,8 @@ KEY = Param("id", "Id or uuid (jobs also: the name, with project).")
 class Call:
     """A call of a handler. ``actor`` is set unless the route needs no login.
 
-    ``share`` limits what the caller uses of the node. Contexts in ``held`` end after the answer was
-    sent.
+    ``share`` limits what the caller uses of the node. Contexts in ``held`` end after the response
+    is sent.
     """
 
     request: Request
@@ -258,7 +258,7 @@ def encode(data: Any, **extra: Any) -> bytes:
 
 
 def raw_answer(body: bytes, status: int = 200, headers: dict[str, str] | None = None) -> Response:
-    """Return JSON that is already encoded. Answers are private, so they aren't cached."""
+    """Return JSON that is already encoded. Responses are private, so they aren't cached."""
     return Response(
         body,
         status_code=status,

@@ -30,17 +30,17 @@ CHUNK_BYTES = 16
 """Normal overhead of a chunk of a body, in bytes: its length and its line ends."""
 
 MAX_UNREAD = 67_108_864
-"""Maximum bytes of answers that wait for clients to read them, for all connections together."""
+"""Maximum bytes of responses that wait for clients to read them, for all connections together."""
 
 MAX_PIPELINED = 100
 """Maximum requests of one connection that wait while an earlier one is answered."""
 
 
 class BoundedConnection(HttpToolsProtocol):
-    """A connection. It is idle until the head of a request is complete, and after each answer.
+    """A connection. It is idle until the head of a request is complete, and after each response.
 
     If there are too many connections, the one that has been idle longest is closed, or else one
-    whose client doesn't read its answer. If there is none, the new one is refused with 503.
+    whose client doesn't read its response. If there is none, the new one is refused with 503.
 
     The parser has no limit. So this class counts the bytes outside of bodies: unfinished heads,
     chunk extensions and trailers. If there are more than ``max_overhead``, the connection is
@@ -65,7 +65,7 @@ class BoundedConnection(HttpToolsProtocol):
             self.leave()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Start to wait for a request."""
+        """Start waiting for a request."""
         super().connection_made(transport)
         self._expect_head()
         if self._handshake is not None:
@@ -123,7 +123,7 @@ class BoundedConnection(HttpToolsProtocol):
         super().on_body(body)
 
     def on_headers_complete(self) -> None:
-        """Start to process the request."""
+        """Start processing the request."""
         self._overhead = 0
         self._begun = False
         self._settle()
@@ -148,12 +148,12 @@ class BoundedConnection(HttpToolsProtocol):
             slowest.drop()
 
     def resume_writing(self) -> None:
-        """Note that the client has read its answer."""
+        """Note that the client has read its response."""
         super().resume_writing()
         self.unread.pop(self, None)
 
     def drop(self) -> None:
-        """Close a connection whose client doesn't read, and discard its answer."""
+        """Close a connection whose client doesn't read, and discard its response."""
         self.unread.pop(self, None)
         self.transport.abort()
 

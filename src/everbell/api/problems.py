@@ -1,4 +1,4 @@
-"""Converts errors to HTTP answers."""
+"""Converts errors to HTTP responses."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ class NotReady(EverbellError):
 def answer_error(
     error: Exception, instance: str, request_id: str, *, local: bool = False
 ) -> Response:
-    """Return the problem+json answer. Unexpected errors are logged, and shown without details.
+    """Return the problem+json response. Unexpected errors are logged, and shown without details.
 
     Database errors contain paths and hosts, so only callers in this process (``local``) see them.
     """

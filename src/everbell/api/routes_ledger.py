@@ -64,7 +64,7 @@ _CURSOR = {"type": "string", "pattern": "^[0-9]{1,18}(-[0-9]{1,18})?$"}
 async def verify_ledger(call: Call) -> Response:
     """Check that every slot is accounted for.
 
-    Large ledgers take several requests; ``next`` of the answer is the next cursor.
+    Large ledgers take several requests; ``next`` of the response is the next cursor.
     """
     owner, wanted, cursor = call.typed("project"), call.typed("job"), call.typed("cursor")
     project = await projects.get(call.services, call.actor, owner) if owner is not None else None

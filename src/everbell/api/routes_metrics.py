@@ -1,4 +1,4 @@
-"""``/metrics`` for Prometheus. It isn't in the route table, because its answer isn't JSON."""
+"""``/metrics`` for Prometheus. It isn't in the route table, because its response isn't JSON."""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ async def _respond(route: requests.Route, call: Call) -> Response:
 async def _call_own(
     call: Call, route: str, key: object = "", *, body: Any = None, **query: object
 ) -> dict[str, Any]:
-    """Return the answer of Everbell's own API. Raises ForbiddenError, and errors of the route."""
+    """Return the response of Everbell's own API. Raises ForbiddenError, and errors of the route."""
     endpoint = _OWN[route]
     if endpoint.scope is not None:
         call.actor.require(endpoint.scope)

@@ -96,7 +96,7 @@ class Server(uvicorn.Server):
         yield
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """Start to answer requests, and log it."""
+        """Start answering requests, and log it."""
         if self._certificate is None:
             await super().startup(sockets=sockets)
         else:

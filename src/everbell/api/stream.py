@@ -79,7 +79,7 @@ async def follow(
                 unchecked_s = 0.0
                 await check_still_valid(services, call.actor)
     except EverbellError as error:
-        # The answer has started, so report the error in the stream.
+        # The response has started, so report the error in the stream.
         yield _event("error", {"code": error.code, "detail": error.message}, None)
 
 

@@ -113,7 +113,7 @@ class TlsListener:
         certificate: Certificate,
         connection: Callable[[], BoundedConnection],
     ) -> None:
-        """Start to accept connections in the running event loop."""
+        """Start accepting connections in the running event loop."""
         self._loop = asyncio.get_running_loop()
         self._listener = listener
         self._certificate = certificate

@@ -52,7 +52,7 @@ async def answer_commands(
 
 class _Server(Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """Start to serve. Uvicorn itself supports only TCP sockets here."""
+        """Start serving. Uvicorn itself supports only TCP sockets here."""
         await uvicorn.Server.startup(self, sockets=[])
         loop = asyncio.get_running_loop()
         for one in sockets or []:

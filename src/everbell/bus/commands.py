@@ -1,4 +1,4 @@
-"""Answers the messages of the bus by requests to the API."""
+"""Handles messages on the bus by calling the API."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ ROUTES = {
 """Commands that are one request to the API."""
 
 WITH_BODY = ("hold", "release", "run")
-"""Commands with further fields, which are the body of the request."""
+"""Commands with extra fields, which are the body of the request."""
 
 
 class _Command(NamedTuple):
@@ -121,7 +121,7 @@ class Commands:
         return False
 
     async def _answer_own(self, message: dict[str, Any], client: Connection) -> dict[str, Any]:
-        """Execute a command of a client with a credential, and return the answer of the API."""
+        """Execute a command of a client with a credential, and return the response of the API."""
         try:
             if "api_key" in message or "api_secret" in message:
                 client.login = {

@@ -27,7 +27,7 @@ DRAIN_S = 3.0
 
 
 class Connection(asyncio.Protocol):
-    """A client. Its lines are answered one after the other, even if it doesn't wait for answers.
+    """A client. Its lines are answered one after the other, even if it doesn't wait for replies.
 
     keiji's clients close the connection as soon as they have sent a command.
     """
@@ -53,7 +53,7 @@ class Connection(asyncio.Protocol):
         self._connections.enter(self)
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Start to read lines."""
+        """Start reading lines."""
         self._transport = transport
         self._reader.set_transport(transport)
         self.address = transport.get_extra_info("peername")[0]
@@ -66,7 +66,7 @@ class Connection(asyncio.Protocol):
         self._reader.feed_data(data)
 
     def eof_received(self) -> bool:
-        """Keep the connection open for answers, which TLS doesn't support."""
+        """Keep the connection open for replies, which TLS doesn't support."""
         self._reader.feed_eof()
         return self._transport is not None and not self._transport.get_extra_info("sslcontext")
 

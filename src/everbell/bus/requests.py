@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class ProblemAnswer(Exception):
-    """The API refused a request; ``problem`` is its answer."""
+    """The API refused a request; ``problem`` is its response."""
 
     def __init__(self, problem: dict[str, Any]) -> None:
         super().__init__(problem["detail"])
@@ -37,7 +37,7 @@ async def call_api(
     body: Mapping[str, Any] | None = None,
     **query: str | None,
 ) -> dict[str, Any]:
-    """Return the answer to a request, such as ``GET /jobs``. Raises ProblemAnswer."""
+    """Return the response to a request, such as ``GET /jobs``. Raises ProblemAnswer."""
     method, _, path = route.partition(" ")
     sent = b"" if body is None else msgspec.json.encode(body)
     headers = {**caller.headers, "content-type": "application/json"}

@@ -45,7 +45,7 @@ KEY_HINT = (
 
 
 class Api:
-    """The REST API, with answers as the server wrote them: ``--json`` prints them unchanged.
+    """The REST API, with responses as the server wrote them: ``--json`` prints them unchanged.
 
     ``is_local``: it is the database of this machine, so paths and programs are its own.
     """
@@ -66,7 +66,7 @@ class Api:
         body: Any = NO_BODY,
         query: Mapping[str, Any] | None = None,
     ) -> dict[str, Any]:
-        """Call an operation of the client's table; return the answer. Raises ClientError."""
+        """Call an operation of the client's table; return the response. Raises ClientError."""
         if key == "":
             raise UsageError("the name or id is empty", hint=UNSET)
         try:
@@ -85,7 +85,7 @@ class Api:
         return answer
 
     def pages(self, operation: str, query: Mapping[str, Any], limit: int) -> dict[str, Any]:
-        """Return up to ``limit`` items of a list, collected page by page into one answer."""
+        """Return up to ``limit`` items of a list, collected page by page into one response."""
         items: list[Any] = []
         following: Mapping[str, Any] | None = query
         answer: dict[str, Any] = {}
@@ -231,7 +231,7 @@ class NodeTransport(Transport):
         self._database: Transport | None = None
 
     def send(self, request: wire.Request) -> wire.Reply:
-        """Send and read the whole answer. Raises Unreachable, AnswerLost."""
+        """Send and read the whole response. Raises Unreachable, AnswerLost."""
         if self._database is None:
             try:
                 return super().send(request)

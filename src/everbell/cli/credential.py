@@ -185,7 +185,7 @@ def list_(limit: int) -> None:
 
 
 def _short(row: dict[str, Any]) -> dict[str, Any]:
-    """Leave out what matters less, so that keys and scopes fit into 80 characters."""
+    """Omit less important columns, so that keys and scopes fit into 80 characters."""
     if state().wide:
         return row
     expires = row["expires_at"] and row["expires_at"][:10]

@@ -1,4 +1,4 @@
-"""Prints answers: tables for people, complete values for pipes, the API's JSON for programs."""
+"""Prints responses: tables for people, complete values for pipes, the API's JSON for programs."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def print_answer(
     columns: Sequence[Column],
     for_people: Callable[[dict[str, Any]], dict[str, Any]] = dict,
 ) -> None:
-    """Print an API answer (the envelope) in the chosen format.
+    """Print an API response (the envelope) in the chosen format.
 
     ``for_people`` rewrites a row for a table on a terminal.
     """

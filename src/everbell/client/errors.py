@@ -16,8 +16,8 @@
     |   |-- RateLimited        429, after all retries; ``retry_after_s``
     |   `-- ServerFailed       5xx, after all retries
     |-- Unreachable            no connection, so nothing was sent
-    |-- AnswerLost             sent without a complete answer: it may have been done
-    |-- AnswerUnreadable       not an answer of this API, or of a newer version
+    |-- AnswerLost             sent without a complete response: it may have been done
+    |-- AnswerUnreadable       not a response from this API, or from a newer version
     `-- WaitTimeout            the run didn't end in time (also a TimeoutError)
 """
 
@@ -144,11 +144,11 @@ class Unreachable(ClientError):
 
 
 class AnswerLost(ClientError):
-    """The request was sent, but its answer was lost, so it may have been done."""
+    """The request was sent, but its response was lost, so it may have been done."""
 
 
 class AnswerUnreadable(ClientError):
-    """The answer is not in this API's format."""
+    """The response is not in this API's format."""
 
 
 class WaitTimeout(ClientError, TimeoutError):
@@ -169,7 +169,7 @@ _BY_STATUS: dict[int, type[ApiError]] = {
 
 
 def api_error(status: int, raw: bytes, retry_after_s: float | None = None) -> ApiError:
-    """Return the error of an answer. One that isn't from this API keeps its status."""
+    """Return the error of a response. One that isn't from this API keeps its status."""
     try:
         problem = msgspec.json.decode(raw, type=Problem)
     except msgspec.DecodeError:

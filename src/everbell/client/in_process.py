@@ -60,12 +60,12 @@ class LocalTransport(Transport):
         return ready.result()
 
     def send(self, request: wire.Request) -> wire.Reply:
-        """Call the application once and read the whole answer."""
+        """Call the application once and read the whole response."""
         with self.stream(request) as answer:
             return answer.reply()
 
     def stream(self, request: wire.Request) -> Stream:
-        """Call the application, and read the answer while it is written, in a ``with``."""
+        """Call the application, and read the response while it is written, in a ``with``."""
         return LocalStream(request, self)
 
     def close(self) -> None:
@@ -89,7 +89,7 @@ class LocalStream(Stream):
         self._gone = asyncio.Event()
 
     def __enter__(self) -> Self:
-        """Wait for the head of the answer. Raises AnswerLost."""
+        """Wait for the head of the response. Raises AnswerLost."""
         self._local.runner.run(self._begin())
         return self
 
@@ -130,11 +130,11 @@ class LocalStream(Stream):
 
     @property
     def status(self) -> int:
-        """The answer's status."""
+        """The response's status."""
         return int(self._head["status"])
 
     def reply(self) -> wire.Reply:
-        """Read the whole answer."""
+        """Read the whole response."""
         headers = {name.decode(): value.decode() for name, value in self._head["headers"]}
         return wire.Reply(self.status, headers, b"".join(self.chunks()))
 

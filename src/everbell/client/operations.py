@@ -82,7 +82,7 @@ _REPEATABLE = frozenset(("GET", "PUT", "DELETE"))
 
 
 def repeatable(operation: Operation, *, conditional: bool) -> bool:
-    """Return whether a request whose answer was lost may be sent again.
+    """Return whether a request whose response was lost may be sent again.
 
     A conditional change may not: if the first request succeeded, the second one would fail, as if
     another client had made the change.

@@ -1,4 +1,4 @@
-"""Converts requests and answers to bytes and back, without I/O; both clients share it."""
+"""Converts requests and responses to bytes and back, without I/O; both clients share it."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ class Request(NamedTuple):
 
 
 class Reply(NamedTuple):
-    """One HTTP answer. The names of headers are in lower case."""
+    """One HTTP response. The names of headers are in lower case."""
 
     status: int
     headers: Mapping[str, str]
@@ -223,7 +223,7 @@ def _envelope(raw: bytes, kind: Any) -> Any:
 
 
 def data(reply: Reply, kind: Any) -> Any:
-    """Return the answer's data. A project gets its ETag. Raises AnswerUnreadable."""
+    """Return the response's data. A project gets its ETag. Raises AnswerUnreadable."""
     found = _envelope(reply.body, kind).data
     if isinstance(found, Project):
         return msgspec.structs.replace(found, etag=reply.headers.get("etag", ""))
@@ -251,14 +251,14 @@ def following(query: Mapping[str, Any], got: Page[Any]) -> dict[str, Any] | None
 
 
 def refusal(reply: Reply) -> ApiError:
-    """Return the error in an answer."""
+    """Return the error in a response."""
     return api_error(reply.status, reply.body, retry_after(reply.headers))
 
 
 def worth_repeating(sent: Request, error: ApiError) -> bool:
     """Return whether the same request may be sent again after this error.
 
-    429 and 503 mean that nothing was done, unless the database's answer was lost or the answer is
+    429 and 503 mean that nothing was done, unless the database's reply was lost or the response is
     from a proxy. In these cases, only requests that can be done twice are repeated.
     """
     if error.status not in RETRY_CODES:

@@ -42,7 +42,7 @@ JOB_FIELDS: dict[str, JobField] = (
 """Fields of a job under other schedulers' names."""
 
 PATHS = scheduler0.PATHS
-"""Further addresses of an API route, by its own path."""
+"""Other addresses of an API route, by its own path."""
 
 START_FLAGS = distributed_scheduler.FLAGS
 """Flags of `everbell start`: name, setting and meaning."""

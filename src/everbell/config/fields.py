@@ -253,7 +253,7 @@ class Collector:
     def put(
         self, name: str, value: Any, origin: str, *, text: bool, key: str | None = None
     ) -> None:
-        """Take a value, or add a problem. ``key`` is the name in the file, if it differs."""
+        """Store a value, or record a problem. ``key`` is the name in the file, if it differs."""
         try:
             self.values[name] = read_value(all_fields()[name], value, text=text)
         except ConfigError as error:

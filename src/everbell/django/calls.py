@@ -49,7 +49,7 @@ def run_command(name: str, *args: str) -> None:
 
 
 def _may_run(name: str) -> bool:
-    """Return whether a command has work to do, even if it can't say."""
+    """Return whether a command has work to do; True if ``should_run`` fails or hangs."""
     declared = getattr(load_command_class(get_commands()[name], name), "ScheduledJob", None)
     should_run = getattr(declared, "should_run", None)
     if should_run is None:

@@ -11,7 +11,7 @@ _WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "runs wait in t
 
 
 def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
-    """Return warnings about differences between a node and other living nodes, by subject.
+    """Return warnings about differences between a node and other live nodes, by subject.
 
     They don't stop a node: two versions plan alike unless time zone rules changed between them, and
     no slot runs twice even if two nodes have the same name.

@@ -17,7 +17,7 @@
     |   |-- StoreUnavailable     nothing was done, try again (locked, full, disconnected)
     |   |-- StoreConflict        another request was faster: read again
     |   |-- StoreCorrupt         the data can't be trusted: restore a backup
-    |   `-- StoreUnknownOutcome  the answer was lost: read again by key
+    |   `-- StoreUnknownOutcome  the reply was lost: read again by key
     |-- RefusedError             an executor must not do this (address, interpreter, limits)
     |   `-- MissingOnNode        this node lacks something that another node may have
     |       `-- MissingInProcess this process lacks a program or the right to change the user

@@ -181,7 +181,7 @@ class Misfire(Record, frozen=True):
 
 
 class Retry(Record, frozen=True):
-    """How often and when a failed run is retried.
+    """How many times a failed run is retried, and when.
 
     There are up to ``max`` retries. The first waits ``delay``, each further one ``multiplier``
     times as long, up to ``cap``. ``jitter`` (0 to 1) shortens each wait by up to that fraction, so

@@ -17,7 +17,7 @@ from everbell.domain.job import (
 )
 
 MASK = "********"
-"""Replaces a value in answers and files. If a request contains it, the stored value is kept."""
+"""Replaces a value in responses and files. If a request contains it, the stored value is kept."""
 
 
 def masked(action: Action) -> Action:

@@ -1,7 +1,7 @@
 """Shares the capacity of a node between projects. Pure.
 
 A lane is a project together with what its runs need: a worker (commands, scripts, functions) or
-only a connection (callbacks and messages, which wait for an answer).
+only a connection (callbacks and messages, which wait for a response).
 """
 
 from __future__ import annotations

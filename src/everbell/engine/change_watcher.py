@@ -58,12 +58,12 @@ class ChangeWatcher(Service):
         self.wake()
 
     def distrust(self) -> None:
-        """Count as outdated until the next poll: the database refused the start of a run."""
+        """Distrust the claims until the next poll: the database refused the start of a run."""
         self._polled_s, self._is_distrusted = -math.inf, True
         self.verify_soon()
 
     def on_claimed(self) -> None:
-        """Poll often again: this node has runs that others may cancel."""
+        """Resume frequent polling: this node has runs that others may cancel."""
         if self._is_idle:
             self._is_idle = False
             self.wake()

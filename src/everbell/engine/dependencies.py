@@ -64,7 +64,7 @@ class RunEvents(Protocol):
         ...
 
     def may_start(self) -> bool:
-        """Return whether the claims are valid: the lease is, and all changes are known."""
+        """Return whether the claims are valid: the lease holds, and all changes are known."""
         ...
 
     def on_claimed(self) -> None:
@@ -84,7 +84,7 @@ class RunEvents(Protocol):
         ...
 
     def on_active(self) -> None:
-        """Report running runs: there are some again."""
+        """Wake the reporter: attempts are running again."""
         ...
 
 

@@ -101,7 +101,7 @@ class Heartbeat(Service):
         self._is_stopping = True
 
     def on_nodes_seen(self, nodes: Iterable[Node]) -> None:
-        """Remember the time of the other living nodes: they check the lease by it.
+        """Remember the time of the other live nodes: they check the lease by it.
 
         After an administrator sets the clock, one node may follow it ten minutes before another.
         """
@@ -126,7 +126,7 @@ class Heartbeat(Service):
         """Return whether this node can judge if leases of other nodes have expired.
 
         It can't while its clock is wrong. It also can't for the duration of one lease after the
-        clock jumped or this node couldn't renew its own lease: living nodes would seem dead, too.
+        clock jumped or this node couldn't renew its own lease: live nodes would seem dead, too.
         """
         passed_us = (self.clock.monotonic() - self._steady_s) * US
         drift_us = abs(self.clock.now_us() - self._steady_us - passed_us)
@@ -146,7 +146,7 @@ class Heartbeat(Service):
         """Return the time (us) to compare the leases of other nodes with.
 
         A new node uses the earliest possible time: its clock may be ahead. After two leases,
-        every living node has seen its time and renews its lease accordingly.
+        every live node has seen its time and renews its lease accordingly.
         """
         if self.clock.monotonic() - self._started_s < 2 * self._settings.lease:
             return self.clock.certain_us()

@@ -178,7 +178,7 @@ class Reporter(Service):
         return IDLE_S if self._idle_steps >= IDLE_STEPS else self.period_s
 
     def on_active(self) -> None:
-        """Wake up: attempts run again."""
+        """Wake up: attempts are running again."""
         if self._idle_steps >= IDLE_STEPS:
             self._idle_steps = 0
             self.wake()

@@ -287,7 +287,7 @@ class NodeEngine:
         self.run_loop.poll_now()
 
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
-        """Log once if the living nodes disagree on something."""
+        """Log once if the live nodes disagree on something."""
         self.heartbeat.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
         me = next((node for node in nodes if node.id == self.node_id), None)

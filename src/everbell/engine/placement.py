@@ -28,7 +28,7 @@ REPORT_S = 10.0
 
 
 class Placement(Service):
-    """Keeps this node's ``Share``. The oldest living scheduler also updates the assignment.
+    """Keeps this node's ``Share``. The oldest live scheduler also updates the assignment.
 
     If ``share`` is None, this node decides every job, as when it is alone. Without an assignment,
     all jobs still run, only less evenly spread.
@@ -165,7 +165,7 @@ class Placement(Service):
         return steadied
 
     async def _derive_share(self, me: str, found: Sequence[NodeCapacity]) -> bool:
-        """Compute this node's share; return whether the assignment fits the living nodes.
+        """Compute this node's share; return whether the assignment fits the live nodes.
 
         Until the next rebalancing, all nodes share the shards of nodes that can't take any.
         """

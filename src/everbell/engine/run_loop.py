@@ -57,7 +57,7 @@ EARLY_OFFER_US = US // 2
 BLOCKED_S = 0.05
 """Shortest pause while due slots can't be decided."""
 CALLBACKS_PER_TURN = 16
-"""Then the event loop gets a turn, so that a burst reuses connections as responses arrive."""
+"""Callbacks per turn of the event loop, so that a burst reuses connections as responses arrive."""
 NEVER_US = 1 << 62
 NO_SLOTS = Share(shards=(), behind_us=1 << 60)
 """The share of a node that decides no slots."""
@@ -231,7 +231,7 @@ class RunLoop(Service):
         until_us = self.clock.now_us() + (0 if self._is_starting else self._planning.look_ahead_us)
         size, share = self._batch_size, self._share
         read = partial(self._store.due, until_us, size, labels=self._labels)
-        # In a burst, help others only when this share is done: else all nodes plan the same jobs.
+        # In a burst, help others only after this share, or all nodes would plan the same jobs.
         own = share and share.own_from(self._burst_slot_us, until_us)
         due = await read(own)
         if not due and own != share:

@@ -90,7 +90,7 @@ class Chunk:
             await asyncio.wait({self.task})
 
     def holds(self) -> bool:
-        """Return whether all runs still belong to this node; the chunk isn't sent before."""
+        """Return whether all runs still belong to this node; the chunk isn't sent until they do."""
         self.held = all(member.holds() for member in self.members)
         if not self.held:
             self.sent = 0

@@ -50,7 +50,7 @@ class ExternalExecutor:
         self._poller: asyncio.Task[None] | None = None
 
     def check(self, action: Action) -> None:
-        """Accept every action: nothing of it runs here."""
+        """Accept every action: none of it runs here."""
 
     def wake(self) -> None:
         """Read new pings at once: this process has stored one."""

@@ -150,7 +150,7 @@ class NotifyExecutor:
     async def _mail(
         self, work: AttemptRequest, message: Message, people: list[str], cancel: asyncio.Event
     ) -> Outcome:
-        """Send one mail to all people. All attempts have the same Message-ID."""
+        """Send one email to all recipients. All attempts have the same Message-ID."""
         bodies = (message.text(), message.html())
         run = f"{work.run.id}.{work.job_uuid}", self._clock.now_us() / US
         composed = mail.compose(self._sender, people, message.title, bodies, run)
@@ -198,7 +198,7 @@ class NotifyExecutor:
         return await self._http.run(request, cancel, sink)
 
     async def close(self) -> None:
-        """Start no more mails. May be called twice."""
+        """Send no more mail. May be called twice."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 

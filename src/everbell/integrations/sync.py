@@ -20,7 +20,7 @@ from everbell.shapes.job import Draft
 log = logging.getLogger(__name__)
 
 TRIES = 10
-"""Attempts, because other processes of the program may store the same jobs."""
+"""How many times to try, because other processes of the program may store the same jobs."""
 RETIRED = "the job is no longer in the code of its program"
 
 MayRetire = Callable[[str], bool]

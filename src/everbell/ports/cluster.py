@@ -38,10 +38,10 @@ class Share(Record, frozen=True):
 
 
 class HeartbeatReply(Record, frozen=True):
-    """The answer to a heartbeat.
+    """The reply to a heartbeat.
 
     ``accepted`` False = the node was declared dead, or has left. ``drained``: why an operator
-    drained the nodes of this name, "" = not drained. ``store_us``: the store's clock at the answer,
+    drained the nodes of this name, "" = not drained. ``store_us``: the store's clock at the reply,
     None = it has none; ``elsewhere``: it is the clock of another machine. ``schema``: the current
     schema version of the database, None = it has none. ``epoch``: the epoch of the current
     assignment.

@@ -63,7 +63,7 @@ class OutputSink(Protocol):
 
 
 SendMail = Callable[[EmailMessage, str, Sequence[str]], dict[str, str]]
-"""Sends a mail from an address to others; returns those that were refused, each with the answer.
+"""Sends an email from an address to others; returns those that were refused, each with the reply.
 It may block, and raises OSError."""
 
 

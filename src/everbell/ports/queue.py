@@ -83,7 +83,7 @@ class MessageQueues(Protocol):
       After it, ``put`` doesn't have to connect first.
     - ``put`` stores the messages in order. For each, it returns "" or the reason why it wasn't
       stored; if one is refused (its key has another type), the others are still stored.
-    - It never raises an error for an unavailable server. If the server's answer was lost, the
+    - It never raises an error for an unavailable server. If the server's reply was lost, the
       message may have been stored, and the reason says so: the sender repeats it with the same
       ``id``.
     - If the caller is cancelled, each message is stored completely or not at all.

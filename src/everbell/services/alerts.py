@@ -37,7 +37,7 @@ OVERDUE_US = 30 * US
 SKIPPED_US = 180 * US
 """Skipped runs are reported if they were planned at most this long ago."""
 ON_TIME = 10
-"""After so many runs without one that was skipped, the next one is reported again."""
+"""After this many runs without a skip, the next skipped run is reported again."""
 CHECKED = 1000
 """Maximum runs that are checked at once."""
 

@@ -30,7 +30,7 @@ ORDINARY: tuple[Scope, ...] = ("read", "run", "write")
 """The scopes of a new credential if the request has none."""
 
 TRIES = 5
-"""Attempts at a change while other requests change the credential too."""
+"""How many times to try a change that conflicts with other requests."""
 
 _WRONG = "the API key or its secret is wrong"
 _HINT = "send the headers x-api-key and x-secret-key, made by `everbell credential create`"

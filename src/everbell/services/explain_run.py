@@ -1,4 +1,4 @@
-"""Why did a job run, or not, at some time? And what does a run wait for?"""
+"""Explains why a job did or didn't run at a given time, and what a run is waiting for."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from everbell.services.machines import without_machine
 
 BESIDE_MAX = 50
 SLACK_US = 1 * US
-"""A time given to the second means the slot within that second."""
+"""A time in whole seconds means the slot within that second."""
 SOON_US = 2 * US
-"""A run that is due within this time is not said to wait for its time."""
+"""A run that is due within this time isn't described as waiting for its time."""
 
 
 class SlotOutcome(Record, frozen=True):
@@ -121,7 +121,7 @@ class _Explainer:
         now = blocked
         if run is not None and run.state == "queued":
             now = await why_run(self._services, run, self._job)
-        elif not now and (slot is None or run is not None):  # else the slot's words say it
+        elif not now and (slot is None or run is not None):  # otherwise the outcome says it
             no_machine = await without_machine(self._store, [self._job.definition], self._now_us)
             now = no_machine.get(self._job.name, "")
         facts = [f"now: {now}"] if now else []

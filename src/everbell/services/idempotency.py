@@ -80,7 +80,7 @@ async def plan(
 
 
 async def answered(services: Services, found: Plan) -> bytes | None:
-    """Return the recorded answer to a replayed request, if there is one."""
+    """Return the recorded response to a replayed request, if there is one."""
     if not found.replayed:
         return None
     now_us = services.clock.now_us()

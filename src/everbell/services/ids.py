@@ -1,4 +1,4 @@
-"""Creates ids from a clock and a random source that are passed in, so that seeds repeat them."""
+"""Creates ids from a clock and a random source that are passed in, so a seed repeats them."""
 
 from __future__ import annotations
 

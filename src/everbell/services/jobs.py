@@ -38,10 +38,10 @@ from everbell.services.validate import job_problems
 from everbell.shapes.job import Draft
 
 TRIES = 5
-"""Attempts at a change without an expected version while other requests change the job too."""
+"""How many times to try a change without an expected version if other requests conflict."""
 
 MACHINES_MAX = 10_000
-"""Maximum copies of a job on each machine."""
+"""Maximum copies of a job that runs on each machine."""
 
 _SCHEDULE_FIELDS = (
     "schedule",

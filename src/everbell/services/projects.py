@@ -25,7 +25,7 @@ DEFAULT_PROJECT = "default"
 _ABOUT_DEFAULT = "Jobs that name no project"
 _MADE = "default_project"
 TRIES = 5
-"""Attempts at a change while other requests change the project too."""
+"""How many times to try a change that conflicts with other requests."""
 
 
 async def create(
@@ -93,7 +93,7 @@ async def change(
         )
         renamed = changed.name != project.name
         if renamed:
-            # The answer could reveal the names of other projects.
+            # The response could reveal the names of other projects.
             actor.require_all_projects("rename it")
         _check(
             changed.name, changed.description, new_name_problems(changed.name) if renamed else ()

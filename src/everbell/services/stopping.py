@@ -15,7 +15,7 @@ from everbell.services import jobs, runs
 from everbell.services.context import Actor, Services
 
 TERM_S = 0.5
-"""Seconds that a stopped run has to end before it is killed."""
+"""Seconds that a stopped run gets to exit before it is killed."""
 KILLED_S = 5.0
 """Seconds to wait for the end of a killed run: its node may be dead."""
 POLL_S = 0.05

@@ -1,4 +1,4 @@
-"""The public form of jobs, runs, holds and the rest, in requests, files and answers.
+"""The public form of jobs, runs, holds and the rest, in requests, files and responses.
 
 A field is declared once, in the record of `everbell.domain`, with its meaning, bounds and default.
 Its public form, the JSON schema in `openapi.json` and the clients' types are derived from that.

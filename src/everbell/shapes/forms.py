@@ -29,7 +29,7 @@ class In(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Out(Struct, frozen=True, kw_only=True):
-    """Base of answers."""
+    """Base of responses."""
 
 
 Time = Annotated[
@@ -58,7 +58,7 @@ def takes(record: type[Struct]) -> Callable[[type[T]], type[T]]:
 
 
 def shows(record: type[Struct], *without: str) -> Callable[[type[T]], type[T]]:
-    """Add a record's fields to the class of an answer, except ``without`` and what it declares."""
+    """Add a record's fields to the class of a response, except ``without`` and what it declares."""
     return lambda answer: _extended(
         answer, _fields(record, (*answer.__struct_fields__, *without), answer=True), Out
     )
@@ -79,7 +79,7 @@ def _extended(kind: type[T], fields: list[tuple[str, Any, Any]], base: type[Stru
 
 
 def show(kind: type[T], *records: Struct, **computed: Any) -> T:
-    """Return records as one answer; ``computed`` are the values of fields that they don't have."""
+    """Return records as one response; ``computed`` are the values of fields that they lack."""
     values: dict[str, Any] = {}
     for record in records:
         names, values_of, times, parts = _plan(kind, type(record))
@@ -124,7 +124,7 @@ def _fields(
 ) -> list[tuple[str, Any, Any]]:
     """Return a record's fields in their public form: attribute, type, and name with default.
 
-    An answer always has all of its fields, so they need no defaults and bounds.
+    A response always has all of its fields, so they need no defaults and bounds.
     """
     hints = get_type_hints(record, include_extras=True)
     found = []

@@ -1,4 +1,4 @@
-"""A job in requests, files and programs, and in answers."""
+"""A job in requests, files and programs, and in responses."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def to_draft(body: Any, pointer: str = "") -> tuple[Draft, tuple[str, ...]]:
 def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool) -> Draft:
     """Return the draft of a changed job: the whole body (PUT), or merged into it (PATCH).
 
-    Read-only fields of an answer are ignored; a job can't move to another project.
+    Read-only fields of a response are ignored; a job can't move to another project.
     """
     if isinstance(body, dict):
         body = _without_shown(body, msgspec.to_builtins(shown))

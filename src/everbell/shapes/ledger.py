@@ -1,4 +1,4 @@
-"""Requests and answers about slots (verify, why, simulate, backfill), and `POST /apply`."""
+"""Requests and responses about slots (verify, why, simulate, backfill), and `POST /apply`."""
 
 from __future__ import annotations
 

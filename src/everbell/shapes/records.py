@@ -1,4 +1,4 @@
-"""Requests and answers about projects, credentials, runs, holds, schedules and nodes."""
+"""Requests and responses about projects, credentials, runs, holds, schedules and nodes."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ class RotateIn(In, frozen=True, kw_only=True):
 
 @shows(Credential, "secret_hash", "old_hash", "old_until_us")
 class CredentialOut(Out, frozen=True, kw_only=True):
-    """A credential. ``api_secret`` is only in the answer that creates or rotates it."""
+    """A credential. ``api_secret`` is only in the response that creates or rotates it."""
 
     old_secret_until: Time | None = None
     api_secret: str | msgspec.UnsetType | None = msgspec.UNSET
@@ -263,7 +263,7 @@ class LongRunOut(Out, frozen=True, kw_only=True):
 class ClusterOut(Out, frozen=True, kw_only=True):
     """How the work is spread. Jobs are assigned to nodes by shard; ``epoch`` counts assignments.
 
-    ``dealt`` of the ``shards`` are assigned to a living node; any node takes the jobs of the
+    ``dealt`` of the ``shards`` are assigned to a live node; any node takes the jobs of the
     others. ``load`` is the work in all shards, in seconds per hour. ``load_ratio`` compares the
     most and the least loaded scheduler, per capacity; 1 = even, null = unknown.
     """

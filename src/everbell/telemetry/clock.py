@@ -48,7 +48,7 @@ class SystemClock:
 
     async def sleep(self, seconds: float) -> None:
         """Wait at least ``seconds`` by the monotonic clock; zero or less only yields."""
-        import asyncio  # here, because short commands need this module, but no loop
+        import asyncio  # lazily: short commands need this module, but no loop
 
         if seconds <= 0:
             await asyncio.sleep(0)

@@ -44,7 +44,7 @@ class SystemLoad:
         """Return how many cores this process may use; at least 1."""
         try:
             return max(len(self._process.cpu_affinity() or ()), 1)
-        except (AttributeError, OSError, psutil.Error):  # no such thing on macOS
+        except (AttributeError, OSError, psutil.Error):  # not available on macOS
             return psutil.cpu_count() or 1
 
     def memory_bytes(self) -> tuple[int, int]:

@@ -95,7 +95,7 @@ def _without_copies(
 ) -> structlog.typing.EventDict:
     """Remove other copies of the message.
 
-    That of uvicorn has escape codes. The others are left by handlers that have formatted the record
+    Uvicorn's copy has escape codes. The others are left by handlers that have formatted the record
     before, such as the one that stores what a run logs.
     """
     for name in ("color_message", "message", "asctime"):

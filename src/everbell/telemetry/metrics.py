@@ -149,7 +149,7 @@ class Metrics:
     # --- others ---
 
     def answered(self, method: str, route: str, status: int) -> None:
-        """Count an answer of the API; ``route`` is a pattern, not an address."""
+        """Count a response of the API; ``route`` is a pattern, not an address."""
         self.requests[method, route, status] += 1
 
     def on_store_call(self, verb: str, seconds: float, *, failed: bool) -> None:

@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 class Supervisor:
     """The service manager. Without NOTIFY_SOCKET nothing is sent.
 
-    ``watchdog_s``: it restarts the node after so many seconds without a notification; 0 = never.
+    ``watchdog_s``: it restarts the node after this many seconds without a notification; 0 = never.
     """
 
     def __init__(self, env: Mapping[str, str]) -> None:

@@ -10,8 +10,8 @@
             assert time.ran("report") == ["2026-03-02T22:00:00Z"]
 
 The engine, the planner and the executor are the real ones; clock, event loop and store are virtual,
-so that a year takes seconds and the same test does the same every time. Async functions that wait
-(``asyncio.sleep``) wait in virtual time; synchronous ones are called on the spot, and
+so that a year takes seconds and a test behaves the same every time. Async functions that wait
+(``asyncio.sleep``) wait in virtual time; synchronous ones are called directly, and
 ``asyncio.to_thread`` too. There are no sockets: a job that opens one needs a test double.
 """
 
@@ -55,7 +55,7 @@ JobLike = AppJob[..., Any] | str
 SETTLE_PASSES = 200
 """Passes of the loop after each step of time: enough for a run that does not wait."""
 NUDGE_S = 1e-5
-"""Past each instant, so that what is due at it has started; too little to be seen."""
+"""A tiny step past each instant, so that runs due at that instant have started."""
 RARELY_S = 6 * 3600.0
 PAGE = 1000
 

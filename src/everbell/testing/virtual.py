@@ -19,7 +19,7 @@ LOAD_RSS = 64 << 20
 
 
 class StuckError(RuntimeError):
-    """Nothing is ready and no timer is set: the simulation would wait for ever."""
+    """Nothing is ready and no timer is set: the simulation would wait forever."""
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -136,7 +136,7 @@ class SimClock:
 
 
 class SimEntropy:
-    """Chance from the seed."""
+    """Seeded random bytes."""
 
     def __init__(self, seed: str) -> None:
         self._chance = random.Random(seed)

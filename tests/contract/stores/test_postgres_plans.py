@@ -153,7 +153,7 @@ async def _the_rest(
 
 
 async def _scans(url: str) -> dict[str, tuple[int, int]]:
-    """Return how often tables were scanned, and how many rows were looked at."""
+    """Return how many times tables were scanned, and how many rows were looked at."""
     admin = await asyncpg.connect(url)
     try:
         return {row[0]: (row[1], max(row[2], row[3])) for row in await admin.fetch(SCANS)}

@@ -41,7 +41,7 @@ async def url(request: pytest.FixtureRequest) -> AsyncIterator[str]:
 
 
 def turns(url: str, usual: int) -> int:
-    """Return how often to repeat a race. On rqlite, each turn costs several times as much."""
+    """Return how many times to repeat a race. On rqlite, each turn is several times slower."""
     return usual // 3 if url.startswith("rqlite") and EFFORT == 1 else usual
 
 

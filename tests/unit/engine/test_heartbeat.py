@@ -219,7 +219,7 @@ async def test_a_newer_schema_is_reported_and_the_node_continues(machine: HandCl
     assert one.newer_schema == ""
     store.reply = HeartbeatReply(accepted=True, schema=8)
     await one.step()
-    assert one.newer_schema == ("the database has schema 8, but this program expects 7: upgrade it")
+    assert one.newer_schema == "the database has schema 8, but this program expects 7: upgrade it"
     await one.step()
     assert (store.seen[-1].state, store.seen[-1].schema) == ("up", 7)
     assert store.seen[-1].tzdata == "2026a"

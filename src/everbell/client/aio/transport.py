@@ -30,7 +30,7 @@ class AsyncTransport:
         self._session: aiohttp.ClientSession | None = None
 
     async def send(self, request: Request) -> Reply:
-        """Send a request and read the whole answer. Raises Unreachable, AnswerLost."""
+        """Send a request and read the whole response. Raises Unreachable, AnswerLost."""
         limit = aiohttp.ClientTimeout(total=self._timeout_s, connect=CONNECT_S)
         try:
             async with self._start(request, limit) as answer:
@@ -39,7 +39,7 @@ class AsyncTransport:
             raise client_error(request, error) from error
 
     def stream(self, request: Request) -> AsyncStream:
-        """Send a request, and read the answer as it arrives, in an ``async with``."""
+        """Send a request, and read the response as it arrives, in an ``async with``."""
         limit = aiohttp.ClientTimeout(total=None, connect=CONNECT_S, sock_read=STREAM_SILENCE_S)
         return AsyncStream(request, self._start(request, limit))
 
@@ -82,7 +82,7 @@ class AsyncTransport:
 
 
 class AsyncStream:
-    """An answer that is read as it arrives."""
+    """A response that is read as it arrives."""
 
     def __init__(self, request: Request, started: aiohttp.client._RequestContextManager) -> None:
         self._request = request
@@ -90,7 +90,7 @@ class AsyncStream:
         self._answer: aiohttp.ClientResponse | None = None
 
     async def __aenter__(self) -> Self:
-        """Wait for the headers of the answer. Raises Unreachable, AnswerLost."""
+        """Wait for the headers of the response. Raises Unreachable, AnswerLost."""
         try:
             self._answer = await self._started.__aenter__()
         except _CAUGHT as error:
@@ -108,12 +108,12 @@ class AsyncStream:
 
     @property
     def status(self) -> int:
-        """The answer's status."""
+        """The response's status."""
         assert self._answer is not None
         return self._answer.status
 
     async def reply(self) -> Reply:
-        """Read the whole answer. Raises AnswerLost."""
+        """Read the whole response. Raises AnswerLost."""
         assert self._answer is not None
         try:
             body = await self._answer.read()

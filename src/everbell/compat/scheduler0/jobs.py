@@ -40,7 +40,7 @@ from everbell.domain.times import iso, parse_time
 EXECUTOR = "scheduler0-executor"
 """The tag of executors. Jobs that use executor 7 have the tag ``scheduler0-executor=7``."""
 MAX_PASSES = 3
-"""How often the jobs of a changed executor are compared with it."""
+"""How many times the jobs of a changed executor are compared with it."""
 MAX_TASK = 100_000
 """Maximum jobs in the id of a request."""
 _NO_TIME = "0001-01-01T00:00:00Z"

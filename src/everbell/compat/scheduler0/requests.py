@@ -31,7 +31,7 @@ class OwnApi(Protocol):
     async def __call__(
         self, route: str, key: object = "", *, body: Any = None, **query: object
     ) -> Record:
-        """Return the answer to a request: ``data``, and for lists ``page``. Raises UserError."""
+        """Return the response to a request: ``data``, and for lists ``page``. Raises UserError."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""A connection to Redis that sends several commands in one write and reads their answers."""
+"""A connection to Redis that sends several commands in one write and reads their replies."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class _Progress:
 
 
 class CommandConnection:
-    """A connection that is opened on demand. Calls wait for each other, in order.
+    """A connection that is opened on demand. Calls run one at a time, in order.
 
     If a call fails or is cancelled, the connection is closed, so that no call can receive the
     answer to another one.
@@ -54,10 +54,10 @@ class CommandConnection:
         self._connection: AbstractConnection | None = None
 
     async def call(self, *commands: Sequence[Word], wait_s: float = 0.0) -> list[Any]:
-        """Run commands. If the server refuses one, its answer is a ``ResponseError``.
+        """Run commands. If the server refuses one, its reply is a ``ResponseError``.
 
         ``wait_s``: how long the command may block on the server. Raises StoreUnavailable if nothing
-        was sent, StoreUnknownOutcome if the answers were lost.
+        was sent, StoreUnknownOutcome if the replies were lost.
         """
         async with self._lock, self._within(self._timeout_s + wait_s) as progress:
             connection = await self._open()
@@ -71,7 +71,7 @@ class CommandConnection:
             await self._open()
 
     async def send(self, *command: Word) -> None:
-        """Send a command whose answer is received as a message. Raises StoreError."""
+        """Send a command whose reply is received as a message. Raises StoreError."""
         async with self._within(self._timeout_s) as progress:
             progress.sent = True
             await _send(await self._open(fresh=False), [command])

@@ -106,7 +106,7 @@ async def leave(sql: Sql, node_id: str, now_us: int) -> None:
 
 
 async def has_expired_lease(sql: Sql, now_us: int) -> bool:
-    """Return whether a living node has an expired lease."""
+    """Return whether a live node has an expired lease."""
     return await sql.value(_ANY_EXPIRED, now_us) is not None
 
 

@@ -22,7 +22,7 @@ PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 1.0
 HEARTBEAT_PAUSE_MAX_S = 0.25
 TRIES = 10
-"""How often a transaction that couldn't get its locks is tried before it fails."""
+"""How many times a transaction that couldn't get its locks is tried before it fails."""
 NEEDS_FULL_PATH = "EB001"
 # Sent as one message, so that a node that is suspended here doesn't block the commits of others.
 _COMMIT_AND_COUNT = "UPDATE counters SET value = value + 1 WHERE name = 'changes'; COMMIT"

@@ -39,9 +39,9 @@ _WANTED = (
 
 
 CONFLICT_RETRIES = 20
-"""How often other runs are selected at once if some could not be claimed."""
+"""How many times other runs are selected right away if some could not be claimed."""
 LOCKED_RETRIES = 3
-"""How often runs that another session has locked are tried again."""
+"""How many times runs that another session has locked are retried."""
 PAGE = 100
 """Minimum number of queued runs of each project that are considered for a claim."""
 

@@ -23,7 +23,7 @@ from everbell.stores.sqlite.errors import translated
 T = TypeVar("T")
 
 TRIES = 100
-"""How often an operation is repeated because others changed what it had read."""
+"""How many times an operation is repeated because others changed what it had read."""
 GUARD = "INSERT INTO guard SELECT 0 WHERE "
 """Fails the transaction if the condition after it is true; see ``schema``."""
 UNDO: Statement = [GUARD + "1"]

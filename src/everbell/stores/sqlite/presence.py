@@ -74,7 +74,7 @@ class Presence:
                 os.close(held)
 
     def close(self) -> None:
-        """Release the locks. Other nodes then consider nodes that haven't left dead."""
+        """Release the locks. Nodes that haven't left then count as dead."""
         while self._held:
             os.close(self._held.popitem()[1])
 

@@ -107,7 +107,7 @@ class Transaction:
                 answer = operation(cursor)
         except EverbellError as error:
             if isinstance(error, StoreError) and isinstance(error.__cause__, apsw.Error):
-                raise  # the connection failed, so nothing of the group is stored
+                raise  # the connection failed, so none of the group is stored
             cursor.execute("ROLLBACK TO operation")
             cursor.execute("RELEASE operation")
             return error

@@ -33,7 +33,7 @@ class Command(BaseCommand):
             loaded = jobs.load()
             if not logging.getLogger().handlers:  # the project's LOGGING has none
                 set_up(loaded.settings.log, loaded.directory)
-                logging.getLogger("django").propagate = not settings.DEBUG  # it has its own then
+                logging.getLogger("django").propagate = not settings.DEBUG  # it has a handler
             # systemd waits for a message from this process, but the reloader starts another one.
             if not settings.DEBUG or "NOTIFY_SOCKET" in os.environ:
                 _log_problems()
