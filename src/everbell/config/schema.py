@@ -416,8 +416,8 @@ class Log(Record, frozen=True):
     format: Literal["auto", "text", "json"] = "auto"
     """`auto` is text on a terminal, otherwise JSON."""
     file: str = ""
-    """File to log to, besides stderr; empty = none. `~` is the home directory. Files rotate at 10 MB;
-    5 old ones are kept."""
+    """File to log to, besides stderr; empty = none. `~` is the home directory. Files rotate at
+    10 MB; 5 old ones are kept."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
