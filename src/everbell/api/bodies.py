@@ -32,7 +32,7 @@ async def read_body(request: Request, limit: int, timeout_s: float) -> bytes:
     Raises LimitError as soon as it is longer than ``limit`` bytes, and SlowBody if it isn't
     complete after ``timeout_s``.
     """
-    return await _in_time(_whole(request, limit), timeout_s)
+    return await _with_timeout(_whole(request, limit), timeout_s)
 
 
 async def read_end(request: Request, size: int, timeout_s: float) -> bytes:
@@ -44,10 +44,10 @@ async def read_end(request: Request, size: int, timeout_s: float) -> bytes:
             kept = (kept + part)[-size:]
         return kept
 
-    return await _in_time(end(), timeout_s)
+    return await _with_timeout(end(), timeout_s)
 
 
-async def _in_time(body: Awaitable[bytes], timeout_s: float) -> bytes:
+async def _with_timeout(body: Awaitable[bytes], timeout_s: float) -> bytes:
     try:
         async with asyncio.timeout(timeout_s):
             return await body

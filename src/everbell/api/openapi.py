@@ -155,7 +155,7 @@ def _parameters(one: Endpoint) -> list[dict[str, Any]]:
 def _responses(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
     good: dict[str, Any] = {"description": "Done"}
     if one.status != 204:
-        good["content"] = {one.media: {"schema": _good_schema(one, shapes)}}
+        good["content"] = {one.media: {"schema": _success_schema(one, shapes)}}
         if one.media == "text/plain":
             good["content"]["text/event-stream"] = {"schema": openapi_shapes.EVENT}
     codes = {*one.errors, 400, 431, 500, 503}
@@ -168,7 +168,7 @@ def _responses(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
     return {str(one.status): good, **bad}
 
 
-def _good_schema(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
+def _success_schema(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
     if one.media != "application/json":
         return {"type": "string"}
     if one.name == "openapi":

@@ -129,7 +129,7 @@ def _create_api(engine: NodeEngine, services: Services, instruments: Instruments
     """Return the API of a node, with ``/metrics`` if it is enabled."""
 
     def ready() -> str:
-        return unready(engine)
+        return not_ready_reason(engine)
 
     offload = RequestThreads(thread_cpu_s).request
     metrics = instruments.metrics
@@ -201,7 +201,7 @@ async def close_traces(engine: NodeEngine) -> None:
         await asyncio.to_thread(engine.dependencies.tracer.close)
 
 
-def unready(engine: NodeEngine) -> str:
+def not_ready_reason(engine: NodeEngine) -> str:
     """Return why the node can't serve requests; empty if it can, also while it is overloaded."""
     states = {**engine.health(), **dict.fromkeys(("load", *engine.notices()), "ok")}
     return "; ".join(f"{part}: {state}" for part, state in states.items() if state != "ok")

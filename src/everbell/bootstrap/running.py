@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 
 from everbell.bootstrap import SWITCH_S
-from everbell.bootstrap.assembly import Program, assemble, close_traces, unready
+from everbell.bootstrap.assembly import Program, assemble, close_traces, not_ready_reason
 from everbell.bootstrap.cluster import cluster_server
 from everbell.bootstrap.commands import answer_commands
 from everbell.bootstrap.monitor import call_monitor
@@ -241,7 +241,7 @@ def _watch(engine: NodeEngine, services: Services) -> list[asyncio.Task[None]]:
     ping = partial(call_monitor, url) if url else None
     watches = [
         loop.create_task(keep_copies(services)),
-        loop.create_task(watch_alerts(services, lambda: not unready(engine), ping)),
+        loop.create_task(watch_alerts(services, lambda: not not_ready_reason(engine), ping)),
     ]
     for watch in watches:
         watch.add_done_callback(_log_crash)

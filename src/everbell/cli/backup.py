@@ -148,7 +148,7 @@ def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bo
         _open_once(loaded, secrets, staged, held=held)
         database.replace(staged, old)
     finally:
-        database_copies.forget_stage(target)
+        database_copies.remove_staged_files(target)
     if with_secrets:
         path, data = secrets_path(loaded.directory), _secrets_of(backup).read_bytes()
         if path.exists() and path.read_bytes() != data:

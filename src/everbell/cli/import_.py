@@ -13,7 +13,7 @@ from everbell.cli.api import Api
 from everbell.cli.apply import POINTER, confirm_removals, read_text, send, summary
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect
-from everbell.cli.messages import EXIT_USAGE, UsageError, note, pointed, say
+from everbell.cli.messages import EXIT_USAGE, UsageError, caret_lines, note, say
 from everbell.cli.output import count, print_answer, print_json
 from everbell.cli.values import DURATION, field_type, local_zone
 from everbell.client.errors import Conflict, Invalid, NotFound
@@ -441,7 +441,7 @@ def _report(read: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, gen
             numbers = ",".join(str(one.line) for one in same)
             place = f"{found.source.name}:{numbers}: " if same[0].line else ""
             say(f"{level}: {place}{message}")
-            for line in pointed(text, same[0].column - 1) if text else ():
+            for line in caret_lines(text, same[0].column - 1) if text else ():
                 say(f"  {line}")
             if same[0].hint:
                 say(f"  hint: {same[0].hint}")

@@ -130,7 +130,7 @@ def show_error(error: EverbellError | ApiError) -> int:
     message, details, advice = error.message, list[str](), error.hint
     suggestions: tuple[str, ...] = ()
     if isinstance(error, ScheduleError):
-        details = pointed(error.text, error.position)
+        details = caret_lines(error.text, error.position)
     if isinstance(error, UserError):
         suggestions = error.suggestions
         details += [
@@ -167,7 +167,7 @@ def _from_api(error: ApiError) -> tuple[str, list[str], str]:
     message, problem = error.message, error.problem
     details = []
     if problem.text is not None and problem.position is not None:
-        details = pointed(problem.text, problem.position)
+        details = caret_lines(problem.text, problem.position)
     for one in error.fields:
         if one.pointer:
             message = message.replace(f"{one.pointer} {one.message}", _about_field(one))
@@ -198,7 +198,7 @@ def _about_field(one: FieldError) -> str:
     return f"{shown}: {one.message}" if _SENTENCE.match(one.message) else f"{shown} {one.message}"
 
 
-def pointed(text: str, position: int) -> list[str]:
+def caret_lines(text: str, position: int) -> list[str]:
     """Return the text and a caret below the position; a long text is shortened."""
     start = max(0, position - CARET_BEFORE)
     stop = start + CARET_WIDTH

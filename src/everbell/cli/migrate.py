@@ -151,13 +151,13 @@ def _sides_shown(source: str, target: str) -> dict[str, Any]:
     return {"from": source, "to": target}
 
 
-def _schemas(found: Source, standing: TargetState) -> str:
+def _schemas(found: Source, target_state: TargetState) -> str:
     source = str(found.schema)
     if found.schema < found.newest:
         source += f", upgraded to {found.newest} first"
-    target = str(standing.schema) if standing.schema else "none yet"
-    if 0 < standing.schema < standing.newest:
-        target += f", upgraded to {standing.newest} first"
+    target = str(target_state.schema) if target_state.schema else "none yet"
+    if 0 < target_state.schema < target_state.newest:
+        target += f", upgraded to {target_state.newest} first"
     return f"{source}; in the target {target}"
 
 

@@ -52,11 +52,11 @@ class LocalTransport(Transport):
                 ready.set_result(app)
                 await self._closing.wait()
 
-        self._keeper = asyncio.create_task(keep())
-        both: set[asyncio.Future[Any]] = {self._keeper, ready}
+        self._app_task = asyncio.create_task(keep())
+        both: set[asyncio.Future[Any]] = {self._app_task, ready}
         await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
         if not ready.done():
-            await self._keeper
+            await self._app_task
         return ready.result()
 
     def send(self, request: wire.Request) -> wire.Reply:
@@ -70,13 +70,13 @@ class LocalTransport(Transport):
 
     def close(self) -> None:
         """Close the database."""
-        if not self._keeper.done():
+        if not self._app_task.done():
             self.runner.run(self._leave())
         self.runner.close()
 
     async def _leave(self) -> None:
         self._closing.set()
-        await self._keeper
+        await self._app_task
 
 
 class LocalStream(Stream):

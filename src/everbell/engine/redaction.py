@@ -57,7 +57,7 @@ class Redaction:
         if self._lines:
             lines = data.split(b"\n")
             data = b"\n".join(self._line(line) for line in lines)
-        return self._without_start(data) if cut else data
+        return self._hide_partial_secret(data) if cut else data
 
     def text(self, text: str) -> str:
         """Return a text without the values, even if it ends in the middle of one."""
@@ -72,7 +72,7 @@ class Redaction:
         bare = line.strip()
         return line.replace(bare, MASK.encode()) if bare in self._lines else line
 
-    def _without_start(self, data: bytes) -> bytes:
+    def _hide_partial_secret(self, data: bytes) -> bytes:
         """Hide the beginning of a value at the end of a text."""
         for value in self._starts:
             start = value[: min(PART_MIN, len(value) // 2 + 1)]

@@ -223,7 +223,7 @@ def _popen(spawn: Spawn, prefix: tuple[str, ...]) -> subprocess.Popen[bytes]:
         )
 
 
-async def _turn_to_start(holds: Callable[[], bool], cancel: asyncio.Event) -> None:
+async def _wait_for_turn(holds: Callable[[], bool], cancel: asyncio.Event) -> None:
     """Wait until the lease is valid and no other process starts in this pass of the event loop.
 
     Starting a process blocks the event loop for a millisecond or more. A hundred in one pass would
@@ -260,7 +260,7 @@ async def run_group(
     ``cancel`` stops it, and then has ``grace_s`` until it is killed; ``kill`` ends that time.
     ``holds`` returns whether the run may still start, see ``ports.executor.AttemptRequest``.
     """
-    await _turn_to_start(holds, cancel)
+    await _wait_for_turn(holds, cancel)
     if cancel.is_set():
         return Outcome(state="cancelled", error=NOT_STARTED)
     try:
@@ -274,7 +274,7 @@ async def run_group(
             await group.stop(grace_s, kill)
         code = await group.collect()
     except BaseException:  # a cancellation or a bug; in either case, no process may be left
-        await _despite_cancel(_end(group, grace_s, kill), group)
+        await _finish_or_kill(_end(group, grace_s, kill), group)
         raise
     return _outcome(ended, code, timeout_s, _exec_failure(spawn, group, code))
 
@@ -285,7 +285,7 @@ async def _end(group: ChildGroup, grace_s: float, kill: asyncio.Event) -> None:
     await group.collect()
 
 
-async def _despite_cancel(work: Coroutine[Any, Any, None], group: ChildGroup) -> None:
+async def _finish_or_kill(work: Coroutine[Any, Any, None], group: ChildGroup) -> None:
     """Finish ``work``; a second cancellation kills the group at once."""
     task = asyncio.ensure_future(work)
     while not task.done():

@@ -113,13 +113,13 @@ class Background:
             ends: list[asyncio.Future[Any]] = [
                 asyncio.ensure_future(one.wait()) for one in (stop, node.engine.failed)
             ]
-            ends.append(asyncio.ensure_future(self._main_ends(node.services.clock)))
+            ends.append(asyncio.ensure_future(self._wait_for_main_thread(node.services.clock)))
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             for end in ends:
                 end.cancel()
         return 0
 
-    async def _main_ends(self, clock: Clock) -> None:
+    async def _wait_for_main_thread(self, clock: Clock) -> None:
         """Wait until the main thread has ended.
 
         ``atexit`` functions run too late: before them, Python waits for the database's thread,

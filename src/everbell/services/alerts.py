@@ -49,7 +49,7 @@ async def watch(
 ) -> None:
     """Check every minute until cancelled. ``ping`` is called while jobs are started on time."""
     try:
-        await keep_alert_of_settings(services)
+        await sync_configured_alert(services)
     except (StoreError, UserError) as error:
         log.warning("can't create the alert for notifications.to: %s", error)
     while True:
@@ -62,7 +62,7 @@ async def watch(
         await services.clock.sleep(PERIOD_S)
 
 
-async def keep_alert_of_settings(services: Services) -> None:
+async def sync_configured_alert(services: Services) -> None:
     """Keep the alert for ``notifications.to``. Raises StoreError and UserError."""
     action = NotifyAction(to=services.settings.notifications.to)
     about = "Created from the setting notifications.to."

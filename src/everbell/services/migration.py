@@ -44,7 +44,7 @@ async def plan(source: MigrationSource, target: MigrationTarget, now_us: int) ->
     if known is not None and known.state == "moved":
         obstacle = _moved_elsewhere(known, target, state)
     else:
-        obstacle = _in_use(found) or _full(target, state, _begun_id(found))
+        obstacle = _in_use(found) or _not_empty(target, state, _begun_id(found))
     return Plan(source=found, target=state, obstacle=obstacle)
 
 
@@ -110,7 +110,7 @@ def _in_use(source: Source) -> ConflictError | None:
     return None
 
 
-def _full(target: MigrationTarget, state: TargetState, move_id: str) -> ConflictError | None:
+def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> ConflictError | None:
     """Return an error if nothing can be moved into this database."""
     there, where = state.move, target.where
     if there is not None and there.state == "copied":

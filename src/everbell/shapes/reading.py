@@ -75,7 +75,7 @@ def convert(value: Any, kind: type[T], pointer: str = "", given: Mapping[str, st
         except msgspec.ValidationError as error:
             problems.append(_problem(str(error), f"/{name}", field.type))
     if problems:
-        problems = [_placed(one, pointer, given) for one in problems]
+        problems = [_with_pointer(one, pointer, given) for one in problems]
         detail = invalid_fields_text(len(problems))
         first = problems[0]
         raise ValidationError(
@@ -119,7 +119,7 @@ def escape(name: str) -> str:
     return name[:MAX_SHOWN].replace("~", "~0").replace("/", "~1")
 
 
-def _placed(problem: FieldProblem, prefix: str, given: Mapping[str, str]) -> FieldProblem:
+def _with_pointer(problem: FieldProblem, prefix: str, given: Mapping[str, str]) -> FieldProblem:
     pointer = prefix + as_given(problem.pointer, given)
     return FieldProblem(pointer, problem.message, hint=problem.hint, code=problem.code)
 

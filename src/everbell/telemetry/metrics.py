@@ -237,7 +237,7 @@ class Exposition:
     def collect(self) -> Iterable[Metric]:
         """Yield every family (called by the registry)."""
         yield from self._runs()
-        yield from self._moment(self._reading())
+        yield from self._gauges(self._reading())
         yield from self._long_runs()
         failures = {self._names[job]: count for job, count in self._failures.items()}
         text = "Failed runs in a row, of jobs whose last run failed."
@@ -265,7 +265,7 @@ class Exposition:
         )
         yield _histogram("duration_seconds", "Duration of attempts.", m.duration)
 
-    def _moment(self, now: Reading) -> Iterable[Metric]:
+    def _gauges(self, now: Reading) -> Iterable[Metric]:
         yield _gauge("node_info", "This node.", ("version",), {(self._version,): 1})
         waiting = sum(one.waiting for one in now.destinations)
         for name, text, value in (

@@ -328,7 +328,7 @@ class _Loop(VirtualLoop):
 
     def __init__(self) -> None:
         super().__init__(0)
-        self._chance: Any = _KeepOrder()
+        self._random: Any = _KeepOrder()
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., T], *args: Any

@@ -36,7 +36,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def __init__(self, seed: int) -> None:
         super().__init__()
         self._now = 0.0
-        self._chance = random.Random(f"{seed}/loop")
+        self._random = random.Random(f"{seed}/loop")
         self.gate: Callable[[Any], Verdict] = lambda _owner: "run"
         self.deferred: dict[Any, list[asyncio.Handle]] = {}
         self.owned: dict[Any, set[asyncio.Task[Any]]] = {}
@@ -80,7 +80,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         batch = list(self._ready)
         self._ready.clear()
         if len(batch) > 1:
-            self._chance.shuffle(batch)
+            self._random.shuffle(batch)
         for handle in batch:
             if not handle._cancelled:
                 self._step(handle)
@@ -139,11 +139,11 @@ class SimEntropy:
     """Seeded random bytes."""
 
     def __init__(self, seed: str) -> None:
-        self._chance = random.Random(seed)
+        self._random = random.Random(seed)
 
     def token_bytes(self, length: int) -> bytes:
         """Return seeded bytes."""
-        return self._chance.randbytes(length)
+        return self._random.randbytes(length)
 
 
 class SimLoad:

@@ -22,7 +22,7 @@ from everbell.domain.settle import Settlement
 from everbell.ports.alerts import close_period, enqueue, messages, read_alerts
 from everbell.ports.store import JobFilter, Page
 from everbell.services import jobs, projects
-from everbell.services.alerts import keep_alert_of_settings, report_runs, starts_on_time, unsent
+from everbell.services.alerts import report_runs, starts_on_time, sync_configured_alert, unsent
 from everbell.services.context import LOCAL
 from everbell.services.explain_run import why_run
 from everbell.shapes.job import Draft
@@ -327,7 +327,7 @@ def test_the_alert_of_the_settings_follows_them():
         for to in ((), ("a@example.com",), ("b@example.com",), ()):
             rules = replace(small.services.settings.notifications, to=to)
             settings = replace(small.services.settings, notifications=rules)
-            await keep_alert_of_settings(dataclasses.replace(small.services, settings=settings))
+            await sync_configured_alert(dataclasses.replace(small.services, settings=settings))
             found, _ = await small.store.list_jobs(JobFilter(notifies=True), Page())
             assert [job.definition.action.to for job in found if job.enabled] == [to] * bool(to)
 

@@ -237,7 +237,11 @@ class WallSchedule(Schedule):
             if gap[0] >= gap[1]:
                 continue
             local = self._local_next(gap[0])
-            if local is not None and local < gap[1] and (self._gap or self._day_lost(local, gap)):
+            if (
+                local is not None
+                and local < gap[1]
+                and (self._gap or self._whole_day_affected(local, gap))
+            ):
                 return [self._gap_text(local)]
         return []
 
@@ -247,7 +251,7 @@ class WallSchedule(Schedule):
             overlap = (segment.start + segment.offset, segment.start + segment.before)
             local = self.match_in(*overlap)
             # If it runs all day long, don't warn about a day with 25 hours.
-            if local is None or (self._both and not self._day_lost(local, overlap)):
+            if local is None or (self._both and not self._whole_day_affected(local, overlap)):
                 continue
             at = datetime.fromtimestamp(local, UTC)
             what = {"both": "twice", "first": "once, the first time"}.get(self.passes)
@@ -255,7 +259,7 @@ class WallSchedule(Schedule):
             return [f"{where} (clocks go back): it runs {what or 'once, the second time'}"]
         return []
 
-    def _day_lost(self, local: int, gap: tuple[int, int]) -> bool:
+    def _whole_day_affected(self, local: int, gap: tuple[int, int]) -> bool:
         """Return whether a clock change affects all matches of a local day."""
         day = local // DAY_S
         before = self._local_previous(gap[0] - 1)

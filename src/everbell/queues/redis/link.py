@@ -25,7 +25,7 @@ STEADY_S = 5.0
 class Link:
     """A Redis server as seen by one node.
 
-    ``talk`` is the connection for short commands; each blocking reader has its own connection.
+    Short commands share one connection; each blocking reader has its own connection.
     While the server is unavailable, only ``_reconnect`` tries it.
     """
 
@@ -47,7 +47,7 @@ class Link:
         self._since = clock.monotonic() - STEADY_S
         self._pause_s = FIRST_S
         self._closed = False
-        self.talk = self.new_connection()
+        self._shared = self.new_connection()
 
     @property
     def healthy(self) -> bool:
@@ -68,9 +68,9 @@ class Link:
 
     async def ask(self, *commands: tuple[Word, ...]) -> list[Any]:
         """Run short commands. Raises StoreError, immediately while it is down."""
-        return await self.over(self.talk, *commands)
+        return await self.execute_on(self._shared, *commands)
 
-    async def over(
+    async def execute_on(
         self, line: CommandConnection, *commands: tuple[Word, ...], wait_s: float = 0.0
     ) -> list[Any]:
         """Run commands on the given connection. Raises StoreError."""
@@ -98,7 +98,7 @@ class Link:
                 await self.clock.sleep(self._pause_s)
                 self._pause_s = min(self._pause_s * 2, MOST_S)
                 try:
-                    [answer] = await self.talk.call(("PING",))
+                    [answer] = await self._shared.call(("PING",))
                 except StoreError as error:
                     self.problem = f"{error.message}: {self.where}; {error.hint}"
                     continue
@@ -117,7 +117,7 @@ class Link:
         """Close the shared connection and stop background tasks. May be called twice."""
         self._closed = True
         await end(self._reconnecting)
-        await self.talk.drop()
+        await self._shared.drop()
 
 
 class BackgroundTask:

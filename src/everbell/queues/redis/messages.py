@@ -63,7 +63,7 @@ class RedisMessages:
         groups = _groups(messages)
         commands = [_command([messages[at] for at in group]) for group in groups]
         try:
-            answers = await self._link.over(self._connection, *commands)
+            answers = await self._link.execute_on(self._connection, *commands)
         except StoreError as error:
             return [self._lost(error)] * len(messages)
         problems = [""] * len(messages)

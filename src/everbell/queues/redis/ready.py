@@ -57,7 +57,7 @@ class RedisReadyQueue:
         self._ended: list[str] = []
         # Writes can be refused while reads work, so their problems are stored separately.
         self._refused = {"offers": "", "takers": ""}
-        self._usual = 1
+        self._keys_per_offer = 1
         self._cursor: bytes = b"0-0"
         self._reclaim_at = link.clock.monotonic() + abandoned_s / 2
         self._tidy_at = link.clock.monotonic() + TIDY_S
@@ -155,24 +155,24 @@ class RedisReadyQueue:
     # --- taking ----------------------------------------------------------------------------
 
     async def _new(self, limit: int, wait_s: float) -> list[Offer]:
-        count = min(READ, max(1, limit // self._usual))
+        count = min(READ, max(1, limit // self._keys_per_offer))
         block_ms = int(wait_s * 1000)
         block: tuple[Word, ...] = ("BLOCK", block_ms) if block_ms > 0 else ()
         command = (
             "XREADGROUP", "GROUP", self._group, self._consumer, "COUNT", count, *block,
             "STREAMS", self._stream, ">",
         )  # fmt: skip
-        [answer] = await self._link.over(self._connection, command, wait_s=wait_s)
+        [answer] = await self._link.execute_on(self._connection, command, wait_s=wait_s)
         if isinstance(answer, ResponseError):
             if not await self._make_group(answer, wait_s):
                 return []
-            [answer] = await self._link.over(self._connection, command, wait_s=wait_s)
+            [answer] = await self._link.execute_on(self._connection, command, wait_s=wait_s)
             if isinstance(answer, ResponseError):
                 return []  # flushed again just now
         self._record_refusals("takers", [])
         found = await self._read(answer[0][1] if answer else [])
         if found:
-            self._usual = max(1, sum(len(one.keys) for one in found) // len(found))
+            self._keys_per_offer = max(1, sum(len(one.keys) for one in found) // len(found))
         return found
 
     async def _abandoned(self, limit: int) -> list[Offer]:
@@ -180,12 +180,12 @@ class RedisReadyQueue:
         now = self._link.clock.monotonic()
         if now < self._reclaim_at:
             return []
-        count = min(READ, max(1, limit // self._usual))
+        count = min(READ, max(1, limit // self._keys_per_offer))
         command = (
             "XAUTOCLAIM", self._stream, self._group, self._consumer,
             int(self._abandoned_s * 1000), self._cursor, "COUNT", count,
         )  # fmt: skip
-        [answer] = await self._link.over(self._connection, command)
+        [answer] = await self._link.execute_on(self._connection, command)
         if isinstance(answer, ResponseError):
             self._reclaim_at = now + self._abandoned_s / 2
             return []  # there is no group yet; reading new entries creates it
@@ -199,7 +199,7 @@ class RedisReadyQueue:
         """Create the group if it is missing (a new or flushed server); otherwise wait a little."""
         if str(error).startswith(("NOGROUP", "UNBLOCKED")):
             make = ("XGROUP", "CREATE", self._stream, self._group, "0", "MKSTREAM")
-            [made] = await self._link.over(self._connection, make)
+            [made] = await self._link.execute_on(self._connection, make)
             if not isinstance(made, ResponseError) or str(made).startswith("BUSYGROUP"):
                 return True
             error = made
@@ -223,7 +223,7 @@ class RedisReadyQueue:
                 found.append(Offer(id=name, keys=keys))
         if bad:
             log.warning("removed entries of %r that are not offers: %s", self._stream, bad[:3])
-            await self._link.over(self._connection, *self._forget(bad))
+            await self._link.execute_on(self._connection, *self._forget(bad))
         return found
 
     async def _cut(self, found: Sequence[Offer], limit: int) -> list[Offer]:
@@ -245,7 +245,7 @@ class RedisReadyQueue:
                 self._entry(again[at : at + KEYS_PER_ENTRY])
                 for at in range(0, len(again), KEYS_PER_ENTRY)
             ]
-            await self._link.over(self._connection, *packs, *self._forget(over))
+            await self._link.execute_on(self._connection, *packs, *self._forget(over))
         return kept
 
     async def _tidy(self, now: float) -> None:
@@ -253,7 +253,7 @@ class RedisReadyQueue:
         if now < self._tidy_at:
             return
         self._tidy_at = now + TIDY_S
-        [known] = await self._link.over(
+        [known] = await self._link.execute_on(
             self._connection, ("XINFO", "CONSUMERS", self._stream, self._group)
         )
         if isinstance(known, ResponseError):
@@ -262,11 +262,11 @@ class RedisReadyQueue:
             consumer = dict(zip(one[::2], one[1::2], strict=True))
             if consumer[b"pending"] == 0 and consumer[b"idle"] > GONE_MS:
                 gone = ("XGROUP", "DELCONSUMER", self._stream, self._group, consumer[b"name"])
-                await self._link.over(self._connection, gone)
+                await self._link.execute_on(self._connection, gone)
 
     async def _leave(self) -> None:
         pending = ("XPENDING", self._stream, self._group, "-", "+", 1, self._consumer)
-        [left] = await self._link.over(self._connection, pending)
+        [left] = await self._link.execute_on(self._connection, pending)
         if left == []:
             gone = ("XGROUP", "DELCONSUMER", self._stream, self._group, self._consumer)
-            await self._link.over(self._connection, gone)
+            await self._link.execute_on(self._connection, gone)

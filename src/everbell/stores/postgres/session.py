@@ -90,12 +90,12 @@ class Pool:
     def __init__(
         self,
         target: Target,
-        trust: ssl.SSLContext | None,
+        ssl_context: ssl.SSLContext | None,
         size: int,
         main: Pool | None = None,
     ) -> None:
         self.target = target
-        self._trust = trust
+        self._ssl_context = ssl_context
         self._main = main
         self.size = size
         self._free = asyncio.Semaphore(size)
@@ -168,11 +168,11 @@ class Pool:
 
     def single(self) -> Pool:
         """Return a pool of one connection. Both pools note when the server doesn't respond."""
-        return Pool(self.target, self._trust, 1, self)
+        return Pool(self.target, self._ssl_context, 1, self)
 
     async def extra(self) -> Any:
         """Return a new connection outside of the pool. Raises errors of the driver."""
-        return await connect(self.target, self._trust)
+        return await connect(self.target, self._ssl_context)
 
     async def _connect(self) -> Any:
         where = self.target.where

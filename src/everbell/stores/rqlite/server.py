@@ -185,7 +185,7 @@ class Server:
                 # Ctrl-C stops this node first, which needs the database until its end.
                 start_new_session=True,
                 pass_fds=(self._lock,),
-                preexec_fn=_ends_with_this_process(),
+                preexec_fn=_die_with_parent(),
             )
 
     async def _watch(self, program: str) -> None:
@@ -280,7 +280,7 @@ async def _check_version(program: str) -> tuple[int, ...]:
     return version
 
 
-def _ends_with_this_process() -> Callable[[], None]:
+def _die_with_parent() -> Callable[[], None]:
     """Return what the new process calls first, so that it stops if this one is killed."""
     libc = ctypes.CDLL(None)
     if not hasattr(libc, "prctl"):

@@ -177,7 +177,7 @@ class RqliteStore(SqlStore):
     async def remove_node(self, node_id: str, now_us: int) -> None:
         """See ClusterStore. The row goes last, so that a failed removal can be repeated."""
         if self._has_members:
-            name = await self._strong.call(lambda sql: cluster.name_of_gone(sql, node_id, now_us))
+            name = await self._strong.call(lambda sql: cluster.dead_node_name(sql, node_id, now_us))
             if [node.id for node in await self.list_nodes() if node.name == name] == [node_id]:
                 await self._client.remove_member(name)
         await super().remove_node(node_id, now_us)

@@ -168,7 +168,7 @@ def put_in_place(staged: Path, target: Path, aside: Path) -> None:
     sync_file(target.parent)
 
 
-def forget_stage(target: Path) -> None:
+def remove_staged_files(target: Path) -> None:
     """Remove files of an interrupted restore."""
     remove_database(target.with_name(f".{target.name}.restoring"))
 

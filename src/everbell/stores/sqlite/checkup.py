@@ -141,12 +141,12 @@ def _lockers(db: apsw.Connection, path: Path) -> tuple[int, ...] | None:
     try:
         db.execute("BEGIN IMMEDIATE")
     except apsw.BusyError:
-        return tuple(users_of(path))
+        return tuple(processes_using(path))
     db.execute("ROLLBACK")
     return None
 
 
-def users_of(path: Path) -> Iterator[int]:
+def processes_using(path: Path) -> Iterator[int]:
     """Yield the other processes that have the file open and are visible to this user."""
     wanted = str(path.resolve())
     for entry in Path("/proc").glob("[0-9]*"):

@@ -128,7 +128,7 @@ def resume(sql: apsw.Cursor, name: str) -> bool:
     return False
 
 
-def name_of_gone(sql: apsw.Cursor, node_id: str, now_us: int) -> str:
+def dead_node_name(sql: apsw.Cursor, node_id: str, now_us: int) -> str:
     """Return the name of a node. Raises NotFoundError, and ConflictError if it is alive."""
     row: Any = sql.execute(
         "SELECT name, state, lease_until_us FROM nodes WHERE id = ?", (node_id,)
@@ -143,7 +143,7 @@ def name_of_gone(sql: apsw.Cursor, node_id: str, now_us: int) -> str:
 
 def remove_node(sql: apsw.Cursor, node_id: str, now_us: int) -> None:
     """See ClusterStore.remove_node."""
-    name = name_of_gone(sql, node_id, now_us)
+    name = dead_node_name(sql, node_id, now_us)
     sql.execute("DELETE FROM nodes WHERE id = ?", (node_id,))
     if not _named(sql, name):
         sql.execute("DELETE FROM drains WHERE name = ?", (name,))

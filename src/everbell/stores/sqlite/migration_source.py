@@ -13,7 +13,7 @@ from everbell.domain.migration import PARTS, Move, decode_move
 from everbell.ports.migration import Source
 from everbell.stores import rows
 from everbell.stores.sqlite import moved
-from everbell.stores.sqlite.checkup import users_of
+from everbell.stores.sqlite.checkup import processes_using
 from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrate, migrations
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.snapshot import TABLES, SqliteSnapshot
@@ -55,7 +55,7 @@ def inspect(path: Path, now_us: int) -> Source:
     """
     with closing(_connected(path)) as db, translated(str(path)):
         found = describe(db.cursor(), f"sqlite:///{path}", now_us)
-    return replace(found, users=tuple(users_of(path)))
+    return replace(found, users=tuple(processes_using(path)))
 
 
 def _connected(path: Path) -> apsw.Connection:

@@ -96,11 +96,11 @@ def change_project(sql: apsw.Cursor, project: Project, expected_us: int | None =
     except apsw.ConstraintError as error:
         raise project_name_taken(project.name) from error
     if row is None:
-        raise _not_that_project(sql, project.id)
+        raise _update_error(sql, project.id)
     return rows.project(row)
 
 
-def _not_that_project(sql: apsw.Cursor, project_id: int) -> NotFoundError | StoreConflict:
+def _update_error(sql: apsw.Cursor, project_id: int) -> NotFoundError | StoreConflict:
     """Return the reason why no row was changed: it doesn't exist, or was changed meanwhile."""
     if sql.execute("SELECT 1 FROM projects WHERE id = ?", (project_id,)).get is None:
         return no_such("project", project_id)
@@ -116,7 +116,7 @@ def delete_project(sql: apsw.Cursor, project_id: int, expected_us: int | None = 
         (project_id, expected_us),
     )
     if not sql.connection.changes():
-        raise _not_that_project(sql, project_id)
+        raise _update_error(sql, project_id)
     sql.execute("DELETE FROM holds WHERE scope = 'project' AND target_id = ?", (project_id,))
     sql.execute("UPDATE credentials SET archived = 1 WHERE project_id = ?", (project_id,))
 
