@@ -13,14 +13,12 @@ one that not all pairs confirm. The results are in ``bench/results/versions-*.js
 from __future__ import annotations
 
 import argparse
-import io
 import json
 import os
 import shutil
 import signal
 import subprocess
 import sys
-import tarfile
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -98,8 +96,8 @@ def copy_base(commit: str, place: Path) -> Version:
     archive = subprocess.run(words, cwd=ROOT, stdout=subprocess.PIPE, check=False)
     if archive.returncode:
         sys.exit(f"no commit {commit}")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(place, filter="data")
+    place.mkdir()
+    subprocess.run(["tar", "-x", "-C", place], input=archive.stdout, check=True)
     if (place / LOCK).read_text() == (ROOT / LOCK).read_text():
         return Version(place, sys.executable)
     print("... the base needs other packages: installing them", file=sys.stderr, flush=True)
