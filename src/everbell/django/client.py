@@ -95,7 +95,7 @@ def hold_all(client: Client, reason: str = "") -> Hold:
 def held_by(client: Client, job: Job | None = None) -> list[Hold]:
     """Return the holds that pause all jobs of this project or, with ``job``, this one."""
     project = client.projects.get(conf.named().project)
-    targets = hold_targets(project.id, None if job is None else job.id)
+    targets = hold_targets(project.id) if job is None else hold_targets(project.id, job.id)
     return [one for one in client.holds.list() if (one.scope, one.target_id) in targets]
 
 

@@ -93,21 +93,19 @@ class Hold(Record, frozen=True):
     then: ReleaseChoice = "skip"
 
     def covers(self, job: Job) -> bool:
-        """Return whether the hold applies to the job."""
+        """Return whether the hold applies to the job, or to the job that it is a copy of."""
         is_alert = isinstance(job.definition.action, NotifyAction)
-        return (self.scope, self.target_id) in hold_targets(
-            job.project_id, job.id, is_alert=is_alert
-        )
+        job_ids = (job.id, job.copy_of) if job.copy_of else (job.id,)
+        targets = hold_targets(job.project_id, *job_ids, is_alert=is_alert)
+        return (self.scope, self.target_id) in targets
 
 
-def hold_targets(
-    project_id: int, job_id: int | None = None, *, is_alert: bool = False
-) -> list[tuple[str, int]]:
-    """Return the scope and target id of every hold that would pause a project, or one of its jobs.
+def hold_targets(project_id: int, *job_ids: int, is_alert: bool = False) -> list[tuple[str, int]]:
+    """Return the scope and target id of every hold that would pause a project, or these jobs in it.
 
     An alert is paused only by its own hold.
     """
-    own = [] if job_id is None else [("job", job_id)]
+    own = [("job", job_id) for job_id in job_ids]
     return own if is_alert else [("all", 0), ("project", project_id), *own]
 
 

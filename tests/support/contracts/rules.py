@@ -1,4 +1,4 @@
-"""SQL statements must follow the same rules as ``everbell.domain.run_rules``."""
+"""SQL statements must follow the same rules as the functions of ``everbell.domain``."""
 
 from __future__ import annotations
 
@@ -7,10 +7,23 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
+from everbell.domain.job import NotifyAction
+from everbell.domain.rewind import AHEAD_US, waits_for_wrong_time
 from everbell.domain.run import TRANSITIONS, RunKey, Trigger
 from everbell.domain.run_rules import Failures, after_end, may_plan, may_start, never_starts
 from everbell.ports.store import RunFilter, Store, Verdict
-from support.contracts.making import NOW, add_jobs, end, hold, new_job, new_run
+from support.contracts.making import (
+    NOW,
+    SEC,
+    add_job,
+    add_jobs,
+    claimed,
+    end,
+    hold,
+    new_job,
+    new_run,
+    project,
+)
 
 PARK_AFTER = 2
 
@@ -52,6 +65,60 @@ class RulesContract:
             skipped
         )
         assert {run.key for run in await store.take_queued("n1", NOW, 999)} == starting
+
+    async def test_which_jobs_a_hold_covers(self, store: Store) -> None:
+        original, _ = await add_jobs(store, new_job("original"), new_job("other"))
+        elsewhere = await store.add_project(project("elsewhere"))
+        copy, alert, _ = await add_jobs(
+            store,
+            replace(new_job("original@web1"), copy_of=original.id),
+            new_job("alert", cursor=None, action=NotifyAction(to=("ops@example.com",))),
+            new_job("far", elsewhere.id),
+        )
+        jobs = await store.get_jobs([1, 2, 3, 4, 5])
+        assert len(jobs) == 5
+        holds = [
+            hold(),
+            hold("project", 1),
+            *(hold("job", it.id) for it in (original, copy, alert)),
+        ]
+        for number, wanted in enumerate(holds):
+            held = await store.add_hold(wanted)
+            keys = [(await store.enqueue(new_run(job, f"m{number}"), NOW)).key for job in jobs]
+            taken = await store.take_queued("n1", NOW, 99, keys)
+            free = {job.id for job in jobs if not held.covers(job)}
+            assert {run.key.job_id for run in taken} == free, wanted
+            await store.release(held.id, "skip", NOW)
+            taken += await store.take_queued("n1", NOW, 99)
+            await store.finish([end(run) for run in taken], NOW)
+
+    async def test_runs_that_wait_for_a_wrong_time(self, store: Store) -> None:
+        times = (NOW + AHEAD_US, NOW + AHEAD_US + 1)
+        later_us = NOW + 60 * SEC
+        cases = list(product(("", "m1", "i1"), times, times, (None, *times), (False, True)))
+        ends: dict[RunKey, int] = {}
+        for number, (name, slot_us, due_us, ended_us, is_queued) in enumerate(cases):
+            job = await add_job(store, f"job {number}", cursor=slot_us)
+            if name:
+                key = RunKey(slot_us, job.id, name)
+                await store.enqueue(replace(new_run(job, due=due_us), key=key), later_us)
+                [run] = await store.take_queued("n1", later_us, 1, [key])
+            else:
+                run = await claimed(store, job, now_us=later_us)
+            if ended_us is not None:
+                failure = end(run, state="failed", finished_us=ended_us, next_due_us=due_us)
+                await store.finish([failure], later_us)
+            if is_queued:
+                await store.hand_back([await store.get_run(run.key)], later_us)
+            ends[run.key] = ended_us or 0
+        expected = {
+            run.key: NOW if waits_for_wrong_time(run, ends[run.key], NOW) else run.due_us
+            for run in await store.list_runs(RunFilter(), 999)
+        }
+        assert len(expected) == len(cases)
+        assert set(expected.values()) == {NOW, *times}
+        await store.rewind([], NOW)
+        assert {run.key: run.due_us for run in await store.list_runs(RunFilter(), 999)} == expected
 
     @pytest.mark.parametrize("started", [True, False])
     async def test_failures_are_counted_and_jobs_parked(self, store: Store, started: bool) -> None:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
-from everbell.domain.job import Definition, Job, JobVersion, NotifyAction
+from everbell.domain.job import Definition, Job, JobVersion
 from everbell.domain.records import Credential, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
 from everbell.domain.run_rules import may_plan, may_start, never_starts
@@ -62,7 +62,7 @@ class Data:
 
     def held(self, job: Job) -> bool:
         """Return whether a hold covers the job."""
-        return bool(self.holds) and any(covers(hold, job) for hold in self.holds.values())
+        return bool(self.holds) and any(hold.covers(job) for hold in self.holds.values())
 
     def may_plan(self, job: Job) -> bool:
         """Return whether slots of the job may be decided."""
@@ -79,7 +79,7 @@ class Data:
         found = [
             (release.until_us, hold.id, release)
             for hold, release in self.releases
-            if release.until_us > cursor_us and covers(hold, job)
+            if release.until_us > cursor_us and hold.covers(job)
         ]
         return tuple(release for _, _, release in sorted(found, key=lambda one: one[:2]))
 
@@ -245,14 +245,6 @@ class Data:
         """End a queued first attempt of a disabled job, which will never start."""
         if never_starts(run, job):
             self.put(replace(run, state="skipped", reason="disabled", finished_us=now_us))
-
-
-def covers(hold: Hold, job: Job) -> bool:
-    """Return whether the job is in the scope of the hold."""
-    if hold.scope != "job" and isinstance(job.definition.action, NotifyAction):
-        return False
-    scopes = {"all": (0,), "project": (job.project_id,), "job": (job.id, job.copy_of)}
-    return hold.target_id in scopes[hold.scope]
 
 
 def stored(definition: Definition) -> Definition:
