@@ -70,7 +70,7 @@ export interface CredentialIn {
   api_secret?: string | null
 }
 
-/** A credential. `api_secret` is only in the answer that creates or rotates it. */
+/** A credential. `api_secret` is only in the response that creates or rotates it. */
 export interface CredentialOut {
   id: number
   uuid: string
@@ -188,7 +188,7 @@ export interface QueueAction {
   max_length?: number | null
 }
 
-/** Nothing runs here: another machine's cron, a CI or a laptop runs the job and sends pings. A run without a ping fails `grace` after its planned time. Another `url_number` gives the job a new ping URL, and the old one stops working. */
+/** Nothing runs here: another machine's cron, a CI job or a laptop runs the job and sends pings. A run without a ping fails `grace` after its planned time. Another `url_number` gives the job a new ping URL, and the old one stops working. */
 export interface ExternalAction {
   kind: "external"
   grace?: number
@@ -221,7 +221,7 @@ export interface MisfireIn {
   max_catch_up?: number
 }
 
-/** How often and when a failed run is retried. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. */
+/** How many times a failed run is retried, and when. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. */
 export interface RetryIn {
   max?: number
   /** Seconds, or a string such as 5m or 1h30m */
@@ -572,7 +572,7 @@ export interface DrainIn {
   reason?: string
 }
 
-/** How the work is spread. Jobs are assigned to nodes by shard; `epoch` counts assignments. `dealt` of the `shards` are assigned to a living node; any node takes the jobs of the others. `load` is the work in all shards, in seconds per hour. `load_ratio` compares the most and the least loaded scheduler, per capacity; 1 = even, null = unknown. */
+/** How the work is spread. Jobs are assigned to nodes by shard; `epoch` counts assignments. `dealt` of the `shards` are assigned to a live node; any node takes the jobs of the others. `load` is the work in all shards, in seconds per hour. `load_ratio` compares the most and the least loaded scheduler, per capacity; 1 = even, null = unknown. */
 export interface ClusterOut {
   epoch: number
   nodes_alive: number
@@ -688,7 +688,7 @@ export interface FindingOut {
   why: string
 }
 
-/** Why a job ran, or didn't: `verdict` in one sentence, and `facts` about it. `slot` is the slot at that time, `before` and `after` are the nearest ones; `beside` contains runs that were active then; `version` is the version of the definition at that time. */
+/** Why a job ran, or didn't: `verdict` in one sentence, and `facts` about it. The verdict consists of `state` (that of the run, `scheduled`, `undecided`, or empty) and `detail`. `blocked`: what prevents the job from running now. `hint`: a command that helps. `slot` is the slot at that time, `before` and `after` are the nearest ones; `beside` contains runs that were active then; `version` is the version of the definition at that time. */
 export interface WhyOut {
   job_id: number
   job: string
@@ -697,6 +697,10 @@ export interface WhyOut {
   at: string
   local: string
   verdict: string
+  state: string
+  detail: string
+  blocked: string
+  hint: string
   facts: Array<string>
   version: number | null
   slot: SlotOutcomeOut | null

@@ -6,8 +6,6 @@ they belong to single jobs and are called with curl.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 from starlette.responses import PlainTextResponse, Response
 
 from everbell.api.auth import address_of
@@ -58,7 +56,6 @@ _QUERY = (
     Param("rid", "Any text that names the run; it connects a start with its end."),
     Param("create", "Ignored; accepted for compatibility."),
 )
-_Handler = Callable[[Call], Awaitable[Response]]
 PINGS = tuple(
     Endpoint(f"{method} /ping/{{id}}{event}", "ping", None, query=_QUERY)(_ping)
     for event in ("", "/{event}")

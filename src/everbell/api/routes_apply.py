@@ -137,7 +137,7 @@ def _field(it: FieldChange) -> FieldOut:
 
 
 def _value(path: tuple[str, ...], value: Any) -> Any:
-    if path[-1] in {"start_us", "end_us", "anchor_us"} and isinstance(value, int):
+    if len(path) == 1 and path[0].endswith("_us") and isinstance(value, int):
         return iso(value)
     if path[0] in {"action", "check"}:
         return _masked(path, value)

@@ -218,7 +218,7 @@ def why(it: Why, job: Job) -> WhyOut:
         return SlotOutcomeOut(
             at=iso(slot.at_us),
             local=iso_in(slot.at_us, zone),
-            words=slot.words,
+            words=slot.summary.text,
             run=None if slot.run is None else run(slot.run, job),
         )
 
@@ -228,7 +228,11 @@ def why(it: Why, job: Job) -> WhyOut:
         timezone=zone,
         at=iso(it.at_us),
         local=iso_in(it.at_us, zone),
-        verdict=it.verdict,
+        verdict=it.verdict.text,
+        state=it.verdict.state,
+        detail=it.verdict.detail,
+        blocked=it.blocked,
+        hint=it.hint,
         facts=it.facts,
         version=None if it.version is None else it.version.version,
         slot=outcome(it.slot),

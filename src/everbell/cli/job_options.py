@@ -8,7 +8,7 @@ import shlex
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import click
 
@@ -37,6 +37,7 @@ from everbell.domain.job import (
     OnFailure,
     Retry,
     Then,
+    ThenOn,
 )
 from everbell.domain.times import duration_text, parse_duration
 
@@ -385,14 +386,15 @@ def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
         raise UsageError(f"can't read --check: {str(error).lower()}") from None
 
 
-_THEN = re.compile(r"([^:]+)|(.+):(success|failure|always)(?::([^:]+))?")
+_WHEN = "|".join(get_args(ThenOn))
+_THEN = re.compile(rf"([^:]+)|(.+):({_WHEN})(?::([^:]+))?")
 """A name may contain colons, so the word after it must be a known one."""
 
 
 def _then(text: str) -> dict[str, Any]:
     found = _THEN.fullmatch(text)
     if found is None:
-        message = f"--then needs JOB[:success|failure|always[:DELAY]], not `{text}`"
+        message = f"--then needs JOB[:{_WHEN}[:DELAY]], not `{text}`"
         raise UsageError(message, hint="examples: report, alarm:failure, clean-up:always:5m")
     name, name_before, when, delay = found.groups()
     then: dict[str, Any] = {"job": name or name_before}

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from pathlib import Path
-from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -31,9 +29,6 @@ if TYPE_CHECKING:
 # --- why -----------------------------------------------------------------------------------------
 
 
-BESIDE_MAX = 3
-
-
 @click.command("why", cls=Command)
 @job_argument
 @project_option
@@ -53,32 +48,20 @@ def why(key: str, project: str | None, at: str | None) -> None:
         return
     data = answer["data"]
     zone = data["timezone"]
-    at = short_time(data["at"], zone)
-    _, word, rest = re.split(r"^(\w*)", data["verdict"], maxsplit=1)
-    said = _ANSWERS.get(word, "at {at}: " + word).format(at=at)
-    print_wrapped(f"`{data['job']}` {said}{rest}")
-    # 1. What explains it, without repeating the answer.
-    facts = [one for one in data["facts"] if one.removeprefix("now: ") not in data["verdict"]]
-    known = " ".join(facts)
-    facts += [
-        f"run {one['id']} ({one['trigger']}) was active at that time"
-        for one in data["beside"][:BESIDE_MAX]
-        if one["id"] not in known
-    ]
-    for fact in facts:
+    opening = _OPENINGS.get(data["state"], "at {at}: ").format(at=short_time(data["at"], zone))
+    print_wrapped(f"`{data['job']}` {opening}{data['detail']}")
+    for fact in data["facts"]:
         print_wrapped(fact, indent=2)
-    # 2. The scheduled times around it.
-    blocked = next((one[5:] for one in data["facts"] if one.startswith("now: ")), None)
+    blocked = data["blocked"]
     for name in ("before", "after"):
         if slot := data[name]:
             words = slot["words"].replace(blocked, "see above") if blocked else slot["words"]
             print_wrapped(f"{name:<6}  {short_time(slot['at'], zone)}  {words}", indent=0, hang=8)
-    # 3. The command that helps.
-    if help_text := _help_text(data, job):
-        print_wrapped(help_text)
+    if data["hint"]:
+        print_wrapped(data["hint"])
 
 
-_ANSWERS = {
+_OPENINGS = {
     "succeeded": "ran at {at} and succeeded",
     "failed": "ran at {at} and failed",
     "timed_out": "ran at {at} and timed out",
@@ -92,23 +75,7 @@ _ANSWERS = {
     "scheduled": "is scheduled for {at}",
     "undecided": "was due at {at}, but has not run",
 }
-"""The first words of the answer, by the first word of the verdict."""
-
-
-def _help_text(data: dict[str, Any], job: dict[str, Any]) -> str:
-    """Return the command that helps most; "" = none does."""
-    run, name = (data["slot"] or {}).get("run"), quote(job["name"])
-    if any("no node is up" in one for one in (data["verdict"], *data["facts"])):
-        return "to start a node: everbell start"
-    if run is None:
-        return f"see its output: everbell logs {name}" if job["parked"] else ""
-    if run["state"] in {"failed", "timed_out", "lost"}:
-        return f"see its output: everbell run logs {run['id']}"
-    if run["reason"] == "overlap" and run["state"] == "skipped":
-        return f"to queue such runs instead: everbell job edit {name} --overlap queue"
-    if run["state"] in {"missed", "skipped"}:
-        return f"to run it now: everbell job run {name}"
-    return ""
+"""The first words of the answer, by its state."""
 
 
 # --- verify --------------------------------------------------------------------------------------

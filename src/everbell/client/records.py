@@ -38,7 +38,7 @@ class Project(Record, frozen=True, kw_only=True):
 
 
 class Credential(Record, frozen=True, kw_only=True):
-    """A credential. ``api_secret`` is only in the answer that creates or rotates it."""
+    """A credential. ``api_secret`` is only in the response that creates or rotates it."""
 
     id: int
     uuid: str = ""
@@ -171,7 +171,8 @@ class QueueAction(Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="
 class ExternalAction(
     Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="kind", tag="external"
 ):
-    """Nothing runs here: another machine's cron, a CI or a laptop runs the job and sends pings.
+    """Nothing runs here: another machine's cron, a CI job or a laptop runs the job and sends
+    pings.
 
     A run without a ping fails ``grace`` after its planned time. Another ``url_number`` gives
     the job a new ping URL, and the old one stops working.
@@ -231,7 +232,7 @@ class Misfire(Record, frozen=True, kw_only=True):
 
 
 class Retry(Record, frozen=True, kw_only=True):
-    """How often and when a failed run is retried.
+    """How many times a failed run is retried, and when.
 
     There are up to ``max`` retries. The first waits ``delay``, each further one ``multiplier``
     times as long, up to ``cap``. ``jitter`` (0 to 1) shortens each wait by up to that fraction,
@@ -565,7 +566,7 @@ class Cluster(Record, frozen=True, kw_only=True):
     """How the work is spread. Jobs are assigned to nodes by shard; ``epoch`` counts
     assignments.
 
-    ``dealt`` of the ``shards`` are assigned to a living node; any node takes the jobs of the
+    ``dealt`` of the ``shards`` are assigned to a live node; any node takes the jobs of the
     others. ``load`` is the work in all shards, in seconds per hour. ``load_ratio`` compares the
     most and the least loaded scheduler, per capacity; 1 = even, null = unknown.
     """
@@ -689,9 +690,11 @@ class Finding(Record, frozen=True, kw_only=True):
 class Why(Record, frozen=True, kw_only=True):
     """Why a job ran, or didn't: ``verdict`` in one sentence, and ``facts`` about it.
 
-    ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest ones; ``beside``
-    contains runs that were active then; ``version`` is the version of the definition at that
-    time.
+    The verdict consists of ``state`` (that of the run, ``scheduled``, ``undecided``, or empty)
+    and ``detail``. ``blocked``: what prevents the job from running now. ``hint``: a command
+    that helps. ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest
+    ones; ``beside`` contains runs that were active then; ``version`` is the version of the
+    definition at that time.
     """
 
     job_id: int = 0
@@ -700,6 +703,10 @@ class Why(Record, frozen=True, kw_only=True):
     at: datetime
     local: str = ""
     verdict: str = ""
+    state: str = ""
+    detail: str = ""
+    blocked: str = ""
+    hint: str = ""
     facts: tuple[str, ...] = ()
     version: int | None = None
     slot: SlotOutcome | None = None

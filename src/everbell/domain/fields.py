@@ -55,6 +55,7 @@ WEEKDAYS = ("sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "s
 """In the order of cron, where Sunday is 0."""
 MAX_NAME = 200
 MAX_SCHEDULE = 1000
+MAX_TEXT = 4000
 
 NAME = Rule(
     "Printable, no surrounding spaces, and not like an id",
@@ -63,7 +64,7 @@ NAME = Rule(
     max_length=MAX_NAME,
 )
 LABEL = Rule("Printable, no surrounding spaces", {"format": "everbell-name"}, max_length=MAX_NAME)
-TEXT = Rule(schema={"format": "everbell-text"}, max_length=4000)
+TEXT = Rule(schema={"format": "everbell-text"}, max_length=MAX_TEXT)
 API_KEY = Rule(
     "32 to 500 ASCII characters without spaces and colons, chosen randomly",
     pattern="^[!-9;-~]{32,500}$",

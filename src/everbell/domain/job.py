@@ -209,6 +209,9 @@ class OnFailure(Record, frozen=True):
     park_after: Annotated[int, Rule(ge=0, le=1000)] = 0
 
 
+ThenOn = Literal["success", "failure", "always"]
+
+
 class Then(Record, frozen=True):
     """A job to start when a run ends: a name in the same project, an id or a uuid.
 
@@ -217,7 +220,7 @@ class Then(Record, frozen=True):
     """
 
     job: Annotated[str, NAME]
-    on: Literal["success", "failure", "always"] = "success"
+    on: ThenOn = "success"
     delay_s: Annotated[float, duration(ge=0, le=7 * DAY_S)] = 0.0
 
 

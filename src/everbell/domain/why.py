@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from shlex import quote
+from typing import NamedTuple
 
 from everbell.domain.job import US, Definition, Job
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import BY_HAND, PLANNED, UNFINISHED, Run
 from everbell.domain.times import duration_text, time_text
+
+NO_NODE = "no node is up"
 
 _REASONS = {
     "backlog": "previous run had not started yet",
@@ -75,23 +78,35 @@ def reason_text(run: Run) -> str:
     return run.reason
 
 
-def outcome_text(run: Run, definition: Definition) -> str:
+class Summary(NamedTuple):
+    """What happened to a slot: a ``state`` in one word, if there is one, and the text after it."""
+
+    state: str
+    detail: str
+
+    @property
+    def text(self) -> str:
+        """The whole sentence."""
+        return self.state + self.detail
+
+
+def summarize(run: Run, definition: Definition) -> Summary:
     """Return what happened to a run and why, based on the definition that it ran with."""
     reason = reason_text(run)
     slots = f" ({run.count} slots in one row)" if run.count > 1 else ""
     if run.state == "missed":
-        return f"missed: {reason}; {_misfire_text(definition)}{slots}"
+        return Summary("missed", f": {reason}; {_misfire_text(definition)}{slots}")
     origin = _ORIGIN[run.trigger]
     if run.state == "running" or (run.state == "claimed" and run.started_us):
-        return f"running{origin}{_lateness_text(run)}"
+        return Summary("running", f"{origin}{_lateness_text(run)}")
     because = f": {reason}" if reason and run.state != "succeeded" else ""
     if run.state in {*UNFINISHED, "skipped", "cancelled", "lost"}:
-        return f"{run.state}{origin}{because}{slots}"
+        return Summary(run.state, f"{origin}{because}{slots}")
     attempts = f" in attempt {run.attempt}" if run.attempt > 1 else ""
     code = ""
     if run.state != "succeeded" and run.code is not None and str(run.code) not in reason:
         code = f" (code {run.code})"
-    return f"{run.state}{attempts}{code}{origin}{_lateness_text(run)}{because}"
+    return Summary(run.state, f"{attempts}{code}{origin}{_lateness_text(run)}{because}")
 
 
 def _misfire_text(definition: Definition) -> str:
@@ -158,4 +173,4 @@ def no_node_text(nodes: Sequence[Node], now_us: int) -> str:
             return (
                 f"no node takes new runs ({node.name}: {node.reason or 'its limits are reached'})"
             )
-    return "no node is up"
+    return NO_NODE

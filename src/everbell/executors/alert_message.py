@@ -15,7 +15,7 @@ from everbell.domain.alerts import AlertEvent
 from everbell.domain.job import US, Definition
 from everbell.domain.run import Run, RunKey
 from everbell.domain.times import duration_text, iso
-from everbell.domain.why import outcome_text
+from everbell.domain.why import summarize
 
 LISTED = 20
 """How many events a summary lists; it counts the others."""
@@ -198,7 +198,8 @@ def several_events(
 
 
 def _result(run: Run, definition: Definition) -> str:
-    return " ".join(outcome_text(run, definition).replace("timed_out", "timed out").split())
+    state, detail = summarize(run, definition)
+    return " ".join((state.replace("_", " ") + detail).split())
 
 
 def _local(at_us: int, zone: ZoneInfo) -> str:

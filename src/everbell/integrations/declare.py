@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
+from everbell.domain.fields import MAX_TEXT
 from everbell.domain.job_rules import own_problems, read_schedule, schedule_field
 from everbell.domain.schedule.builder import When
 from everbell.shapes.job import Draft
@@ -121,4 +122,4 @@ def module_name(module: str) -> str:
 def first_line(function: Callable[..., Any]) -> str:
     """Return the first paragraph of a function's docstring."""
     text = (getattr(function, "__doc__", None) or "").strip().partition("\n\n")[0]
-    return " ".join(text.split())[:4000]
+    return " ".join(text.split())[:MAX_TEXT]

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from shlex import quote
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Definition, Job, JobVersion, Record, compile_schedule
 from everbell.domain.run import ACTIVE, Run
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import duration_text, time_text
-from everbell.domain.why import blocked_text, no_node_text, outcome_text, reason_text
+from everbell.domain.why import NO_NODE, Summary, blocked_text, no_node_text, reason_text, summarize
 from everbell.ports.store import RunFilter, Store
 from everbell.services.context import Services
 from everbell.services.machines import without_machine
 
 BESIDE_MAX = 50
+NAMED_MAX = 3
+"""How many of the other active runs the facts name."""
 SLACK_US = 1 * US
 """A time in whole seconds means the slot within that second."""
 SOON_US = 2 * US
@@ -25,19 +28,22 @@ class SlotOutcome(Record, frozen=True):
     """A slot and what happened to it."""
 
     at_us: int
-    words: str
+    summary: Summary
     run: Run | None = None
 
 
 class Why(Record, frozen=True):
     """The answer: ``verdict`` in one sentence, ``facts`` about it, and the slots around.
 
+    ``blocked``: what prevents the job from running now. ``hint``: the command that helps most.
     ``version`` is the job's version at that time; None = the job did not exist. ``beside`` holds
     other runs of the job that were active then.
     """
 
     at_us: int
-    verdict: str
+    verdict: Summary
+    blocked: str
+    hint: str
     facts: tuple[str, ...]
     version: JobVersion | None
     slot: SlotOutcome | None = None
@@ -124,14 +130,22 @@ class _Explainer:
         elif not now and (slot is None or run is not None):  # otherwise the outcome says it
             no_machine = await without_machine(self._store, [self._job.definition], self._now_us)
             now = no_machine.get(self._job.name, "")
-        facts = [f"now: {now}"] if now else []
+        verdict = Summary("", self._no_slot(at_us, version)) if slot is None else slot.summary
+        facts = [f"now: {now}"] if now not in verdict.detail else []
         if run is not None:
             facts += await self._run_facts(run)
+        facts += [
+            f"run {it.id} was active at that time"
+            + ("" if it.state in ACTIVE else f" ({it.state} later)")
+            for it in beside[:NAMED_MAX]
+        ]
         if version is not None:
             facts += self._version_facts(version, at_us)
         return Why(
             at_us=at_us,
-            verdict=slot.words if slot is not None else self._no_slot(at_us, version),
+            verdict=verdict,
+            blocked=now,
+            hint=await self._hint(verdict.state, run, is_blocked=bool(blocked)),
             facts=tuple(facts),
             version=version,
             slot=slot,
@@ -202,9 +216,9 @@ class _Explainer:
         where = RunFilter(job_id=self._job.id, to_us=slot_us, triggers=("schedule", "catch_up"))
         for run in await self._store.list_runs(where, BESIDE_MAX):
             if run.key.slot_us == slot_us or (run.until_us or 0) >= slot_us:
-                words = outcome_text(run, self._definition_of(run))
-                return SlotOutcome(at_us=slot_us, words=words, run=run)
-        return SlotOutcome(at_us=slot_us, words=await self._without_run(slot_us, blocked))
+                summary = summarize(run, self._definition_of(run))
+                return SlotOutcome(at_us=slot_us, summary=summary, run=run)
+        return SlotOutcome(at_us=slot_us, summary=await self._without_run(slot_us, blocked))
 
     async def _unscheduled(self, from_us: int, to_us: int) -> SlotOutcome | None:
         """Return the latest run between two instants that a person or another run started."""
@@ -215,29 +229,28 @@ class _Explainer:
             triggers=("manual", "retry", "chain", "backfill"),
         )
         for run in await self._store.list_runs(where, 1):
-            words = outcome_text(run, self._definition_of(run))
-            return SlotOutcome(at_us=run.key.slot_us, words=words, run=run)
+            summary = summarize(run, self._definition_of(run))
+            return SlotOutcome(at_us=run.key.slot_us, summary=summary, run=run)
         return None
 
     def _definition_of(self, run: Run) -> Definition:
         version = next((it for it in self._versions if it.version == run.version), None)
         return self._job.definition if version is None else version.definition
 
-    async def _without_run(self, slot_us: int, blocked: str) -> str:
+    async def _without_run(self, slot_us: int, blocked: str) -> Summary:
         job = self._job
         if slot_us > self._now_us:
-            return f"scheduled, but {blocked}" if blocked else "scheduled"
+            return Summary("scheduled", f", but {blocked}" if blocked else "")
         days = self._services.settings.engine.history_days
         if slot_us < self._now_us - int(days * 86_400 * US):
-            return f"no longer known: runs are kept for {days:g} days"
+            return Summary("", f"no longer known: runs are kept for {days:g} days")
         if not job.enabled or job.next_slot_us is None or slot_us < job.next_slot_us:
-            return "unaccounted for: there is no run and no explanation (see `everbell verify`)"
-        if blocked:
-            return f"undecided: {blocked}"
-        if no_machine := await without_machine(self._store, [job.definition], self._now_us):
-            return f"undecided: {no_machine[job.name]}"
+            detail = "there is no run and no explanation (see `everbell verify`)"
+            return Summary("", f"unaccounted for: {detail}")
+        no_machine = await without_machine(self._store, [job.definition], self._now_us)
         no_node = no_node_text(await self._store.list_nodes(), self._now_us)
-        return f"undecided: {no_node or 'a node is about to start it'}"
+        cause = blocked or no_machine.get(job.name) or no_node or "a node is about to start it"
+        return Summary("undecided", f": {cause}")
 
     async def _active(self, at_us: int) -> list[Run]:
         """Return the runs of the job that were active at an instant."""
@@ -262,13 +275,6 @@ class _Explainer:
         if run.reason == "project_limit":
             most = self._services.settings.engine.max_project_runs
             facts.append(f"a node runs at most {most} runs of one project at the same time")
-        if run.reason == "overlap":
-            facts += [
-                f"run {it.id} was active at that time"
-                + ("" if it.state in ACTIVE else f" ({it.state} later)")
-                for it in await self._active(run.key.slot_us)
-                if it.key != run.key
-            ]
         return facts
 
     def _version_facts(self, version: JobVersion, at_us: int) -> list[str]:
@@ -280,6 +286,20 @@ class _Explainer:
                 f"the job has been changed {times} since (it was version {version.version})"
             )
         return facts
+
+    async def _hint(self, state: str, run: Run | None, *, is_blocked: bool) -> str:
+        """Return the command that helps most; "" = none does."""
+        name = quote(self._job.name)
+        if state in {"undecided", "queued"} and not is_blocked:
+            is_down = no_node_text(await self._store.list_nodes(), self._now_us) == NO_NODE
+            return "to start a node: everbell start" if is_down else ""
+        if run is None:
+            return f"see its output: everbell logs {name}" if self._job.parked else ""
+        if state in {"failed", "timed_out", "lost"}:
+            return f"see its output: everbell run logs {run.id}"
+        if state == "skipped" and run.reason == "overlap":
+            return f"to queue such runs instead: everbell job edit {name} --overlap queue"
+        return f"to run it now: everbell job run {name}" if state in {"missed", "skipped"} else ""
 
 
 def _policies(it: Definition) -> str:

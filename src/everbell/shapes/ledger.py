@@ -103,6 +103,8 @@ class SlotOutcomeOut(Out, frozen=True, kw_only=True):
 class WhyOut(Out, frozen=True, kw_only=True):
     """Why a job ran, or didn't: ``verdict`` in one sentence, and ``facts`` about it.
 
+    The verdict consists of ``state`` (that of the run, ``scheduled``, ``undecided``, or empty) and
+    ``detail``. ``blocked``: what prevents the job from running now. ``hint``: a command that helps.
     ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest ones; ``beside``
     contains runs that were active then; ``version`` is the version of the definition at that time.
     """
@@ -113,6 +115,10 @@ class WhyOut(Out, frozen=True, kw_only=True):
     at: Time
     local: str
     verdict: str
+    state: str
+    detail: str
+    blocked: str
+    hint: str
     facts: tuple[str, ...]
     version: int | None
     slot: SlotOutcomeOut | None

@@ -37,7 +37,7 @@ async def asked(world, job_id, at=""):
     return answer.data
 
 
-async def test_what_became_of_slots(world):
+async def test_what_happened_to_slots(world):
     job = await world.job(name="m", schedule="@every 1m", timezone="Asia/Tokyo")
     job_id = job["id"]
     first = (await world.store.get_job(job_id)).next_slot_us
@@ -53,11 +53,14 @@ async def test_what_became_of_slots(world):
     )  # fmt: skip
     got = await asked(world, job_id, "2026-02-02T02:41:00Z")
     assert got["verdict"] == "failed, 2.5 s late: exit status 3"
+    assert (got["state"], got["detail"]) == ("failed", ", 2.5 s late: exit status 3")
+    assert got["hint"] == f"see its output: everbell run logs {job_id}-{first}"
     assert got["slot"]["local"] == "2026-02-02T11:41:00+09:00"
     assert (got["before"], got["version"]) == (None, 1)
     assert got["after"]["words"].startswith("skipped: previous run still active")
     got = await asked(world, job_id, "2026-02-02T02:42:00Z")
     assert got["slot"]["run"]["reason"] == "overlap"
+    assert got["hint"].endswith("everbell job edit m --overlap queue")
     assert f"run {job_id}-{first} was active at that time (failed later)" in got["facts"]
     got = await asked(world, job_id, "2026-02-02T02:50:00Z")
     assert "19 slots in one row" in got["verdict"]
@@ -75,6 +78,7 @@ async def test_what_is_undecided_planned_or_never_was(world):
     got = await asked(world, job_id)
     assert got["at"] == "2026-02-02T02:45:00Z"
     assert got["verdict"].startswith("undecided: no node is up")
+    assert (got["state"], got["hint"]) == ("undecided", "to start a node: everbell start")
     assert got["after"]["words"] == "scheduled"
     await world.store.heartbeat(node(lease=world.clock.us + MINUTE))
     assert "about to start it" in (await asked(world, job_id))["verdict"]
@@ -84,6 +88,7 @@ async def test_what_is_undecided_planned_or_never_was(world):
         got["verdict"]
         == "undecided: the job is on hold until `everbell hold release 1` (hold 1 by local: flood)"
     )
+    assert (got["detail"], got["hint"]) == (f": {got['blocked']}", "")
     assert "scheduled, but the job is on hold" in got["after"]["words"]
     held = {"scope": "all", "until": "2026-02-02T12:00:00Z", "then": "once"}
     await world.local.post("/holds/1/release", {"missed": "skip"})

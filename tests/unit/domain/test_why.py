@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US, CommandAction, Definition, Job
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import Run, RunKey
-from everbell.domain.why import blocked_text, no_node_text, outcome_text, reason_text
+from everbell.domain.why import blocked_text, no_node_text, reason_text, summarize
 
 SLOT = 1_800_000_000 * US
 JOB = Definition(name="x", action=CommandAction(argv=("true",)))
@@ -47,7 +47,7 @@ LATE = Run(
     ],
 )
 def test_the_outcome_of_a_run(changes, words):
-    assert outcome_text(replace(LATE, **changes), JOB) == words
+    assert summarize(replace(LATE, **changes), JOB).text == words
 
 
 @pytest.mark.parametrize(

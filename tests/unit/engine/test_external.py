@@ -6,7 +6,7 @@ import pytest
 
 from everbell.domain.job import Definition, ExternalAction, Then
 from everbell.domain.pings import ping_token
-from everbell.domain.why import outcome_text
+from everbell.domain.why import summarize
 from everbell.executors.external import ExternalExecutor
 from everbell.services import jobs, pings
 from everbell.services.context import LOCAL
@@ -60,7 +60,7 @@ def test_a_ping_ends_the_run_of_its_slot(at_s, kind, code, said):
         await ping(small, job, kind, code=code, text=b"42 files\n")
         await passes(max(SLOT_S - at_s, 0) + 5)
         [row] = await small.rows(job)
-        assert outcome_text(row, job.definition) == said
+        assert summarize(row, job.definition).text == said
         assert (row.trigger, row.code) == ("schedule", code)
         assert await small.output(row) == "42 files\n"
 
@@ -73,11 +73,11 @@ def test_a_run_without_a_ping_fails_and_is_followed():
         job = await make(small, then=(Then(job="alert", on="failure"),))
         await passes(SLOT_S + 23)
         [row] = await small.rows(job)
-        assert outcome_text(row, job.definition) == "failed: no ping arrived within 20s"
+        assert summarize(row, job.definition).text == "failed: no ping arrived within 20s"
         assert row.reason == "no_ping"
         assert len(await small.ended(alert)) == 1
         assert (await small.store.get_job(job.id)).failures == 1
-        assert outcome_text(row, job.definition) in (await shown(small, job)).verdict
+        assert summarize(row, job.definition).text in (await shown(small, job)).verdict.text
 
     story(tell)
 
@@ -113,10 +113,10 @@ def test_a_start_shows_when_the_job_began_and_limits_how_long_it_takes():
         await ping(small, job, "start")
         await passes(18)
         first, second = (await small.rows(job))[:2]
-        assert outcome_text(first, job.definition) == "succeeded, 10.0 s late"
+        assert summarize(first, job.definition).text == "succeeded, 10.0 s late"
         assert await small.output(first) == "half\n"
         said = "timed_out, 10.0 s late: it reported its start, but no end within 15s"
-        assert outcome_text(second, job.definition) == said
+        assert summarize(second, job.definition).text == said
 
     story(tell)
 

@@ -93,11 +93,11 @@ def test_what_finds_no_worker_says_so_and_starts_on_a_node_that_has_one():
         waiting = next(row for row in rows if row.state == "queued")
         assert waiting.reason == "worker"
         explanation = await why(small.services, beat, waiting.key.slot_us)
-        assert "waiting for a free worker" in explanation.verdict
+        assert "waiting for a free worker" in explanation.verdict.text
         skipped = [row for row in rows if row.key.slot_us > waiting.key.slot_us]
         assert {(row.state, row.reason) for row in skipped} == {("skipped", "backlog")}
         explanation = await why(small.services, beat, skipped[0].key.slot_us)
-        assert "previous run had not started yet" in explanation.verdict
+        assert "previous run had not started yet" in explanation.verdict.text
         small.boot(1)
         await passes(0.5)
         assert (await small.store.get_run(waiting.key)).state == "succeeded"
@@ -115,7 +115,7 @@ def test_a_limit_on_the_runs_of_a_project_is_enforced_and_explained():
         queued = [row for row in await small.rows(long) if row.state == "queued"]
         assert {row.reason for row in queued} == {"project_limit"}
         explanation = await why(small.services, long, queued[0].key.slot_us)
-        assert "waiting for another run of the project to end" in explanation.verdict
+        assert "waiting for another run of the project to end" in explanation.verdict.text
         assert "a node runs at most 2 runs of one project at the same time" in explanation.facts
 
     story(tell, project_runs=2)

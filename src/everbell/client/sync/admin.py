@@ -85,7 +85,7 @@ class Credentials:
         """Create a credential. Only this response contains its secret.
 
         ``api_key`` and ``api_secret``: those that programs use already, from another server.
-        This isn't repeated if the answer is lost: find it by name, revoke it, and create another.
+        This isn't repeated if the response is lost: find it by name, revoke it, and create another.
         """
         body = given(
             name=name,

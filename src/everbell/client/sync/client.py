@@ -25,7 +25,7 @@ class Client:
     """A connection to a server: ``with Client(url, key, secret) as client``.
 
     Missing arguments come from EVERBELL_SERVER, EVERBELL_API_KEY and EVERBELL_API_SECRET.
-    ``timeout`` limits each attempt, in seconds; ``retries`` is how often a request is repeated
+    ``timeout`` limits each attempt, in seconds; ``retries`` is the maximum number of retries
     after a broken connection, 429 or 503. Requests are only repeated if that can't do their work
     twice: those that create jobs or runs have an Idempotency-Key. Redirects and proxies are not
     used.

@@ -28,12 +28,12 @@ class Core:
         self.transport = transport
 
     def data(self, ask: wire.Ask, kind: type[T]) -> T:
-        """Return the answer's data as records. Raises ClientError."""
+        """Return the response's data as records. Raises ClientError."""
         found: T = wire.data(self.reply(ask), kind)
         return found
 
     def nothing(self, ask: wire.Ask) -> None:
-        """Send a request whose answer has no data. Raises ClientError."""
+        """Send a request whose response has no data. Raises ClientError."""
         self.reply(ask)
 
     def reply(self, ask: wire.Ask) -> wire.Reply:
@@ -57,7 +57,7 @@ class Core:
                     return reply
                 error = wire.refusal(reply)
                 if lost and request.method == "DELETE" and isinstance(error, NotFound):
-                    # It was deleted by the attempt whose answer was lost.
+                    # It was deleted by the attempt whose response was lost.
                     return reply
                 if last or not wire.worth_repeating(request, error):
                     raise error

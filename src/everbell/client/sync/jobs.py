@@ -279,7 +279,7 @@ class Jobs:
     ) -> Simulation:
         """Simulate an outage: ``down`` has local times of a day, such as ``"02:00-05:00"``.
 
-        ``takes`` is the duration of each run in seconds. Nothing is stored. If the answer's
+        ``takes`` is the duration of each run in seconds. Nothing is stored. If the response's
         ``next`` is set, there is more: repeat the call with it as ``cursor``.
         """
         query = {

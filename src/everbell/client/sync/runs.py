@@ -120,7 +120,7 @@ class Runs:
     ) -> Verification:
         """Check that the slots of the schedules have runs.
 
-        If the answer's ``next`` is set, there is more: repeat the call with it as ``cursor``.
+        If the response's ``next`` is set, there is more: repeat the call with it as ``cursor``.
         """
         query = {"job": job, "project": project, "from": start, "to": end, "cursor": cursor}
         return self._core.data(Ask("verify", query=query), Verification)

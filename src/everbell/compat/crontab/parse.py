@@ -13,6 +13,7 @@ from everbell.compat.crontab.differences import of_entry, of_file
 from everbell.compat.crontab.model import Crontab, Entry, Finding, Level, Source
 from everbell.compat.crontab.names import Names
 from everbell.domain.errors import ScheduleError
+from everbell.domain.fields import MAX_TEXT
 from everbell.domain.schedule import Schedule, parse_schedule
 
 _SETTING = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([^\s="']+))\s*=\s*(.*)\Z""", re.DOTALL)
@@ -23,7 +24,6 @@ _WORD = re.compile(r"(\S+)(?:\s+|\Z)")
 _USER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]*\$?\Z")
 _FLAGS = re.compile(r"-[nqs]+\s+")
 _SIXTH = re.compile(r"[*?]\S*\s|[0-9*,/?-]+\s")
-MAX_DESCRIPTION = 4000
 # A disabled entry, such as `# 0 4 * * * root tool`, does not describe the next one.
 _OFF = re.compile(r"(?:@\w+|[\d*][\d*/,~-]*(?:\s+[\d*][\d*/,~-]*){2}(?:\s+[\w*/,#?-]+){2})\s+\S")
 _HEAD = re.compile(r"m(?:in\w*)?\s+h(?:our|r)?\b", re.IGNORECASE)
@@ -339,4 +339,4 @@ def description(comments: Sequence[str]) -> str:
             paragraphs[-1].append(words)
     spoken = [one for one in paragraphs if one and not any(_ART.match(line) for line in one)]
     text = "\n".join(spoken[-1]) if spoken else ""
-    return "".join(one for one in text if one.isprintable() or one == "\n")[:MAX_DESCRIPTION]
+    return "".join(one for one in text if one.isprintable() or one == "\n")[:MAX_TEXT]
