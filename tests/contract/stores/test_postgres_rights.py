@@ -23,7 +23,7 @@ GRANTS = (
 ROLES = ("owner_role", "node_role")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")  # like the server: a worker may come back to this module
 def server(postgres_server: PostgresServer) -> PostgresServer:
     for role in ROLES:
         postgres_server.sql(f"CREATE ROLE {role} LOGIN")
