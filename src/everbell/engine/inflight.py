@@ -151,7 +151,8 @@ class InFlight:
 
     def select(self, *phases: Phase) -> list[Run]:
         """Return the runs in these phases, phase by phase."""
-        return [it.run for phase in phases for it in self._runs.values() if it.phase == phase]
+        used = [phase for phase in phases if self._counts[phase]]
+        return [it.run for phase in used for it in self._runs.values() if it.phase == phase]
 
     def tokens(self) -> dict[RunKey, int]:
         """Return the token of each claim; 0 for claims that are about to leave this node."""

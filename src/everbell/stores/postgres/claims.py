@@ -55,7 +55,7 @@ _FIRST_SHARED = (
 _NEXT = f"SELECT least(({_FIRST}), ({_QUEUED}))".format("$1")
 _NEXT_SHARED = f"SELECT least(({_FIRST_SHARED}), ({_QUEUED}))".format("$1")
 _CLAIMS = arrays.from_literals("int8 int8 int8 int8 int8 int8 text int8", first=3)
-_DECIDE_FAST = f"SELECT * FROM decide_plain_3($1, $2, {_CLAIMS})"
+_DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
 _DECIDE_FULL = f"SELECT * FROM decide_3({arrays.numbered(20)})"
 INSIDE = (
     "SELECT DISTINCT a.job FROM unnest($1::bigint[], $2::bigint[], $3::bigint[])"
