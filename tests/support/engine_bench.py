@@ -240,6 +240,9 @@ class Bench:
     def on_refused(self) -> None:
         return
 
+    def on_stored_time(self, at_us: int) -> None:
+        return
+
     def on_active(self) -> None:
         return
 

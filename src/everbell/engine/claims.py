@@ -195,7 +195,8 @@ class Claims:
         early = [run for run in inflight.select("waiting") if run.due_us > latest_us]
         retries = inflight.drop([run.key for run in early if (run.claimed_us or 0) > now_us])
         inflight.add(
-            replace(run, due_us=now_us + run.due_us - (run.claimed_us or 0)) for run in retries
+            replace(run, claimed_us=now_us, due_us=now_us + run.due_us - (run.claimed_us or 0))
+            for run in retries
         )
         await self._return()
 
@@ -242,6 +243,8 @@ class Claims:
             if lost:
                 log.warning("recovered %d claims whose acknowledgement was lost", len(lost))
                 self._inflight.add(lost)
+                # The clock may have been corrected since, without knowing of these claims.
+                self._events.on_stored_time(max(run.claimed_us or 0 for run in lost))
 
 
 def _may_start(run: Run, job: Job, holds: Sequence[Hold]) -> bool:

@@ -79,6 +79,10 @@ class RunEvents(Protocol):
         """Start nothing before the next poll: the database refused the start of a run."""
         ...
 
+    def on_stored_time(self, at_us: int) -> None:
+        """Note a time (us) from the database. If it is in the future, correct what used it."""
+        ...
+
     def on_failure(self, name: str, error: BaseException) -> None:
         """Stop the node: the service ``name`` has a bug."""
         ...

@@ -260,6 +260,10 @@ class NodeEngine:
         """See RunEvents."""
         self.watcher.distrust()
 
+    def on_stored_time(self, at_us: int) -> None:
+        """See RunEvents."""
+        self.clock.on_stored_time(at_us)
+
     def on_failure(self, name: str, error: BaseException) -> None:
         """See RunEvents."""
         self.failure = self.failure or f"{name}: {error}"

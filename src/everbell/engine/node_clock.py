@@ -125,7 +125,7 @@ class NodeClock:
         self.on_stored_time(newest_us)
 
     def on_stored_time(self, at_us: int) -> None:
-        """Note when an earlier node acted. If that is in the future, its clock was ahead."""
+        """Note when a node acted. If that is in the future, its clock was ahead."""
         if at_us > self.now_us() + AHEAD_US:
             self.times_set_back += 1
 

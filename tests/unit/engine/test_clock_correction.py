@@ -5,14 +5,24 @@ from functools import partial
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.domain.decision import SlotDecision
 from everbell.domain.job import US
 from everbell.engine.clock_correction import ClockCorrection
 from support import small_cluster
-from support.contracts.making import NOW, SEC, add_job, decision, new_run, node
+from support.contracts.making import NOW, SEC, add_job, claim, decision, new_run, node
 from support.contracts.rewind import undo
-from support.engine_bench import passes
+from support.engine_bench import (
+    BASE_US,
+    Bench,
+    FakeExecutor,
+    FakeStore,
+    make_job,
+    make_run,
+    passes,
+    virtually,
+)
 from support.memory_store import MemoryStore
 
 LATER = NOW + 3600 * SEC
@@ -118,3 +128,30 @@ def test_a_new_node_corrects_what_a_command_did_by_a_wrong_clock_while_no_node_r
         return await small.rows(job)
 
     assert [run.state for run in small_cluster.story(story)][:3] == ["succeeded"] * 3
+
+
+def test_a_claim_by_a_wrong_clock_is_corrected_if_it_is_found_only_after_the_correction():
+    """The reply to the claim was lost, so the correction didn't know of it."""
+
+    async def story(small):
+        job = await small.job("a", schedule="@every 10s")
+        engine, later_us = small.cluster.lives[0].engine, job.next_slot_us + 3600 * US
+        wrong = decision(job, claims=(claim(later_us),), next_us=later_us + 10 * US)
+        await small.services.store.decide(engine.node_id, [wrong], later_us)
+        engine.run_loop.claims.expect_lost()
+        await passes(25)
+        return await small.rows(job)
+
+    assert [run.state for run in small_cluster.story(story)] == ["succeeded"] * 2
+
+
+def test_a_retry_keeps_its_delay_if_the_correction_takes_several_steps():
+    async def story():
+        bench = Bench(FakeStore(make_job()), FakeExecutor())
+        later_us = BASE_US + 3600 * US
+        bench.start([replace(make_run(), attempt=2, claimed_us=later_us, due_us=later_us + 9 * US)])
+        for _ in range(2):
+            await bench.claims.return_early(BASE_US)
+        return [run.due_us for run in bench.inflight.select("waiting")]
+
+    assert virtually(story()) == [BASE_US + 9 * US]
