@@ -9,7 +9,7 @@ dir="${EVERBELL_RUN_DIR:-$PWD/.everbell-run}"
 unset EVERBELL_RUN_DIR # not a setting, so the node would reject it
 export PATH="$bin:$PATH"
 
-[ -e "$dir" ] || everbell init "$dir"
+[ -e "$dir/.first-job" ] || everbell init "$dir"
 cd "$dir"
 if [ ! -e .first-job ]; then
     # Commands write to the database, so a job can be created before the node starts.

@@ -275,7 +275,7 @@ def test_commands_reach_nothing_of_the_node_or_of_another_project(
     assert not machine.run("sh", "-c", f"ls -d /proc/{pid} || true")
     node.headers = admin
     assert node.call("GET", "/credentials")[1]["data"] == before
-    assert "commands of jobs run as" not in journal(machine)
+    assert "job commands run as" not in journal(machine)
     assert "not permitted" not in journal(machine)
 
 

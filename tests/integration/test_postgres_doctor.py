@@ -70,7 +70,7 @@ async def test_jobs_runs_and_nodes_are_looked_into(everbell, url):
     jobs = " ".join(text for _, what, text in said if what == "jobs")
     assert "1 more than a minute overdue: late" in jobs
     assert "1 without a run in the past or the future: never" in jobs
-    assert "1 on hold" in jobs
+    assert "1 on hold: never" in jobs
     assert any(what == "nodes" and "gone" in text for _, what, text in said)
 
 

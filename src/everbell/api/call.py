@@ -115,7 +115,9 @@ class Call:
         if until is None:
             if then is None:
                 return None
-            raise ValidationError.of(FieldProblem("/then", "needs `until`", hint="add `until`"))
+            raise ValidationError.of(
+                FieldProblem("/then", "requires `until`", hint="say when the hold ends")
+            )
         try:
             return End(self.time(until), then or "skip")
         except ValueError as error:

@@ -46,7 +46,10 @@ def _options(function: Any) -> Any:
 
 @click.group(cls=LazyGroup)
 def hold() -> None:
-    """Pause a job, a project or everything: no new runs start until the hold is released."""
+    """Pause a job, a project or everything: no new runs start until the hold is released.
+
+    Runs that have started continue, with their retries.
+    """
 
 
 @hold.command("all")

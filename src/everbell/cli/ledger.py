@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 @click.option(
     "--at",
     metavar="TIME",
-    help="The time in question, such as 02:00 or `2h ago` (default: the last run).",
+    help="The time in question, such as 02:00 or `2h ago` (default: the latest slot or run).",
 )
 def why(key: str, project: str | None, at: str | None) -> None:
     """Explain why a job ran at some time, or why it didn't."""

@@ -317,7 +317,7 @@ def _fill(loaded: Loaded, address: str) -> int:
 
 
 def _show_demo(home: Path, address: str, count: int) -> None:
-    say(f"{count} jobs are running on {address}; Ctrl-C stops and removes everything")
+    say(f"demo with {count} jobs on {address}; Ctrl-C stops and removes everything")
     if os.environ.get("EVERBELL_SERVER"):
         note("EVERBELL_SERVER is set: unset it in the other terminal")
     say("in another terminal:")

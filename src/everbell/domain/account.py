@@ -235,7 +235,7 @@ class Account:
             if self._gap is not None:
                 first, count = self._gap.first_us, self._gap.count
             self._gap = Finding(
-                kind=kind, first_us=first, last_us=slot, count=count + 1, detail="no row"
+                kind=kind, first_us=first, last_us=slot, count=count + 1, detail="no record"
             )
 
     def _by_hand(self, row: Run) -> bool:

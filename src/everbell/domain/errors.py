@@ -239,6 +239,12 @@ def no_such(kind: str, key: object) -> NotFoundError:
     return NotFoundError(f"no {kind} {key!r}", hint=f"`everbell {kind} list` shows them")
 
 
+def already_held(scope: str, target_id: int) -> ConflictError:
+    """Return the error for a second hold of the same scope."""
+    what = "everything" if scope == "all" else f"{scope} {target_id}"
+    return ConflictError(f"{what} is already on hold", hint="`everbell hold list` shows the hold")
+
+
 def job_name_taken(name: str) -> ConflictError:
     """Return the error for two jobs of a project with the same name."""
     message = f"the project already has a job named {name!r}"

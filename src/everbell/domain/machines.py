@@ -23,7 +23,7 @@ ALONE = "*"
 USER_LABEL = "user"
 """Label with the user that the node runs as."""
 COMMANDS_LABEL = "commands"
-"""Label with the user that commands of jobs run as, if it is a different one."""
+"""Label with the user that job commands run as, if it is a different one."""
 
 
 def labels_of(host: str, given: Iterable[str]) -> tuple[str, ...]:
@@ -48,7 +48,7 @@ def commands_user(labels: Collection[str]) -> str:
 
 
 def is_isolated(labels: Collection[str]) -> bool:
-    """Return whether the commands of jobs run as a different user than the node."""
+    """Return whether the job commands run as a different user than the node."""
     return bool(_value(COMMANDS_LABEL, labels))
 
 
@@ -56,9 +56,9 @@ def exposed_secrets(labels: Collection[str]) -> str:
     """Return why the commands of jobs can read the secrets of a node; "" = they can't."""
     user = commands_user(labels)
     if user == "root":
-        return "commands of jobs run as root: they can read and change everything on this machine"
+        return "job commands run as root: they can read and change everything on this machine"
     if user and user == _value(USER_LABEL, labels):
-        return f"commands of jobs run as {user}, like the node itself: they can read its secrets"
+        return f"job commands run as {user}, like the node itself: they can read its secrets"
     return ""
 
 

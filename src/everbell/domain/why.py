@@ -20,7 +20,7 @@ _REASONS = {
     "crash_limit": "its node died, like earlier nodes that ran it",
     "disabled": "the job was disabled",
     "fenced": "its node lost its lease",
-    "held": "on hold, and the release skipped missed runs",
+    "held": "missed runs were dropped when a hold was released",
     "job_deleted": "its job was deleted",
     "job_unreadable": "its node died, and the job's definition can no longer be read",
     "node_died": "its node died during the run, and `at_most_once` forbids another attempt",
@@ -93,7 +93,7 @@ class Summary(NamedTuple):
 def summarize(run: Run, definition: Definition) -> Summary:
     """Return what happened to a run and why, based on the definition that it ran with."""
     reason = reason_text(run)
-    slots = f" ({run.count} slots in one row)" if run.count > 1 else ""
+    slots = f" (one of {run.count} consecutive slots)" if run.count > 1 else ""
     if run.state == "missed":
         return Summary("missed", f": {reason}; {_misfire_text(definition)}{slots}")
     origin = _ORIGIN[run.trigger]
@@ -102,7 +102,7 @@ def summarize(run: Run, definition: Definition) -> Summary:
     because = f": {reason}" if reason and run.state != "succeeded" else ""
     if run.state in {*UNFINISHED, "skipped", "cancelled", "lost"}:
         return Summary(run.state, f"{origin}{because}{slots}")
-    attempts = f" in attempt {run.attempt}" if run.attempt > 1 else ""
+    attempts = f" on attempt {run.attempt}" if run.attempt > 1 else ""
     code = ""
     if run.state != "succeeded" and run.code is not None and str(run.code) not in reason:
         code = f" (code {run.code})"

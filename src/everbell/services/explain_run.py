@@ -158,8 +158,9 @@ class _Explainer:
 
     def _around(self, at_us: int) -> tuple[int | None, int | None, int | None]:
         """Return the slot at an instant, if there is one, the last before and the first after."""
-        exact = self._slot_after(at_us - 1)
-        slot_us = exact if exact is not None and exact < at_us + SLACK_US else None
+        # Times are shown in whole seconds, so `14s ago` also means a slot earlier in that second.
+        near = (self._slot_after(at_us - 1), self._slot_after(at_us - at_us % US - 1))
+        slot_us = next((it for it in near if it is not None and it < at_us + SLACK_US), None)
         if slot_us is not None:
             at_us = slot_us
         return slot_us, self.slot_before(at_us), self._slot_after(at_us)
@@ -304,11 +305,8 @@ class _Explainer:
 
 def _policies(it: Definition) -> str:
     text = it.schedule if it.override is None else it.override
-    schedule = "no schedule" if text is None else f"schedule `{text}`"
     kind = " (override)" if it.override is not None else ""
-    window = duration_text(it.misfire.window_s)
+    schedule = "no schedule" if text is None else f"schedule `{text}`{kind} in {it.timezone}"
+    window = "" if it.misfire.policy == "skip" else f" within {duration_text(it.misfire.window_s)}"
     most = f" (at most {it.max_running})" if it.max_running > 1 else ""
-    return (
-        f"{schedule}{kind} in {it.timezone}, overlap {it.overlap}{most},"
-        f" misfire {it.misfire.policy} within {window}"
-    )
+    return f"{schedule}, overlap {it.overlap}{most}, misfire {it.misfire.policy}{window}"

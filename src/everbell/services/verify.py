@@ -14,6 +14,7 @@ from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
 from everbell.domain.why import blocked_text, no_node_text
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.services.context import Actor, Services
+from everbell.services.machines import without_machine
 
 SETTLE_US = 5 * US
 """Slots in the last seconds are not checked: their runs may not be stored yet."""
@@ -200,6 +201,7 @@ class _JobCheck:
         self._clock = services.clock
         self._first_us, self._to_us, self._history_us = times
         self._first_slot_us: int | None = None
+        self._no_node = cluster.no_node
         self.work_left = work_left
         self.ended_us = self._to_us
         self.slots = 0
@@ -212,6 +214,10 @@ class _JobCheck:
         at_us = self._first_us
         if not versions or at_us >= self._to_us:
             return
+        no_machine = await without_machine(
+            self._store, [self._job.definition], self._cluster.now_us
+        )
+        self._no_node = self._no_node or no_machine.get(self._job.name, "")
         account = Account(
             self._job,
             versions,
@@ -269,7 +275,7 @@ class _JobCheck:
             if one.kind == "gap" and self._first_us <= oldest_us:
                 why = DELETED if one.first_us == self._first_slot_us else why
             elif one.kind == "undecided":
-                why = self._cluster.blocked(self._job) or self._cluster.no_node
+                why = self._cluster.blocked(self._job) or self._no_node
                 if not why and one.first_us > self._cluster.now_us - LATE_US:
                     why = "a node is about to start it"
             self.findings.append(replace(one, why=why))
@@ -282,7 +288,7 @@ class _JobCheck:
         if run.state in FINAL or since > now_us - LATE_US or alive:
             return None
         definition = self._job.definition
-        why = self._cluster.no_node
+        why = self._no_node
         if not why and not active:
             why = self._cluster.blocked(self._job)
             if not why and (definition.overlap != "allow" or definition.limits):
@@ -292,7 +298,7 @@ class _JobCheck:
             first_us=run.key.slot_us,
             last_us=run.key.slot_us,
             run=run.id,
-            detail=f"{run.state} since {(now_us - since) // US} s",
+            detail=f"{run.state} for {(now_us - since) // US} s",
             why=why,
         )
 

@@ -63,9 +63,10 @@ async def test_what_happened_to_slots(world):
     assert got["hint"].endswith("everbell job edit m --overlap queue")
     assert f"run {job_id}-{first} was active at that time (failed later)" in got["facts"]
     got = await asked(world, job_id, "2026-02-02T02:50:00Z")
-    assert "19 slots in one row" in got["verdict"]
+    assert "one of 19 consecutive slots" in got["verdict"]
     assert "misfire policy `latest` runs only the latest one, within 7d" in got["verdict"]
     assert any("schedule `@every 1m` in Asia/Tokyo" in fact for fact in got["facts"])
+    assert (await asked(world, job_id, "2026-02-02T02:50:00.6Z"))["at"] == "2026-02-02T02:50:00Z"
     got = await asked(world, job_id, "2026-02-02T02:50:30Z")
     assert (got["slot"], got["verdict"]) == (None, "no run was scheduled at that time")
     assert got["before"]["at"] == "2026-02-02T02:50:00Z"

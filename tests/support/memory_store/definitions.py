@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from everbell.domain.audit import AuditEntry
 from everbell.domain.decision import Release, UndecidedSlots
 from everbell.domain.errors import (
-    ConflictError,
+    already_held,
     credential_changed,
     credential_taken,
     job_changed,
@@ -307,8 +307,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         data = self._data
         for other in data.holds.values():
             if (hold.scope, hold.target_id) == (other.scope, other.target_id):
-                message = f"this is already held ({hold.scope})"
-                raise ConflictError(message, hint="release it first, or leave it")
+                raise already_held(hold.scope, hold.target_id)
         added = replace(hold, id=data.new_id("hold"))
         data.holds[added.id] = added
         data.own_changes += 1

@@ -149,7 +149,7 @@ def test_a_run_that_takes_much_longer_than_usual(ready):
 
 def test_a_hold_is_reported(ready):
     assert ready("hold", "all", "--reason", "moving") == 0
-    assert any("moving" in text for _, what, text in findings(ready) if what == "jobs")
+    assert any("everything (moving)" in text for _, what, text in findings(ready) if what == "jobs")
 
 
 def test_scripts_without_their_interpreter(ready):

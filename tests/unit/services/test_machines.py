@@ -12,6 +12,7 @@ from everbell.services import jobs, runs
 from everbell.services.context import LOCAL
 from everbell.services.explain_run import why
 from everbell.services.machines import update_copies
+from everbell.services.verify import VerifyRequest, verify
 from everbell.shapes.job import Draft
 from support.contracts.making import node
 
@@ -164,3 +165,13 @@ async def test_why_says_that_no_machine_has_the_label(services):
     now, policies = (await why(services, job)).facts
     assert now == "now: no running node has the label `role=mail`"
     assert policies.startswith("schedule `@every 1m`")
+
+
+async def test_verify_explains_the_slots_of_a_job_without_a_machine(services):
+    await made(services, run_on="role=mail")
+    await services.clock.sleep(600)
+    await join(services, "web1")
+    verified = await verify(services, LOCAL, VerifyRequest())
+    assert verified.unexplained == 0
+    [found] = verified.findings
+    assert found.finding.why == "no running node has the label `role=mail`"

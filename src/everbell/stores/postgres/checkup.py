@@ -57,7 +57,12 @@ _EARLIER = (
 )
 _AHEAD = _EARLIER.format(NEVER_RAN)
 _EARLY = _EARLIER.format("r.trigger_id = '' AND r.started_us < r.slot_us")
-_HOLDS = "SELECT scope || ' ' || reason FROM holds WHERE $1 > 0 ORDER BY id"
+_HOLDS = (
+    "SELECT CASE scope WHEN 'job' THEN (SELECT name FROM definitions WHERE job_id = target_id)"
+    " WHEN 'project' THEN 'project ' || (SELECT name FROM projects WHERE id = target_id)"
+    " ELSE 'everything' END || coalesce(' (' || nullif(reason, '') || ')', '')"
+    " FROM holds WHERE $1 > 0 ORDER BY id"
+)
 _WITHOUT_EXEC = (
     "SELECT CASE c.name WHEN '' THEN c.api_key ELSE c.name END FROM credentials c"
     " WHERE c.project_id IS NOT NULL AND NOT c.archived AND coalesce(c.expires_us > $1, true)"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncpg
 
-from everbell.domain.errors import ConflictError, no_such
+from everbell.domain.errors import already_held, no_such
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.stores import rows
 from everbell.stores.postgres import locks
@@ -43,8 +43,7 @@ async def add_hold(sql: Sql, hold: Hold) -> Hold:
             hold.then,
         )
     except asyncpg.UniqueViolationError as error:
-        message = f"this is already held ({hold.scope} {hold.target_id or ''})".replace(" )", ")")
-        raise ConflictError(message, hint="release it first, or leave it") from error
+        raise already_held(hold.scope, hold.target_id) from error
     if hold.scope == "all":
         await locks.stop_claims(sql)
     else:

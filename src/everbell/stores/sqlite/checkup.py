@@ -66,12 +66,18 @@ def examine(sql: apsw.Cursor, now_us: int) -> Checkup:
         overdue=_names(sql, _OVERDUE, now_us - OVERDUE_US),
         ahead=_names(sql, _AHEAD, now_us + AHEAD_US),
         early=_names(sql, _EARLY, now_us + AHEAD_US),
-        holds=_names(sql, "SELECT scope || ' ' || reason FROM holds WHERE ?1 ORDER BY id", 1),
+        holds=_names(sql, _HOLDS, 1),
         without_exec=_names(sql, _WITHOUT_EXEC, now_us),
         interpreters=tuple(str(row[0]) for row in sql.execute(_INTERPRETERS)),
     )
 
 
+_HOLDS = (
+    "SELECT CASE scope WHEN 'job' THEN (SELECT name FROM jobs WHERE id = target_id)"
+    " WHEN 'project' THEN 'project ' || (SELECT name FROM projects WHERE id = target_id)"
+    " ELSE 'everything' END || coalesce(' (' || nullif(reason, '') || ')', '')"
+    " FROM holds WHERE ?1 ORDER BY id"
+)
 _FAILING = (
     "SELECT name || CASE failures WHEN 1 THEN '' ELSE ' (' || failures || ' in a row)' END"
     " FROM jobs WHERE enabled = 1 AND failures > 0 AND parked = '' AND ?1"

@@ -9,8 +9,8 @@ import apsw
 
 from everbell.domain.decision import UndecidedSlots
 from everbell.domain.errors import (
-    ConflictError,
     NotFoundError,
+    already_held,
     job_changed,
     job_name_taken,
     no_such,
@@ -264,8 +264,7 @@ def add_hold(sql: apsw.Cursor, hold: Hold) -> Hold:
             ),
         ).fetchone()
     except apsw.ConstraintError as error:
-        message = f"this is already held ({hold.scope} {hold.target_id or ''})".replace(" )", ")")
-        raise ConflictError(message, hint="release it first, or leave it") from error
+        raise already_held(hold.scope, hold.target_id) from error
     _count_holds(sql, hold)
     return rows.hold(row)
 
