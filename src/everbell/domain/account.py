@@ -13,6 +13,7 @@ from typing import Literal, NamedTuple
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job, JobVersion, Record, compile_schedule
+from everbell.domain.rewind import AHEAD_US
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
 
@@ -248,8 +249,11 @@ class Account:
         """Explain a slot of an earlier version that ran while the clock was ahead.
 
         The store refuses claims of a version that was replaced. So if a claim seems to be later
-        than that, the clock was set back after it.
+        than that, the clock was set back after it. A correction of the clock hides that order, but
+        it leaves a start before the slot.
         """
+        if row.started_us is not None and row.started_us < row.key.slot_us - AHEAD_US:
+            return "it ran before the clock was set back"
         since = [one.since_us for one in self._versions.values() if one.version > row.version]
         if (
             row.claimed_us is None

@@ -96,12 +96,13 @@ def _account(job: Job, history: History, rows: list[Run]) -> Iterator[Violation]
     found = [*account.page(account.slots(-ALL, ALL, ALL), ordered), *account.end()]
     assert not account.in_range
     assert not account.unreadable
-    moves = [(one.since_us, one.was_us) for one in history.moves if one.job_id == job.id]
+    moved = [one for one in history.moves if one.job_id == job.id]
+    moves = [(one.since_us, one.was_us) for one in moved]
     for it in found:
         # A slot that ran before its clock was set back, with a version that now seems to have
         # ended.
         before = any(low < it.first_us <= high for low, high in (*moves, *twice))
-        created = {job.created_us, *(high for _, high in moves)}
+        created = {job.created_us, *(one.created_us for one in moved)}
         if it.kind == "no_slot" and before and _had_slot(job, versions, created, it.first_us):
             continue
         what = it.run or f"job {job.id}"

@@ -91,12 +91,14 @@ class Changed(msgspec.Struct, frozen=True, kw_only=True):
 class Moved(msgspec.Struct, frozen=True, kw_only=True):
     """A version of a job began at ``was_us``; after the clock was set back, it is ``since_us``.
 
-    It is no longer known which version a slot in between had.
+    It is no longer known which version a slot in between had. ``created_us``: the job's creation
+    until then, from which its intervals were counted.
     """
 
     job_id: int
     since_us: int
     was_us: int
+    created_us: int
 
 
 class Released(msgspec.Struct, frozen=True, kw_only=True):

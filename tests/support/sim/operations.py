@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from everbell.domain.errors import ConflictError, NotFoundError
+from everbell.domain.errors import ConflictError, LimitError, NotFoundError
 from everbell.domain.job import (
     US,
     CommandAction,
@@ -77,7 +77,7 @@ class Operator:
         ]  # fmt: skip
         try:
             await self._chance.choice(deeds)()
-        except (NotFoundError, ConflictError):
+        except (NotFoundError, ConflictError, LimitError):
             return
 
     async def drain(self, name: str) -> bool:

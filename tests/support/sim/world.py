@@ -106,11 +106,17 @@ class Shared:
         """Move jobs back, and record which of their versions begin earlier now."""
         jobs = [it.job_id for it in rewinds]
         before = {job_id: await self.store.job_versions(job_id) for job_id in jobs}
+        created = {job.id: job.created_us for job in await self.store.get_jobs(jobs)}
         count: int = await self.store.rewind(rewinds, now_us, silent)
         for job_id, versions in before.items():
             after = await self.store.job_versions(job_id)
             self.moves += [
-                Moved(job_id=job_id, since_us=new.since_us, was_us=old.since_us)
+                Moved(
+                    job_id=job_id,
+                    since_us=new.since_us,
+                    was_us=old.since_us,
+                    created_us=created[job_id],
+                )
                 for old, new in zip(versions, after, strict=False)
                 if new.since_us < old.since_us
             ]

@@ -174,3 +174,13 @@ def test_a_version_that_cannot_be_read_is_named():
     slots = account.slots(T0, T0 + MIN, 10)
     assert slots.must == {}
     assert account.unreadable == {1}
+
+
+def test_a_run_whose_times_were_corrected_with_those_of_its_versions_is_explained():
+    """The job ran and lost its schedule while the clock was ahead; then all times moved back."""
+    versions = (version(), version(2, schedule=None))
+    corrected = replace(FULL[4], claimed_us=T0, started_us=T0, finished_us=T0)
+    [found] = findings([corrected], *versions)
+    assert (found.kind, found.why) == ("no_slot", "it ran before the clock was set back")
+    on_time = replace(corrected, started_us=corrected.key.slot_us)
+    assert [one.why for one in findings([on_time], *versions)] == [""]
