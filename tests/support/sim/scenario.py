@@ -341,6 +341,10 @@ class _Simulation:
         await self.operator.resolve_all()
         await asyncio.sleep(15)
         await self.operator.unschedule_all()
+        for run in await self._open():
+            # A replacement keeps the time that its user chose, even if the clock was days ahead.
+            if run.key.trigger_id.startswith("i") and run.due_us > self.clock.now_us() + 600 * US:
+                await self.store.request_cancel(run.key, self.clock.now_us())
         for life in self.cluster.lives.values():
             life.executor.brisk = True
         for _ in range(QUIET_ROUNDS):
