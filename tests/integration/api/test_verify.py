@@ -128,7 +128,7 @@ async def test_a_run_that_is_long_overdue_is_found(world):
     world.clock.us += 5 * MINUTE
     got = await verified(world)
     assert [one["kind"] for one in got["findings"]] == ["not_final"]
-    assert (got["unexplained"], "queued since" in got["findings"][0]["detail"]) == (1, True)
+    assert (got["unexplained"], "queued for 300 s" in got["findings"][0]["detail"]) == (1, True)
 
 
 async def test_what_is_no_longer_kept_is_not_missed(world):
