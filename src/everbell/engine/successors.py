@@ -30,6 +30,7 @@ class Successors:
         self._store = store
         self._alerts: dict[int, list[Job]] = {}
         self._read_again_s = -math.inf
+        self._read_ended: asyncio.Event | None = None
 
     def may_follow(self, job: Job, state: State) -> bool:
         """Return whether something may follow: for most successful runs, only this is computed."""
@@ -79,13 +80,25 @@ class Successors:
         """Return the alerts of a project, from the cache if the run succeeded."""
         if state in FAILED:
             return await read_alerts(self._store, (project_id,))
-        if self._clock.monotonic() >= self._read_again_s:
-            self._read_again_s = self._clock.monotonic() + CACHED_S
-            alerts: dict[int, list[Job]] = {}
-            for alert in await read_alerts(self._store, None):
-                alerts.setdefault(alert.project_id, []).append(alert)
-            self._alerts = alerts
+        await self.refresh()
         return self._alerts.get(project_id, [])
+
+    async def refresh(self) -> None:
+        """Read the alerts if the cache has expired; callers share one read. Raises StoreError."""
+        while self._clock.monotonic() >= self._read_again_s:
+            if self._read_ended is not None:
+                await self._read_ended.wait()
+                continue
+            self._read_ended = ended = asyncio.Event()
+            try:
+                found = await read_alerts(self._store, None)
+            finally:
+                self._read_ended = None
+                ended.set()
+            self._alerts = {}
+            for alert in found:
+                self._alerts.setdefault(alert.project_id, []).append(alert)
+            self._read_again_s = self._clock.monotonic() + CACHED_S
 
     async def report_missed(self, decisions: Iterable[Decision]) -> None:
         """Queue messages about slots that are about to be stored as missed. Raises StoreError.

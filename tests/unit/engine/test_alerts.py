@@ -17,6 +17,7 @@ from everbell.domain.alerts import (
     reports,
     scope_of,
 )
+from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction, OnFailure
 from everbell.domain.settle import Settlement
 from everbell.ports.alerts import close_period, enqueue, messages, read_alerts
@@ -27,7 +28,7 @@ from everbell.services.context import LOCAL
 from everbell.services.explain_run import why_run
 from everbell.shapes.job import Draft
 from support.engine_bench import passes
-from support.small_cluster import DONE, FAILED, story
+from support.small_cluster import BASE_US, DONE, FAILED, story
 
 PERIOD_S = 60
 
@@ -404,5 +405,31 @@ def test_a_run_that_waits_for_its_retry_shows_the_last_error():
         [run] = await small.rows(alert)
         assert "wrong password" in await why_run(small.services, run, alert)
         assert await unsent(small.store) == [("ops", "wrong password")]
+
+    story(tell)
+
+
+@pytest.mark.parametrize("outages", [0, 1])
+def test_all_runs_that_end_while_the_alerts_are_read_are_reported(outages):
+    async def tell(small):
+        made = []
+        for number in range(3):
+            small.script[f"a{number}", "work"] = [(20, FAILED), (20, DONE)]
+            made.append(await small.job(f"a{number}", schedule="@every 100s", anchor_us=BASE_US))
+        await passes(205)
+        alert = await make_alert(small)
+        errors = [StoreUnavailable("away")] * outages
+
+        async def slowly(where, *args):
+            if where.notifies:
+                await passes(1)
+                if errors:
+                    raise errors.pop()
+            return await small.store.list_jobs(where, *args)
+
+        small.cluster.lives[0].engine.dependencies.store.list_jobs = slowly
+        await passes(30)
+        found = [it for run in await small.rows(alert) for it in await events(small, run)]
+        assert set(found) == {(job.name, "recovered") for job in made}
 
     story(tell)
