@@ -21,7 +21,7 @@ from everbell.domain.errors import (
     ValidationError,
     invalid_fields_text,
 )
-from everbell.domain.job import Definition, Job, compile_schedule, settle_override
+from everbell.domain.job import Definition, Job, NotifyAction, compile_schedule, settle_override
 from everbell.domain.job_rules import schedule_field, schedule_problem
 from everbell.domain.masking import unmasked
 from everbell.domain.planner import mark_undecided
@@ -104,6 +104,7 @@ async def create(
         mine = [it for it, one in zip(drafts, new, strict=True) if one.project_id == owner]
         if any(draft.definition.then for draft in mine):
             await refuse_cycles(services, owner, mine)
+        await quotas.check_alerts(services, owner, [draft.definition for draft in mine])
         pairs = [(draft, None) for draft in mine]
         await require_followers(services, actor, owner, pairs)
         await refuse_unknown(services, owner, pairs)
@@ -206,6 +207,8 @@ async def change(
     draft = await services.offload.run(edit, job)
     if draft.definition.then:
         await refuse_cycles(services, job.project_id, [draft], job.id)
+    if not isinstance(job.definition.action, NotifyAction):
+        await quotas.check_alerts(services, job.project_id, [draft.definition])
     await require_followers(services, actor, job.project_id, [(draft, job.definition)])
     await refuse_unknown(services, job.project_id, [(draft, job.definition)])
     changed = await _swap(services, request, job, apply)

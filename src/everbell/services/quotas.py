@@ -1,4 +1,4 @@
-"""Limits the number of jobs per project, and the amount of job data that it stores per day."""
+"""Limits the number of jobs and alerts per project, and the job data that it stores per day."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from everbell.domain.errors import LimitError, too_many_jobs
-from everbell.domain.job import Definition
+from everbell.domain.job import Definition, NotifyAction
 from everbell.domain.stored import encode
 from everbell.domain.times import duration_text
 from everbell.ports.store import JobFilter, NewJob, Page
@@ -17,6 +17,8 @@ CHEAP_COUNT = 10_000
 NEAR = 0.9
 RECOUNT_S = 10.0
 """How long the number of jobs of a project is cached, in seconds."""
+ALERTS_MAX = 1000
+"""Alerts of one project. Nodes read all alerts regularly, and ending runs wait for that."""
 
 MIB = 1_048_576
 PACE_BYTES = 4 * MIB
@@ -47,6 +49,18 @@ async def check_count(services: Services, new: Sequence[NewJob]) -> int | None:
         exact = exact or known + count > NEAR * most
         services.counts[project_id] = (counted_s, known + count)
     return most if exact else None
+
+
+async def check_alerts(services: Services, project_id: int, new: Sequence[Definition]) -> None:
+    """Raise LimitError if a project would have too many alerts with these new definitions."""
+    if adding := sum(isinstance(one.action, NotifyAction) for one in new):
+        where = JobFilter(project_ids=(project_id,), notifies=True)
+        _, known = await services.store.list_jobs(where, Page(limit=1))
+        if known + adding > ALERTS_MAX:
+            raise LimitError(
+                f"a project would have more than {ALERTS_MAX} alerts",
+                hint="delete some; one alert can cover many jobs, by name or by tag",
+            )
 
 
 def check_bytes(services: Services, actor: Actor) -> None:

@@ -17,12 +17,12 @@ from everbell.domain.alerts import (
     reports,
     scope_of,
 )
-from everbell.domain.errors import StoreUnavailable
+from everbell.domain.errors import LimitError, StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction, OnFailure
 from everbell.domain.settle import Settlement
 from everbell.ports.alerts import close_period, enqueue, messages, read_alerts
 from everbell.ports.store import JobFilter, Page
-from everbell.services import jobs, projects
+from everbell.services import jobs, projects, quotas
 from everbell.services.alerts import report_runs, starts_on_time, sync_configured_alert, unsent
 from everbell.services.context import LOCAL
 from everbell.services.explain_run import why_run
@@ -386,7 +386,7 @@ def test_the_name_of_a_job_on_each_machine_selects_its_copies():
 def test_many_alerts_of_one_project_do_not_hide_those_of_another():
     async def tell(small):
         action = NotifyAction(to=("a@example.com",))
-        drafts = [Draft(definition=Definition(name=f"a{n}", action=action)) for n in range(1000)]
+        drafts = [Draft(definition=Definition(name=f"a{n}", action=action)) for n in range(999)]
         await make_alert(small)
         await jobs.create(small.services, LOCAL, drafts)
         await projects.create(small.services, LOCAL, "other", "")
@@ -432,4 +432,22 @@ def test_all_runs_that_end_while_the_alerts_are_read_are_reported(outages):
         found = [it for run in await small.rows(alert) for it in await events(small, run)]
         assert set(found) == {(job.name, "recovered") for job in made}
 
+    story(tell)
+
+
+def test_the_alerts_of_a_project_are_limited_because_every_node_reads_them(monkeypatch):
+    async def tell(small):
+        other = await projects.create(small.services, LOCAL, "other")
+        first, job = await make_alert(small, "first"), await small.job("a")
+        action = first.definition.action
+        drafts = [Draft(definition=Definition(name=name, action=action)) for name in "bc"]
+        with pytest.raises(LimitError, match="more than 2 alerts"):
+            await jobs.create(small.services, LOCAL, drafts)
+        await make_alert(small, "second")
+        with pytest.raises(LimitError, match="more than 2 alerts"):
+            await jobs.change(small.services, LOCAL, job.id, lambda _: drafts[0])
+        await jobs.change(small.services, LOCAL, first.id, lambda _: drafts[0])
+        await make_alert(small, "third", project=other.id)
+
+    monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
     story(tell)
