@@ -58,7 +58,7 @@ def timeout_of(definition: Definition, defaults: Defaults) -> float:
         return definition.timeout_s
     if isinstance(action, NotifyAction):
         return MESSAGE_TIMEOUT_S
-    is_short = isinstance(action, HttpAction | QueueAction)
+    is_short = isinstance(action, (HttpAction, QueueAction))
     return defaults.http_timeout_s if is_short else defaults.process_timeout_s or NO_LIMIT_S
 
 

@@ -1,4 +1,4 @@
-"""Runs one attempt: fills in secrets, runs the check, and calls the executor."""
+"""Runs one attempt: fills in secrets, runs the check, calls the executor, settles the outcome."""
 
 from __future__ import annotations
 
@@ -15,7 +15,15 @@ from everbell.domain.records import Project
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import with_input
 from everbell.domain.secrets import derive_webhook_secret
-from everbell.domain.settle import CHECK_TIMEOUT_S, Defaults, read_check, timeout_of, wants_check
+from everbell.domain.settle import (
+    CHECK_TIMEOUT_S,
+    Defaults,
+    Settlement,
+    read_check,
+    settle,
+    timeout_of,
+    wants_check,
+)
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
 from everbell.engine.finisher import Finisher
@@ -180,6 +188,20 @@ class AttemptRunner:
             self._observer.called(work.action, outcome)
         return outcome
 
+    def settle(
+        self, attempt: Attempt, outcome: Outcome, job: Job | None, now_us: int
+    ) -> Settlement:
+        """Decide whether the run ends with this outcome, or gets another attempt."""
+        if attempt.stop_reason == "node_stopped" and outcome.state == "cancelled":
+            # The node is stopping: another one repeats the run, if the job allows that.
+            may_repeat = job is not None and job.definition.delivery == "at_least_once"
+            return Settlement(state="cancelled", next_due_us=now_us if may_repeat else None)
+        if job is None:
+            return Settlement(state=outcome.state)
+        settlement = settle(attempt.run, outcome, job.definition, self._defaults, now_us)
+        # A cancelled run isn't retried, whatever its outcome was.
+        return replace(settlement, next_due_us=None) if attempt.cancel.is_set() else settlement
+
     def stop_overrun(self, attempt: Attempt) -> None:
         """Abandon the executor of a run that is still running long after its timeout.
 
@@ -194,9 +216,7 @@ class AttemptRunner:
         """Pass new output to the finisher."""
         if not attempt.sink.total_bytes:
             return
-        pieces = attempt.sink.drain()
-        if last:
-            pieces += attempt.sink.finish()
+        pieces = attempt.sink.finish() if last else attempt.sink.drain()
         if not pieces:
             return
         now_us = self._clock.now_us()

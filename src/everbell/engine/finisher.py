@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -65,7 +66,7 @@ class Finisher(Service):
         self._locked_pause_s = LOCKED_S
         self._retry_locked_at_s = 0.0
         # How many results and chunks of output were accepted, and stored, since the start.
-        self._accepted = (0, 0)
+        self._accepted_ends = self._accepted_chunks = 0
         self._stored = (0, 0)
         self._waiters: deque[tuple[tuple[int, int], asyncio.Future[None]]] = deque()
 
@@ -82,13 +83,13 @@ class Finisher(Service):
     def output(self, chunks: list[OutputChunk]) -> None:
         """Store output soon."""
         self._chunks.extend(chunks)
-        self._accepted = (self._accepted[0], self._accepted[1] + len(chunks))
+        self._accepted_chunks += len(chunks)
         self.wake()
 
     def finish(self, finish: Finish, on_stored: Callable[[Finished], None]) -> None:
         """Store the result of an attempt soon, then pass the database's reply to ``on_stored``."""
         self._ends.append(_End(finish, on_stored))
-        self._accepted = (self._accepted[0] + 1, self._accepted[1])
+        self._accepted_ends += 1
         self.wake()
 
     def unstored_jobs(self) -> set[int]:
@@ -97,9 +98,10 @@ class Finisher(Service):
 
     async def flush(self) -> None:
         """Wait until everything accepted so far is stored, except results of locked runs."""
-        if self._stored != self._accepted:
+        accepted = (self._accepted_ends, self._accepted_chunks)
+        if self._stored != accepted:
             waiter = asyncio.get_running_loop().create_future()
-            self._waiters.append((self._accepted, waiter))
+            self._waiters.append((accepted, waiter))
             await waiter
 
     async def drain(self) -> None:
@@ -146,7 +148,7 @@ class Finisher(Service):
 
     async def _store_ends(self, queue: deque[_End], count: int) -> None:
         """Store the first results of a queue; those of locked runs move to a separate queue."""
-        batch = [queue[index] for index in range(min(count, BATCH_MAX))]
+        batch = list(islice(queue, min(count, BATCH_MAX)))
         now_us = self.clock.now_us()
         answers = await self._store.finish(
             [_clamp_times(it.finish, now_us) for it in batch], now_us

@@ -8,6 +8,7 @@ import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Container, Iterable
 from itertools import takewhile
+from operator import attrgetter
 from typing import Literal
 
 from everbell.domain.job import US
@@ -26,26 +27,23 @@ STUCK_US = 1_000_000
 LONG_US = 5_000_000
 WORKERS_PER_PREFETCH = 4
 """One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
+_OLDEST = attrgetter("run.key.slot_us", "run.key.job_id")
+"""The order of runs that are due at the same time."""
 
 Phase = Literal["waiting", "ready", "running", "ending", "returning", "gone"]
 """``waiting`` until it is due; ``ready`` until a worker is free; ``running``; ``ending`` until its
 result is stored; ``returning`` until it is back in the database's queue; ``gone`` from the table.
 """
 
-_Entry = tuple[int, int, int, int, int, RunKey]
-"""Due time, slot, job, token, when the claim was added (monotonic), and the key.
-
-The numbers decide the order: thousands of runs are due at once, and comparing keys is slow.
-"""
-
 
 class LocalRun:
-    """A claimed run on this node. ``lane`` is set once it is ready."""
+    """A claimed run on this node, since ``added_us`` (monotonic). It gets a ``lane`` when ready."""
 
-    __slots__ = ("lane", "phase", "run")
+    __slots__ = ("added_us", "lane", "phase", "run")
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, added_us: int = 0) -> None:
         self.run = run
+        self.added_us = added_us
         self.phase: Phase = "waiting"
         self.lane: Lane
 
@@ -133,8 +131,11 @@ class InFlight:
         self.running: dict[RunKey, Attempt] = {}
         self.ready = WorkerQueue(capacity)
         self._polled = Moment(0, 0)
-        self._heap: list[_Entry] = []
-        self._unverified: list[_Entry] = []
+        # Runs by their due time, and a heap of these times: thousands of runs can have the same.
+        # Runs that were dropped or replaced stay in these lists, and are ignored.
+        self._waiting: dict[int, list[LocalRun]] = {}
+        self._due_times: list[int] = []
+        self._unverified: list[LocalRun] = []
         self._timer: asyncio.TimerHandle | None = None
 
     def get(self, key: RunKey) -> LocalRun | None:
@@ -163,7 +164,7 @@ class InFlight:
 
     def add(self, runs: Iterable[Run]) -> None:
         """Add claimed runs. Those that are due start during this call."""
-        since_us = int(self._clock.monotonic() * US)
+        added_us = int(self._clock.monotonic() * US)
         for run in runs:
             key = run.key
             known = self._runs.get(key)
@@ -171,26 +172,30 @@ class InFlight:
                 if known.phase in {"ready", "running"} and run.token <= known.run.token:
                     continue
                 self.move(known, "gone")
-            self._runs[key] = LocalRun(run)
+            local = self._runs[key] = LocalRun(run, added_us)
             self._counts["waiting"] += 1
-            entry = (run.due_us, key.slot_us, key.job_id, run.token, since_us, key)
-            heapq.heappush(self._heap, entry)
+            self._wait_until_due(local)
         self.start_due()
+
+    def _wait_until_due(self, local: LocalRun) -> None:
+        due_us = local.run.due_us
+        if due_us not in self._waiting:
+            self._waiting[due_us] = []
+            heapq.heappush(self._due_times, due_us)
+        self._waiting[due_us].append(local)
 
     def start_due(self) -> None:
         """Pass due runs to ``on_due``, and set the timer for the next run."""
         now = Moment(self._clock.now_us(), int(self._clock.monotonic() * US))
         due: list[LocalRun] = []
-        while self._heap and self._heap[0][0] <= now.wall_us:
-            entry = heapq.heappop(self._heap)
-            _, _, _, token, since_us, key = entry
-            local = self._runs.get(key)
-            if local is None or local.phase != "waiting" or local.run.token != token:
-                continue
-            if is_claim_certain(local.run, since_us, self._polled, now):
-                due.append(local)
-            else:
-                self._unverified.append(entry)
+        while self._due_times and self._due_times[0] <= now.wall_us:
+            for local in sorted(self._waiting.pop(heapq.heappop(self._due_times)), key=_OLDEST):
+                if local.phase != "waiting":
+                    continue
+                if is_claim_certain(local.run, local.added_us, self._polled, now):
+                    due.append(local)
+                else:
+                    self._unverified.append(local)
         self._set_timer(now.wall_us)
         if self._unverified:
             self._on_unverified()
@@ -198,17 +203,19 @@ class InFlight:
             self._on_due(due)
 
     def _set_timer(self, now_us: int) -> None:
-        while self._heap:
-            first = self._runs.get(self._heap[0][5])
-            if first is not None and first.phase == "waiting":
+        while self._due_times:
+            first = self._waiting[self._due_times[0]]
+            if first[-1].phase == "waiting":
                 break
-            heapq.heappop(self._heap)
+            first.pop()
+            if not first:
+                del self._waiting[heapq.heappop(self._due_times)]
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._heap:
+        if self._due_times:
             # Whole milliseconds, rounded up: event loops round down, and would fire too early.
-            wait_ms = max(-(-(self._heap[0][0] - now_us) // 1000), 1)
+            wait_ms = max(-(-(self._due_times[0] - now_us) // 1000), 1)
             delay_s = min(wait_ms / 1000, RECHECK_S)
             self._timer = asyncio.get_running_loop().call_later(delay_s, self.start_due)
 
@@ -216,8 +223,8 @@ class InFlight:
         """Note that all changes before ``polled`` have been applied here."""
         self._polled = polled
         if self._unverified:
-            for entry in self._unverified:
-                heapq.heappush(self._heap, entry)
+            for local in self._unverified:
+                self._wait_until_due(local)
             self._unverified = []
             self.start_due()
 

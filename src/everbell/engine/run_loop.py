@@ -25,7 +25,6 @@ from everbell.domain.errors import StoreError, StoreUnknownOutcome
 from everbell.domain.job import US, ExternalAction, Job
 from everbell.domain.planner import Plan, PlannerOptions, plan, quarantine
 from everbell.domain.run import PLANNED, NewRun, Outcome, Run, RunKey
-from everbell.domain.settle import Settlement, settle
 from everbell.domain.sharing import Capacity
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.catalog import Catalog
@@ -56,8 +55,9 @@ EARLY_OFFER_US = US // 2
 """Clocks differ, so an offered run may be claimed this long before its time by the local clock."""
 BLOCKED_S = 0.05
 """Shortest pause while due slots can't be decided."""
-CALLBACKS_PER_TURN = 16
-"""Callbacks per turn of the event loop, so that a burst reuses connections as responses arrive."""
+CALLBACKS_AT_ONCE = 50
+TURNS_PER_CALLBACK = 4
+"""Callbacks start in groups, this many turns of the event loop apart, to reuse connections."""
 NEVER_US = 1 << 62
 NO_SLOTS = Share(shards=(), behind_us=1 << 60)
 """The share of a node that decides no slots."""
@@ -89,7 +89,6 @@ class RunLoop(Service):
         self._observer = dependencies.observer
         self._notifier = notifier
         self._events = events
-        self._defaults = job_defaults(settings)
         self.catalog = Catalog(store)
         self.loads = Loads(clock)
         self.successors = Successors(clock, store)
@@ -97,7 +96,7 @@ class RunLoop(Service):
         self.attempts = AttemptRunner(
             clock,
             dependencies=dependencies,
-            defaults=self._defaults,
+            defaults=job_defaults(settings),
             catalog=self.catalog,
             finisher=self.finisher,
             events=events,
@@ -128,7 +127,7 @@ class RunLoop(Service):
         self.claims = Claims(*parts, events=events, on_returned=notifier.notify)
         self._share: Share | None = None
         self._can_start = True
-        self._starts_left = CALLBACKS_PER_TURN
+        self._will_start = False
         self.deciding = asyncio.Lock()
         """Held while this loop decides slots or claims runs, until the database has answered."""
         self._nothing_runs = asyncio.Event()
@@ -222,6 +221,7 @@ class RunLoop(Service):
         for job, made in plans:
             if made.replace:
                 await self.claims.cancel_older_runs(job.id, self._batch_size)
+        await self.successors.refresh()  # now, so that the ends of the runs don't wait for it
         return has_stored, min(waits, default=None)
 
     # 1. Due ----------------------------------------------------------------------------------
@@ -405,24 +405,33 @@ class RunLoop(Service):
 
     def start_ready(self) -> None:
         """Start due runs while there are free workers and the lease holds."""
-        inflight = self.inflight
-        has_work = self._starts_left and self._can_start and inflight.count("ready")
-        if not has_work or not self._events.may_start():
+        inflight, callbacks = self.inflight, 0
+        if not self._can_start or not inflight.count("ready") or not self._events.may_start():
             return
         loop = asyncio.get_running_loop()
-        while self._starts_left and (local := inflight.ready.start_next(inflight.running)):
+        while local := inflight.ready.start_next(inflight.running):
             attempt = inflight.begin(local, self._new_sink(local.run.project_id))
             if self._nothing_runs.is_set():
                 self._nothing_runs.clear()
                 self._events.on_active()
             attempt.task = loop.create_task(self._execute(attempt))
-            self._starts_left -= not local.lane[1]
-            if not self._starts_left:
-                loop.call_soon(self._start_more)
+            callbacks += not local.lane[1]
+            if callbacks == CALLBACKS_AT_ONCE:
+                self._start_after(TURNS_PER_CALLBACK)
+                break
 
-    def _start_more(self) -> None:
-        self._starts_left = CALLBACKS_PER_TURN
-        self.start_ready()
+    def _start_after(self, turns: int) -> None:
+        """Call ``start_ready`` after turns of the event loop: once, however many runs end."""
+        if not self._will_start and self.inflight.count("ready"):
+            self._will_start = True
+            asyncio.get_running_loop().call_soon(self._next_turn, turns - 1)
+
+    def _next_turn(self, turns_left: int) -> None:
+        self._will_start = False
+        if turns_left:
+            self._start_after(turns_left)
+        else:
+            self.start_ready()
 
     async def _execute(self, attempt: Attempt) -> None:
         """Execute one attempt. Runs as a separate task."""
@@ -464,7 +473,7 @@ class RunLoop(Service):
             self._events.on_failure("execution", error)
         finally:
             self._leave_worker(attempt)
-            self.start_ready()
+            self._start_after(1)
 
     def _leave_worker(self, attempt: Attempt) -> None:
         """Free the worker of an attempt that has ended."""
@@ -480,16 +489,7 @@ class RunLoop(Service):
         if attempt.redaction is not None:
             outcome = attempt.redaction.outcome(outcome)
         now_us, run = self.clock.now_us(), attempt.run
-        settlement = Settlement(state=outcome.state)
-        if job is not None:
-            settlement = settle(run, outcome, job.definition, self._defaults, now_us)
-        if attempt.stop_reason == "node_stopped" and outcome.state == "cancelled":
-            # The node is stopping: another one repeats the run, if the job allows that.
-            may_repeat = job is not None and job.definition.delivery == "at_least_once"
-            settlement = Settlement(state="cancelled", next_due_us=now_us if may_repeat else None)
-        elif attempt.cancel.is_set():
-            # A cancelled run isn't retried, whatever its outcome was.
-            settlement = replace(settlement, next_due_us=None)
+        settlement = self.attempts.settle(attempt, outcome, job, now_us)
         then: tuple[NewRun, ...] = ()
         has_ended = settlement.next_due_us is None and attempt.started_us is not None
         if has_ended and job is not None and self.successors.may_follow(job, settlement.state):

@@ -10,8 +10,8 @@ import asyncio
 import hashlib
 import hmac
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
 
+from msgspec import Struct
 from yarl import URL
 
 from everbell.config.schema import Callbacks
@@ -19,7 +19,7 @@ from everbell.domain.errors import RefusedError
 from everbell.domain.job import US, HttpAction
 from everbell.domain.run import Outcome, Run
 from everbell.executors import callback
-from everbell.executors.deadline import Deadline, interrupted
+from everbell.executors.deadline import Deadline, WatchLater, interrupted
 from everbell.executors.error_messages import where
 from everbell.executors.http_exchange import Exchange, Request, Signed
 from everbell.ports.clock import Clock
@@ -33,7 +33,7 @@ Key = tuple[
 ]
 
 
-class Shared(NamedTuple):
+class Shared(Struct, frozen=True):
     """What all runs of a chunk have in common."""
 
     action: HttpAction
@@ -80,8 +80,7 @@ class Chunk:
 
     async def drop(self, member: BatchedRun, *, timed_out: bool) -> None:
         """Remove a run; without runs, the request is cancelled."""
-        if self.members.pop(member, 0) == 0:
-            return
+        del self.members[member]
         if not self.sent:
             self.size -= len(member.element) + (1 if self.members else 0)
         if not self.members and self.task is not None:
@@ -117,16 +116,14 @@ class Chunk:
 class Batcher:
     """Assigns runs to chunks and sends these."""
 
-    def __init__(
-        self, callbacks: Callbacks, clock: Clock, exchange: Exchange, user_agent: str
-    ) -> None:
+    def __init__(self, callbacks: Callbacks, clock: Clock, exchange: Exchange) -> None:
         self._callbacks = callbacks
         self._clock = clock
         self._exchange = exchange
-        self._user_agent = user_agent
         self._limit = int(callbacks.payload_max_mb * 1024 * 1024)
         self._open: dict[Key, Chunk] = {}
         self._chunks: set[Chunk] = set()
+        self._later = WatchLater()
 
     async def run(
         self, work: AttemptRequest, shared: Shared, cancel: asyncio.Event, sink: OutputSink
@@ -137,11 +134,12 @@ class Batcher:
             raise callback.too_large(len(element) + 2, self._callbacks.payload_max_mb)
         member = BatchedRun(work, element, sink)
         chunk = self._join(work, shared, member)
-        deadline = Deadline(cancel, work.timeout_s)
+        deadline = Deadline(cancel, work.timeout_s, self._later)
         try:
             outcome = await deadline.run(member.ended)
         finally:
-            await chunk.drop(member, timed_out=deadline.timed_out)
+            if member in chunk.members:
+                await chunk.drop(member, timed_out=deadline.timed_out)
         if outcome is not None:
             return outcome
         place = where(shared.target)
@@ -228,8 +226,7 @@ class Batcher:
         body = b"[" + b",".join(member.element for member in chunk.members) + b"]"
         name = chunk_id(shared.secret, (member.run for member in chunk.members))
         now_s = self._clock.now_us() // US
-        own = callback.chunk_headers(name, shared.action.headers, shared.secret, body, now_s)
-        headers = {"accept-encoding": "identity", "user-agent": self._user_agent} | own
+        headers = callback.chunk_headers(name, shared.action.headers, shared.secret, body, now_s)
         return Signed(headers, body)
 
 
@@ -238,7 +235,7 @@ _PARTS = 4
 
 def _key(work: AttemptRequest, shared: Shared) -> Key:
     action = shared.action
-    headers = tuple(sorted(action.headers.items()))
+    headers = tuple(sorted(action.headers.items())) if action.headers else ()
     return (
         action.url,
         action.method,

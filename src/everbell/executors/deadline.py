@@ -15,7 +15,7 @@ NOT_SENT = "cancelled before it was sent"
 NO_LEASE = "the node could not renew its lease"
 
 WATCH_AFTER_S = 0.2
-"""Most callbacks end sooner, even in a burst. The others get a task that notices cancellation."""
+"""Most callbacks end sooner, even in a burst. Each of the others gets a timer and a task."""
 
 
 class LeaseCheck:
@@ -48,27 +48,34 @@ def interrupted(deadline: Deadline, place: str, timeout_s: float, *, held: bool)
 class Deadline:
     """Ends an attempt when it is cancelled or times out. Used once.
 
-    A cancellation in the first ``WATCH_AFTER_S`` seconds is noticed after these.
+    With ``later``, a cancellation may be noticed up to ``WATCH_AFTER_S`` seconds after the start.
     """
 
-    __slots__ = ("_cancel", "_interrupted", "_stop", "_task", "_timeout_s", "_timer", "timed_out")
+    __slots__ = ("_cancel", "_end_s", "_interrupted", "_later", "_stop", "_task", "_timeout_s",
+        "_timer", "timed_out")  # fmt: skip
 
-    def __init__(self, cancel: asyncio.Event, timeout_s: float) -> None:
+    def __init__(
+        self, cancel: asyncio.Event, timeout_s: float, later: WatchLater | None = None
+    ) -> None:
         self._cancel = cancel
         self._timeout_s = timeout_s
+        self._later = later if timeout_s > WATCH_AFTER_S else None
         self._interrupted = False
         self._task: asyncio.Task[object] | None = None
         self._stop: asyncio.Task[bool] | None = None
-        self._timer: asyncio.TimerHandle | None = None
         self.timed_out = False
 
     async def run(self, work: Awaitable[T]) -> T | None:
         """Return the result of ``work``, or None if it was interrupted."""
-        self._task = task = asyncio.current_task()
+        loop = asyncio.get_running_loop()
+        self._task = task = asyncio.current_task(loop)
         assert task is not None
         cancelling = task.cancelling()
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(min(WATCH_AFTER_S, self._timeout_s), self._watch, loop)
+        self._end_s = loop.time() + self._timeout_s
+        if self._later is None:
+            self.watch(loop)
+        else:
+            self._later.add(self, loop)
         try:
             return await work
         except asyncio.CancelledError:
@@ -78,16 +85,17 @@ class Deadline:
             raise
         finally:
             self._task = None
-            self._timer.cancel()
             if self._stop is not None:
                 self._stop.cancel()
+                self._timer.cancel()
+            elif self._later is not None:
+                self._later.remove(self)
 
-    def _watch(self, loop: asyncio.AbstractEventLoop) -> None:
-        if self._task is None:
-            return
+    def watch(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Start to wait for the cancellation and the timeout."""
         self._stop = loop.create_task(self._cancel.wait())
         self._stop.add_done_callback(self._on_cancel)
-        self._timer = loop.call_later(max(self._timeout_s - WATCH_AFTER_S, 0.0), self._on_timeout)
+        self._timer = loop.call_at(self._end_s, self._on_timeout)
 
     def _on_cancel(self, stop: asyncio.Task[bool]) -> None:
         if not stop.cancelled():
@@ -102,3 +110,32 @@ class Deadline:
         if self._task is not None and not self._interrupted:
             self._interrupted = True
             self._task.cancel()
+
+
+class WatchLater:
+    """Deadlines that aren't watched yet. They share one timer, which makes bursts faster."""
+
+    def __init__(self) -> None:
+        # Each deadline, and whether the timer has seen it before.
+        self._waiting: dict[Deadline, bool] = {}
+        self._has_timer = False
+
+    def add(self, deadline: Deadline, loop: asyncio.AbstractEventLoop) -> None:
+        """Watch a deadline within ``WATCH_AFTER_S``, unless it is removed before."""
+        self._waiting[deadline] = False
+        if not self._has_timer:
+            self._has_timer = True
+            loop.call_later(WATCH_AFTER_S / 2, self._watch_older, loop)
+
+    def remove(self, deadline: Deadline) -> None:
+        """Forget a deadline whose work has ended."""
+        del self._waiting[deadline]
+
+    def _watch_older(self, loop: asyncio.AbstractEventLoop) -> None:
+        for deadline, is_older in self._waiting.items():
+            if is_older:
+                deadline.watch(loop)
+        self._waiting = {it: True for it, is_older in self._waiting.items() if not is_older}
+        self._has_timer = bool(self._waiting)
+        if self._has_timer:
+            loop.call_later(WATCH_AFTER_S / 2, self._watch_older, loop)

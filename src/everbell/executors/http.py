@@ -22,7 +22,7 @@ from everbell.domain.run import Outcome
 from everbell.executors import callback
 from everbell.executors.addresses import AddressPolicy, check_literal
 from everbell.executors.batch import Batcher, Shared
-from everbell.executors.deadline import NOT_SENT, Deadline, LeaseCheck, interrupted
+from everbell.executors.deadline import NOT_SENT, Deadline, LeaseCheck, WatchLater, interrupted
 from everbell.executors.error_messages import where
 from everbell.executors.http_exchange import Exchange, Request, Signed
 from everbell.ports.clock import Clock
@@ -50,7 +50,6 @@ class HttpExecutor:
     ) -> None:
         self._callbacks = callbacks
         self._clock = clock
-        self._own = {"accept-encoding": "identity", "user-agent": user_agent}
         self._limit = callbacks.payload_max_mb * 1024 * 1024
         try:
             private = callbacks.private_addresses == "allow"
@@ -60,8 +59,9 @@ class HttpExecutor:
             raise ConfigError(message, hint="write networks like 10.0.0.0/8") from None
         # Cached, because jobs send the same request again and again.
         self._validate_cached = lru_cache(maxsize=4096)(self._validate)
-        self._exchange = Exchange(callbacks, clock, self._policy, resolver)
-        self._batcher = Batcher(callbacks, clock, self._exchange, user_agent)
+        self._exchange = Exchange(callbacks, clock, self._policy, resolver, user_agent)
+        self._later = WatchLater()
+        self._batcher = Batcher(callbacks, clock, self._exchange)
 
     def check(self, action: Action) -> None:
         """Raise ValidationError or RefusedError for a request that can never be sent; no DNS."""
@@ -78,7 +78,7 @@ class HttpExecutor:
         if action.batch:
             shared = Shared(action, target, is_success, work.webhook_secret)
             return await self._batcher.run(work, shared, cancel, sink)
-        deadline, claim = Deadline(cancel, work.timeout_s), LeaseCheck(work.holds)
+        deadline, claim = Deadline(cancel, work.timeout_s, self._later), LeaseCheck(work.holds)
         request = Request(
             method=action.method,
             target=target,
@@ -108,7 +108,7 @@ class HttpExecutor:
             raise Bug(f"an HTTP executor was given {type(action).__name__}")
         headers = tuple(action.headers.items())
         target, is_success = self._validate_cached(
-            action.url, action.method, headers, action.success, batch=action.batch
+            action.url, action.method, headers, action.success, action.batch
         )
         return action, target, is_success
 
@@ -118,7 +118,6 @@ class HttpExecutor:
         method: Method,
         headers: tuple[tuple[str, str], ...],
         success: tuple[str, ...],
-        *,
         batch: bool,
     ) -> tuple[URL, Callable[[int], bool]]:
         check_action(
@@ -135,7 +134,6 @@ class HttpExecutor:
 
         def sign() -> Signed:
             now_s = self._clock.now_us() // US
-            own = callback.headers_of(work, action.headers, body or b"", now_s)
-            return Signed(self._own | own, body)
+            return Signed(callback.headers_of(work, action.headers, body or b"", now_s), body)
 
         return sign

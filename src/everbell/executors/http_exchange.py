@@ -97,7 +97,9 @@ class _AnswerReader(ResponseHandler):
 
     def data_received(self, data: bytes) -> None:
         """Parse received data, up to the limits."""
-        for start in range(0, max(len(data), 1), PIECE):
+        if not data:  # aiohttp continues to parse what was counted before
+            super().data_received(data)
+        for start in range(0, len(data), PIECE):
             piece = data[start : start + PIECE]
             self._received += len(piece)
             super().data_received(piece)
@@ -153,11 +155,13 @@ class Exchange:
         clock: Clock,
         policy: AddressPolicy,
         resolver: AbstractResolver | None,
+        user_agent: str,
     ) -> None:
         self._callbacks = callbacks
         self._clock = clock
         self._policy = policy
         self._resolver = resolver
+        self._user_agent = user_agent
         self._session: aiohttp.ClientSession | None = None
         self._guard: GuardedResolver | None = None
         self.gate = Gate(callbacks, clock)
@@ -217,8 +221,7 @@ class Exchange:
         if admission is not None:
             admission.report("failed" if response.status >= 500 else "succeeded")
         try:
-            sink.write("out", f"HTTP {status_text(response.status)}\n".encode())
-            await _copy_body(response, sink, request.keep_bytes)
+            await _copy_response(response, sink, request.keep_bytes)
         except Exception as error:  # noqa: BLE001 - the executor boundary
             return _failure(error, request.target)
         finally:
@@ -271,6 +274,7 @@ class Exchange:
             )
             self._session = aiohttp.ClientSession(
                 connector=connector,
+                headers={"accept-encoding": "identity", "user-agent": self._user_agent},
                 cookie_jar=aiohttp.DummyCookieJar(),
                 trust_env=False,
                 auto_decompress=False,
@@ -286,8 +290,13 @@ def _failure(error: Exception, target: URL) -> Outcome:
     return Outcome(state="failed", error=text)
 
 
-async def _copy_body(response: aiohttp.ClientResponse, sink: OutputSink, limit: int) -> None:
-    left, content = limit, response.content
+async def _copy_response(response: aiohttp.ClientResponse, sink: OutputSink, limit: int) -> None:
+    """Store the status, and ``limit`` bytes of the body."""
+    content = response.content
+    # A short body arrives with the status. One write is cheaper, above all for a batch's many runs.
+    data = content.read_nowait(limit) if content.is_eof() and not content.exception() else b""
+    sink.write("out", f"HTTP {status_text(response.status)}\n".encode() + data)
+    left = limit - len(data)
     while left > 0 and not content.at_eof():
         try:
             data = await content.read(left)

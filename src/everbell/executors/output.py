@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import deque
-from collections.abc import Callable, MutableSequence
+from collections.abc import Callable
 from functools import partial
 
 from everbell.config.schema import Settings
@@ -76,7 +75,7 @@ class BoundedSink:
         self._head_room = limit - limit // 2
         self._tail_limit = limit // 2
         self._head: list[tuple[str, bytearray]] = []
-        self._tail: deque[tuple[str, bytearray]] = deque()
+        self._tail: list[tuple[str, bytearray]] = []
         self._tail_size = 0
         self._head_switches = 0
         self._head_stream = ""
@@ -120,8 +119,9 @@ class BoundedSink:
             stream = self._tail[0][0] if self._tail else "out"
             marker = f"\n... {self.dropped_bytes} bytes dropped{self._reason} ...\n".encode()
             chunks.append((stream, marker))
-        chunks.extend(_cut(self._tail))
-        self._tail.clear()
+        if self._tail:
+            chunks += _cut(self._tail)
+            self._tail.clear()
         if not self._finished and self._on_kept is not None:
             self._on_kept(self.total_bytes - self.dropped_bytes)
         self._finished = True
@@ -157,12 +157,12 @@ class BoundedSink:
             lost = excess
         else:
             lost = len(oldest)
-            self._tail.popleft()
+            del self._tail[0]
         self._tail_size -= lost
         self.dropped_bytes += lost
 
 
-def _append(segments: MutableSequence[tuple[str, bytearray]], stream: str, data: bytes) -> None:
+def _append(segments: list[tuple[str, bytearray]], stream: str, data: bytes) -> None:
     """Add to the last segment if it has the same stream, so that small writes are cheap."""
     if segments:
         last_stream, last = segments[-1]
@@ -172,9 +172,7 @@ def _append(segments: MutableSequence[tuple[str, bytearray]], stream: str, data:
     segments.append((stream, bytearray(data)))
 
 
-def _cut(segments: MutableSequence[tuple[str, bytearray]]) -> list[tuple[str, bytes]]:
-    if not segments:
-        return []
+def _cut(segments: list[tuple[str, bytearray]]) -> list[tuple[str, bytes]]:
     return [
         (stream, bytes(data[start : start + MAX_CHUNK]))
         for stream, data in segments

@@ -77,7 +77,7 @@ class PythonExecutor:
             return await python_process.run(
                 self._settings, python_call, work.timeout_s, (cancel, sink)
             )
-        return await self._run_in_process(function, (work, cancel, sink))
+        return await self._run_in_process(function, action, work, cancel, sink)
 
     async def close(self) -> None:
         """End idle threads and restore the standard streams."""
@@ -104,11 +104,14 @@ class PythonExecutor:
     async def _run_in_process(
         self,
         function: Function,
-        given: tuple[AttemptRequest, asyncio.Event, OutputSink],
+        action: PythonAction,
+        work: AttemptRequest,
+        cancel: asyncio.Event,
+        sink: OutputSink,
     ) -> Outcome:
-        work, cancel, sink = given
-        action = _python(work.action)
-        self._hook()
+        if not self._hooked:
+            HOOKS.install()
+            self._hooked = True
         limits = self._settings.execution
         capture = Capture(sink, asyncio.get_running_loop(), 2 * limits.output_bytes)
         stop: list[str] = []
@@ -142,11 +145,6 @@ class PythonExecutor:
             CAPTURE.reset(tokens[1])
             STOP.reset(tokens[2])
         return self._outcome(call, why, ended, sink)
-
-    def _hook(self) -> None:
-        if not self._hooked:
-            HOOKS.install()
-            self._hooked = True
 
     def _outcome(
         self, call: calls.Call, why: calls.StopReason, ended: calls.Ended | None, sink: OutputSink

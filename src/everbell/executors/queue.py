@@ -18,7 +18,7 @@ from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationEr
 from everbell.domain.job import Action, QueueAction
 from everbell.domain.run import Outcome
 from everbell.executors.callback import iso
-from everbell.executors.deadline import NOT_SENT, Deadline
+from everbell.executors.deadline import NOT_SENT, Deadline, WatchLater
 from everbell.ports.clock import Clock
 from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
 from everbell.ports.queue import Message, MessageQueues
@@ -55,6 +55,7 @@ class QueueExecutor:
         self._max_mb = settings.callbacks.payload_max_mb
         self._queues = queues
         self._waiting: dict[_Pending, None] = {}
+        self._later = WatchLater()
         self._sender: asyncio.Task[None] | None = None
 
     def check(self, action: Action) -> None:
@@ -81,7 +82,7 @@ class QueueExecutor:
         self._waiting[pending] = None
         if self._sender is None:
             self._sender = asyncio.get_running_loop().create_task(self._send())
-        deadline = Deadline(cancel, work.timeout_s)
+        deadline = Deadline(cancel, work.timeout_s, self._later)
         try:
             error = await deadline.run(pending.error)
         finally:

@@ -81,7 +81,7 @@ class CaptureSink(OutputSink, Protocol):
     """An output sink that the engine reads.
 
     - ``drain`` returns the output since the last call, in order, as (stream, bytes) pieces.
-    - ``finish`` returns the rest: a note about dropped output, and the end.
+    - ``finish`` returns all the rest: what ``drain`` would, a note about dropped output, the end.
     """
 
     @property

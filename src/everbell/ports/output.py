@@ -9,7 +9,7 @@ from everbell.domain.job import Record
 from everbell.domain.run import RunKey
 
 
-class OutputChunk(Record, frozen=True):
+class OutputChunk(Record, frozen=True, gc=False):
     """Part of a run's output. ``offset`` is its position in bytes."""
 
     key: RunKey

@@ -62,8 +62,8 @@ class SimSink:
         return pieces
 
     def finish(self) -> list[tuple[str, bytes]]:
-        """Return nothing, because nothing is kept back."""
-        return []
+        """Return new output; nothing is kept back."""
+        return self.drain()
 
 
 class Faults(msgspec.Struct, kw_only=True):

@@ -146,6 +146,22 @@ def test_no_run_starts_early_when_the_clock_goes_back():
     assert BASE_US + 2_000_000 <= at_us <= BASE_US + 2_001_000
 
 
+def test_runs_that_are_due_together_start_oldest_first_and_without_dropped_ones():
+    async def story():
+        clock, started = SimClock(BASE_US), []
+        inflight = in_flight(clock, started.append)
+        due_us = BASE_US + 1_000_000
+        runs = [replace(make_run(slot_us=BASE_US - ago), due_us=due_us) for ago in range(5)]
+        moved = replace(runs[1], token=runs[1].token + 1, due_us=due_us + 1_000_000)
+        inflight.add(runs)
+        inflight.drop([runs[4].key])
+        inflight.add([moved])
+        await passes(3)
+        assert started == [[runs[3], runs[2], runs[0]], [moved]]
+
+    virtually(story())
+
+
 def test_a_claim_that_may_have_been_cancelled_waits_for_a_poll():
     async def story():
         clock, started, requests = SimClock(BASE_US), [], []

@@ -155,10 +155,10 @@ def test_a_burst_of_callbacks_starts_in_small_groups_so_that_connections_are_reu
 
     async def tell(small):
         await two_projects(small)
-        for number in range(50):
+        for number in range(120):
             await add(small, f"call{number}", action=CALL, schedule="30 * * * * *")
         await passes(59)
 
     monkeypatch.setattr(InFlight, "begin", counted)
-    story(tell)
-    assert sorted(starts.values()) == [2, 16, 16, 16]
+    story(tell, callbacks=1000)
+    assert list(starts.values()) == [50, 50, 20]
