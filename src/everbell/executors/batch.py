@@ -102,7 +102,8 @@ class Chunk:
 
     def end(self, task: asyncio.Task[Outcome]) -> None:
         """Pass the outcome to every run that waits for it."""
-        members, self.members = list(self.members), {}
+        # An interrupted run has stopped waiting a turn before it leaves the chunk.
+        members, self.members = [one for one in self.members if not one.ended.done()], {}
         closing = Outcome(state="cancelled", error="the node is shutting down")
         for member in members:
             if task.cancelled():
