@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from itertools import islice
 
 from msgspec import Struct
@@ -61,6 +62,7 @@ class Finisher(Service):
         self._observer = observer
         self._begins: list[_Begin] = []
         self._chunks: list[OutputChunk] = []
+        self._expected: set[Run] = set()
         self._ends: deque[_End] = deque()
         self._locked: deque[_End] = deque()
         self._locked_pause_s = LOCKED_S
@@ -92,9 +94,19 @@ class Finisher(Service):
         self._accepted_ends += 1
         self.wake()
 
+    @contextmanager
+    def expecting(self, run: Run) -> Iterator[None]:
+        """Count an attempt that has ended as unstored, while its result is still being prepared."""
+        self._expected.add(run)
+        try:
+            yield
+        finally:
+            self._expected.discard(run)
+
     def unstored_jobs(self) -> set[int]:
         """Return the ids of jobs with runs whose result isn't stored yet."""
-        return {end.finish.run.key.job_id for end in (*self._ends, *self._locked)}
+        runs = (*self._expected, *(end.finish.run for end in (*self._ends, *self._locked)))
+        return {run.key.job_id for run in runs}
 
     async def flush(self) -> None:
         """Wait until everything accepted so far is stored, except results of locked runs."""

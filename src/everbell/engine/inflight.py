@@ -27,7 +27,7 @@ STUCK_US = 1_000_000
 LONG_US = 5_000_000
 WORKERS_PER_PREFETCH = 4
 """One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
-_OLDEST = attrgetter("run.key.slot_us", "run.key.job_id")
+_OLDEST_FIRST = attrgetter("run.key.slot_us", "run.key.job_id")
 """The order of runs that are due at the same time."""
 
 Phase = Literal["waiting", "ready", "running", "ending", "returning", "gone"]
@@ -189,7 +189,9 @@ class InFlight:
         now = Moment(self._clock.now_us(), int(self._clock.monotonic() * US))
         due: list[LocalRun] = []
         while self._due_times and self._due_times[0] <= now.wall_us:
-            for local in sorted(self._waiting.pop(heapq.heappop(self._due_times)), key=_OLDEST):
+            for local in sorted(
+                self._waiting.pop(heapq.heappop(self._due_times)), key=_OLDEST_FIRST
+            ):
                 if local.phase != "waiting":
                     continue
                 if is_claim_certain(local.run, local.added_us, self._polled, now):

@@ -55,9 +55,9 @@ EARLY_OFFER_US = US // 2
 """Clocks differ, so an offered run may be claimed this long before its time by the local clock."""
 BLOCKED_S = 0.05
 """Shortest pause while due slots can't be decided."""
-CALLBACKS_AT_ONCE = 50
-TURNS_PER_CALLBACK = 4
-"""Callbacks start in groups, this many turns of the event loop apart, to reuse connections."""
+CALLBACKS_PER_GROUP = 50
+TURNS_PER_GROUP = 4
+"""After a group of callbacks, turns of the event loop pass, so the next reuses its connections."""
 NEVER_US = 1 << 62
 NO_SLOTS = Share(shards=(), behind_us=1 << 60)
 """The share of a node that decides no slots."""
@@ -221,7 +221,6 @@ class RunLoop(Service):
         for job, made in plans:
             if made.replace:
                 await self.claims.cancel_older_runs(job.id, self._batch_size)
-        await self.successors.refresh()  # now, so that the ends of the runs don't wait for it
         return has_stored, min(waits, default=None)
 
     # 1. Due ----------------------------------------------------------------------------------
@@ -416,8 +415,8 @@ class RunLoop(Service):
                 self._events.on_active()
             attempt.task = loop.create_task(self._execute(attempt))
             callbacks += not local.lane[1]
-            if callbacks == CALLBACKS_AT_ONCE:
-                self._start_after(TURNS_PER_CALLBACK)
+            if callbacks == CALLBACKS_PER_GROUP:
+                self._start_after(TURNS_PER_GROUP)
                 break
 
     def _start_after(self, turns: int) -> None:
@@ -495,7 +494,8 @@ class RunLoop(Service):
         if has_ended and job is not None and self.successors.may_follow(job, settlement.state):
             find = until_available(self.clock, run, self.successors.find)
             started = replace(run, started_us=outcome.started_us or attempt.started_us)
-            then = await find(started, job, settlement, now_us, attempt.sink.total_bytes)
+            with self.finisher.expecting(run):
+                then = await find(started, job, settlement, now_us, attempt.sink.total_bytes)
             if attempt.stop_reason == "fenced":
                 return
         attempt.end_trace(settlement.state, outcome.error, self.clock)

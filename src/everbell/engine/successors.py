@@ -80,11 +80,11 @@ class Successors:
         """Return the alerts of a project, from the cache if the run succeeded."""
         if state in FAILED:
             return await read_alerts(self._store, (project_id,))
-        await self.refresh()
+        await self._refresh()
         return self._alerts.get(project_id, [])
 
-    async def refresh(self) -> None:
-        """Read the alerts if the cache has expired; callers share one read. Raises StoreError."""
+    async def _refresh(self) -> None:
+        """Read the alerts if the cache has expired; callers share one read."""
         while self._clock.monotonic() >= self._read_again_s:
             if self._read_ended is not None:
                 await self._read_ended.wait()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
@@ -38,6 +39,7 @@ class Services:
     ``secret_key`` keys the hashes of credentials; it never leaves the process. The first of the
     ``encryption_keys`` encrypts secrets, or the ``secret_key`` if there is none. ``counts`` caches
     when (monotonic, s) a project's jobs were counted, and how many there are at most.
+    ``new_alerts``: how many alerts of each project are being stored.
     ``stored_per_day`` and ``stored_per_second`` count the bytes of jobs that a project's own keys
     store. ``on_ping`` is called after a ping was stored. ``offload`` runs long computations.
     """
@@ -52,6 +54,7 @@ class Services:
     hints: Hints = field(default_factory=NoHints)
     on_ping: Callable[[], None] = lambda: None
     counts: dict[int, tuple[float, int]] = field(default_factory=dict)
+    new_alerts: Counter[int] = field(default_factory=Counter)
     stored_per_day: ProjectUse = field(default_factory=lambda: ProjectUse(DAY_S))
     stored_per_second: ProjectUse = field(default_factory=lambda: ProjectUse(1.0))
     offload: Offload = field(default_factory=InPlace)

@@ -104,12 +104,12 @@ async def create(
         mine = [it for it, one in zip(drafts, new, strict=True) if one.project_id == owner]
         if any(draft.definition.then for draft in mine):
             await refuse_cycles(services, owner, mine)
-        await quotas.check_alerts(services, owner, [draft.definition for draft in mine])
         pairs = [(draft, None) for draft in mine]
         await require_followers(services, actor, owner, pairs)
         await refuse_unknown(services, owner, pairs)
     store = audited_store(services, actor, "job.create")
-    stored = await store.add_jobs(new, now_us, most) if new else []
+    async with quotas.room_for_alerts(services, [(it.project_id, it.definition) for it in new]):
+        stored = await store.add_jobs(new, now_us, most) if new else []
     services.hints.changed(Change(jobs=tuple(job.id for job in stored)))
     await quotas.count_bytes(services, actor, [job.definition for job in stored])
     return stored
@@ -186,7 +186,7 @@ async def change(
     The cursor is recomputed if the schedule changes. A quarantine ends, because the new definition
     has been checked.
     Raises NotFoundError, ForbiddenError, VersionMismatch, ValidationError, ScheduleError,
-    ConflictError.
+    ConflictError, LimitError.
     """
 
     def apply(job: Job, now_us: int) -> Job:
@@ -207,11 +207,12 @@ async def change(
     draft = await services.offload.run(edit, job)
     if draft.definition.then:
         await refuse_cycles(services, job.project_id, [draft], job.id)
-    if not isinstance(job.definition.action, NotifyAction):
-        await quotas.check_alerts(services, job.project_id, [draft.definition])
     await require_followers(services, actor, job.project_id, [(draft, job.definition)])
     await refuse_unknown(services, job.project_id, [(draft, job.definition)])
-    changed = await _swap(services, request, job, apply)
+    is_counted = isinstance(job.definition.action, NotifyAction)
+    new = [] if is_counted else [(job.project_id, draft.definition)]
+    async with quotas.room_for_alerts(services, new):
+        changed = await _swap(services, request, job, apply)
     if not changed.enabled:
         await _disable_copies(services, changed)
     return changed

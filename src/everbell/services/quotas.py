@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
 
 from everbell.domain.errors import LimitError, too_many_jobs
 from everbell.domain.job import Definition, NotifyAction
@@ -18,7 +19,7 @@ NEAR = 0.9
 RECOUNT_S = 10.0
 """How long the number of jobs of a project is cached, in seconds."""
 ALERTS_MAX = 1000
-"""Alerts of one project. Nodes read all alerts regularly, and ending runs wait for that."""
+"""Jobs of one project that notify. Nodes read them regularly, and ending runs wait for that."""
 
 MIB = 1_048_576
 PACE_BYTES = 4 * MIB
@@ -51,16 +52,29 @@ async def check_count(services: Services, new: Sequence[NewJob]) -> int | None:
     return most if exact else None
 
 
-async def check_alerts(services: Services, project_id: int, new: Sequence[Definition]) -> None:
-    """Raise LimitError if a project would have too many alerts with these new definitions."""
-    if adding := sum(isinstance(one.action, NotifyAction) for one in new):
-        where = JobFilter(project_ids=(project_id,), notifies=True)
-        _, known = await services.store.list_jobs(where, Page(limit=1))
-        if known + adding > ALERTS_MAX:
-            raise LimitError(
-                f"a project would have more than {ALERTS_MAX} alerts",
-                hint="delete some; one alert can cover many jobs, by name or by tag",
-            )
+@asynccontextmanager
+async def room_for_alerts(
+    services: Services, new: Iterable[tuple[int, Definition]]
+) -> AsyncIterator[None]:
+    """Reserve room for the alerts among new (project id, definition) pairs while they are stored.
+
+    Raises LimitError if a project would have too many.
+    """
+    adding = Counter(owner for owner, one in new if isinstance(one.action, NotifyAction))
+    services.new_alerts.update(adding)
+    try:
+        for project_id in adding:
+            reserved = services.new_alerts[project_id]
+            where = JobFilter(project_ids=(project_id,), notifies=True)
+            _, stored = await services.store.list_jobs(where, Page(limit=1))
+            if stored + reserved > ALERTS_MAX:
+                raise LimitError(
+                    f"a project would have more than {ALERTS_MAX} alerts and scheduled messages",
+                    hint="delete some; one alert can cover many jobs, by name or by tag",
+                )
+        yield
+    finally:
+        services.new_alerts.subtract(adding)
 
 
 def check_bytes(services: Services, actor: Actor) -> None:

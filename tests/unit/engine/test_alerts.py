@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 from datetime import datetime
 from types import SimpleNamespace
@@ -450,4 +451,43 @@ def test_the_alerts_of_a_project_are_limited_because_every_node_reads_them(monke
         await make_alert(small, "third", project=other.id)
 
     monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
+    story(tell)
+
+
+def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(monkeypatch):
+    async def tell(small):
+        await make_alert(small)
+        add_jobs = small.store.add_jobs
+
+        async def slowly(*args):
+            await passes(1)
+            return await add_jobs(*args)
+
+        monkeypatch.setattr("everbell.services.jobs.audited_store", lambda *_: small.store)
+        small.store.add_jobs = slowly
+        await asyncio.gather(*(make_alert(small, name) for name in "abc"), return_exceptions=True)
+        assert len(await read_alerts(small.store, None)) == 2
+
+    monkeypatch.setattr(quotas, "ALERTS_MAX", 2)
+    story(tell)
+
+
+@pytest.mark.parametrize("outcome", [DONE, FAILED])
+def test_a_run_that_has_ended_and_waits_for_the_alerts_does_not_skip_the_next_slot(outcome):
+    async def tell(small):
+        small.script["a", "work"] = [(8, outcome)]
+        job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
+        await passes(17)
+
+        async def away(where, *args):
+            if where.notifies and small.clock.monotonic() < 21:
+                raise StoreUnavailable("away")
+            return await small.store.list_jobs(where, *args)
+
+        small.cluster.lives[0].engine.dependencies.store.list_jobs = away
+        await passes(12)
+        first, second, *_ = await small.rows(job)
+        assert first.state == outcome.state
+        assert second.started_us is not None
+
     story(tell)
