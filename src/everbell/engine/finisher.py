@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from everbell.domain.run import Run
 from everbell.engine.loads import Loads
-from everbell.engine.service import Service
+from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock
 from everbell.ports.observer import RunObserver
 from everbell.ports.store import Finish, Finished, Marked, OutputChunk, Store
@@ -22,7 +22,6 @@ from everbell.ports.store import Finish, Finished, Marked, OutputChunk, Store
 log = logging.getLogger(__name__)
 
 BATCH_MAX = 1000
-IDLE_S = 3600.0
 LOCKED_S = 0.05
 """First pause before retrying a result whose run or job is locked by another process."""
 LOCKED_MAX_S = 0.5

@@ -15,7 +15,7 @@ from everbell.domain.settle import Defaults, Settlement, recover
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.run_loop import RunLoop
-from everbell.engine.service import Service
+from everbell.engine.service import IDLE_S, Service
 from everbell.engine.successors import Successors
 from everbell.ports.clock import Clock
 from everbell.ports.store import NewRun, Store, Verdict
@@ -27,7 +27,6 @@ DEAD_POLL_S = 0.25
 """Polling interval for dead nodes, if the database notices a death at once."""
 LONG_RUN_US = US
 """A run that takes longer than this is marked as running; shorter ones cost no extra write."""
-IDLE_S = 3600.0
 IDLE_STEPS = 10
 """The reporter sleeps after this many steps with nothing to report."""
 PURGE_MAX = 2000

@@ -126,6 +126,7 @@ class NodeEngine:
         if self.run_loop.is_scheduler or self.run_loop.is_worker:
             services += (
                 self.finisher,
+                self.run_loop.successors,
                 self.clock_correction,
                 self.reporter,
                 self.recovery,
@@ -251,6 +252,7 @@ class NodeEngine:
     def on_claimed(self) -> None:
         """See RunEvents."""
         self.watcher.on_claimed()
+        self.run_loop.successors.on_claimed()
 
     def on_unverified(self) -> None:
         """See RunEvents."""

@@ -9,13 +9,12 @@ from collections.abc import Callable, Iterable
 
 from everbell.domain.run import RunKey
 from everbell.engine.dependencies import Transports
-from everbell.engine.service import Service
+from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock
 from everbell.ports.registry import ProcessInfo
 
 GATHER_S = 0.02
 """Notifications within this time are sent as one."""
-IDLE_S = 3600.0
 OFFERS_MAX = 20_000
 """Maximum keys that wait to be offered; workers find the others in the database."""
 SHUTDOWN_TIMEOUT_S = 1.0

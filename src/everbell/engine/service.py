@@ -16,6 +16,8 @@ log = logging.getLogger(__name__)
 P = ParamSpec("P")
 T = TypeVar("T")
 RETRY_MAX_S = 1.0
+IDLE_S = 3600.0
+"""The pause of a service that only works when it is woken."""
 LOGGED = 8
 """How many failures in a row are logged; after these, every 30th is."""
 

@@ -14,6 +14,7 @@ from everbell.domain.job import Job, NotifyAction
 from everbell.domain.run import NewRun, Run, RunKey, State
 from everbell.domain.settle import Settlement
 from everbell.engine.chains import followers
+from everbell.engine.service import IDLE_S, Service
 from everbell.ports.alerts import enqueue, is_first_failure, is_first_late, messages, read_alerts
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
@@ -22,15 +23,30 @@ CACHED_S = 5.0
 """How long alerts are cached for successful runs. After a failed run, they are read."""
 
 
-class Successors:
-    """Finds the runs to queue in the same transaction as the end of a run."""
+class Successors(Service):
+    """Finds the runs to queue in the same transaction as the end of a run.
+
+    As a service, it reads the alerts when runs are claimed, so that their ends don't wait for that.
+    """
+
+    name = "alerts"
 
     def __init__(self, clock: Clock, store: Store) -> None:
-        self._clock = clock
+        super().__init__(clock)
         self._store = store
         self._alerts: dict[int, list[Job]] = {}
         self._read_again_s = -math.inf
         self._read_ended: asyncio.Event | None = None
+
+    def on_claimed(self) -> None:
+        """Read the alerts in the background if the cache has expired."""
+        if self.clock.monotonic() >= self._read_again_s:
+            self.wake()
+
+    async def step(self) -> float:
+        """Read the alerts, then wait for ``on_claimed``."""
+        await self._refresh()
+        return IDLE_S
 
     def may_follow(self, job: Job, state: State) -> bool:
         """Return whether something may follow: for most successful runs, only this is computed."""
@@ -38,7 +54,7 @@ class Successors:
             bool(job.definition.then)
             or state in FAILED
             or job.project_id in self._alerts
-            or self._clock.monotonic() >= self._read_again_s
+            or self.clock.monotonic() >= self._read_again_s
         )
 
     async def find(
@@ -73,7 +89,7 @@ class Successors:
                         on=on, run=run.id, job_id=job.id, job=job.name, at_us=now_us, failures=count
                     )
                     why = f"after {run.id} {state}"
-                    then += await messages(self._store, self._clock, alert, event, why)
+                    then += await messages(self._store, self.clock, alert, event, why)
         return then
 
     async def _alerts_of(self, project_id: int, state: State) -> list[Job]:
@@ -85,7 +101,7 @@ class Successors:
 
     async def _refresh(self) -> None:
         """Read the alerts if the cache has expired; callers share one read."""
-        while self._clock.monotonic() >= self._read_again_s:
+        while self.clock.monotonic() >= self._read_again_s:
             if self._read_ended is not None:
                 await self._read_ended.wait()
                 continue
@@ -98,7 +114,7 @@ class Successors:
             self._alerts = {}
             for alert in found:
                 self._alerts.setdefault(alert.project_id, []).append(alert)
-            self._read_again_s = self._clock.monotonic() + CACHED_S
+            self._read_again_s = self.clock.monotonic() + CACHED_S
 
     async def report_missed(self, decisions: Iterable[Decision]) -> None:
         """Queue messages about slots that are about to be stored as missed. Raises StoreError.
@@ -122,13 +138,13 @@ class Successors:
                 run=RunKey(marks[-1].slot_us, job.id).id,
                 job_id=job.id,
                 job=job.name,
-                at_us=self._clock.now_us(),
+                at_us=self.clock.now_us(),
                 failures=sum(mark.count for mark in marks),
             )
             reported += [
-                messages(self._store, self._clock, alert, event, "missed")
+                messages(self._store, self.clock, alert, event, "missed")
                 for alert in alerts
                 if reports(alert, job)
             ]
         found = await asyncio.gather(*reported)
-        await enqueue(self._store, self._clock, chain.from_iterable(found))
+        await enqueue(self._store, self.clock, chain.from_iterable(found))

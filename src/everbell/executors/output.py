@@ -31,25 +31,25 @@ class ProjectSinks:
         self._per_day = settings.engine.max_project_output * 1_048_576 or math.inf
         self._monotonic = monotonic
         self._usage = ProjectUse(DAY_S)
-        # Projects that are far from their limit, for which nothing needs to be computed.
-        self._far_below_limit: set[int] = set()
+        # Projects that are far from their limit need nothing computed, only their ``on_kept``.
+        self._far_below_limit: dict[int, Callable[[int], None]] = {}
 
     def open(self, project_id: int) -> BoundedSink:
         """Return the sink of a run that starts now."""
-        kept = partial(self._count, project_id)
-        if project_id in self._far_below_limit:
+        if kept := self._far_below_limit.get(project_id):
             return BoundedSink(self._max_bytes, "", kept)
+        kept = partial(self._count, project_id)
         limit = self._limit(project_id)
         if limit < self._max_bytes:
             why = ": the project stores too much output (setting engine.max_project_output)"
             return BoundedSink(limit, why, kept)
-        self._far_below_limit.add(project_id)
+        self._far_below_limit[project_id] = kept
         return BoundedSink(self._max_bytes, "", kept)
 
     def _count(self, project_id: int, size: int) -> None:
         self._usage.add(project_id, size / self._per_day, self._monotonic())
         if self._limit(project_id) < self._max_bytes:
-            self._far_below_limit.discard(project_id)
+            self._far_below_limit.pop(project_id, None)
 
     def _limit(self, project_id: int) -> int:
         left = max(1.0 - self._usage.used(project_id, self._monotonic()), 0.0)
