@@ -168,7 +168,8 @@ class Cluster:
         life.crashed = True
         life.executor.silent = True
         self.loop.deferred.pop(life, None)
-        self.lives.pop(life.slot, None)
+        if self.lives.get(life.slot) is life:  # one that was shutting down may have a successor
+            del self.lives[life.slot]
         self._dead.append(life)
         self.log(life, f"crash {why}")
 
