@@ -68,7 +68,7 @@ class Finisher(Service):
         self._retry_locked_at_s = 0.0
         # How many results and chunks of output were accepted, and stored, since the start.
         self._accepted_ends = self._accepted_chunks = 0
-        self._stored = (0, 0)
+        self._stored_ends = self._stored_chunks = 0
         self._waiters: deque[tuple[tuple[int, int], asyncio.Future[None]]] = deque()
 
     async def begin(self, run: Run, at_us: int) -> bool:
@@ -110,7 +110,7 @@ class Finisher(Service):
     async def flush(self) -> None:
         """Wait until everything accepted so far is stored, except results of locked runs."""
         accepted = (self._accepted_ends, self._accepted_chunks)
-        if self._stored != accepted:
+        if (self._stored_ends, self._stored_chunks) != accepted:
             waiter = asyncio.get_running_loop().create_future()
             self._waiters.append((accepted, waiter))
             await waiter
@@ -129,7 +129,7 @@ class Finisher(Service):
             chunks = self._chunks[:]
             await self._store.append_output(chunks)
             del self._chunks[: len(chunks)]
-            self._stored = (self._stored[0], self._stored[1] + len(chunks))
+            self._stored_chunks += len(chunks)
         if count:
             await self._store_ends(self._ends, count)
         if not self._locked:
@@ -165,7 +165,7 @@ class Finisher(Service):
             [_clamp_times(it.finish, now_us) for it in batch], now_us
         )
         if queue is self._ends:
-            self._stored = (self._stored[0] + len(batch), self._stored[1])
+            self._stored_ends += len(batch)
         for end, answer in zip(batch, answers, strict=True):
             queue.popleft()
             if answer.outcome == "busy":
@@ -190,7 +190,7 @@ class Finisher(Service):
             log.info("discarded results of runs whose jobs were deleted: %s", _format_ids(deleted))
 
     def _release_waiters(self) -> None:
-        ends, chunks = self._stored
+        ends, chunks = self._stored_ends, self._stored_chunks
         while self._waiters and self._waiters[0][0][0] <= ends and self._waiters[0][0][1] <= chunks:
             _, waiter = self._waiters.popleft()
             if not waiter.done():

@@ -41,7 +41,7 @@ class LocalRun:
 
     __slots__ = ("added_us", "lane", "phase", "run")
 
-    def __init__(self, run: Run, added_us: int = 0) -> None:
+    def __init__(self, run: Run, added_us: int) -> None:
         self.run = run
         self.added_us = added_us
         self.phase: Phase = "waiting"
@@ -189,9 +189,8 @@ class InFlight:
         now = Moment(self._clock.now_us(), int(self._clock.monotonic() * US))
         due: list[LocalRun] = []
         while self._due_times and self._due_times[0] <= now.wall_us:
-            for local in sorted(
-                self._waiting.pop(heapq.heappop(self._due_times)), key=_OLDEST_FIRST
-            ):
+            due_us = heapq.heappop(self._due_times)
+            for local in sorted(self._waiting.pop(due_us), key=_OLDEST_FIRST):
                 if local.phase != "waiting":
                     continue
                 if is_claim_certain(local.run, local.added_us, self._polled, now):

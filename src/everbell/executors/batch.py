@@ -19,7 +19,7 @@ from everbell.domain.errors import RefusedError
 from everbell.domain.job import US, HttpAction
 from everbell.domain.run import Outcome, Run
 from everbell.executors import callback
-from everbell.executors.deadline import Deadline, WatchLater, interrupted
+from everbell.executors.deadline import Deadline, interrupted
 from everbell.executors.error_messages import where
 from everbell.executors.http_exchange import Exchange, Request, Signed
 from everbell.ports.clock import Clock
@@ -124,10 +124,9 @@ class Batcher:
         self._limit = int(callbacks.payload_max_mb * 1024 * 1024)
         self._open: dict[Key, Chunk] = {}
         self._chunks: set[Chunk] = set()
-        self._later = WatchLater()
 
     async def run(
-        self, work: AttemptRequest, shared: Shared, cancel: asyncio.Event, sink: OutputSink
+        self, work: AttemptRequest, shared: Shared, deadline: Deadline, sink: OutputSink
     ) -> Outcome:
         """Run one attempt as part of a chunk. Raises RefusedError if it is too large."""
         element = callback.body_of(work)
@@ -135,7 +134,6 @@ class Batcher:
             raise callback.too_large(len(element) + 2, self._callbacks.payload_max_mb)
         member = BatchedRun(work, element, sink)
         chunk = self._join(work, shared, member)
-        deadline = Deadline(cancel, work.timeout_s, self._later)
         try:
             outcome = await deadline.run(member.ended)
         finally:

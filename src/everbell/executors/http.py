@@ -75,10 +75,11 @@ class HttpExecutor:
             raise RefusedError(error.message, hint=error.hint) from None
         if cancel.is_set():
             return Outcome(state="cancelled", error=NOT_SENT)
+        deadline = Deadline(cancel, work.timeout_s, self._later)
         if action.batch:
             shared = Shared(action, target, is_success, work.webhook_secret)
-            return await self._batcher.run(work, shared, cancel, sink)
-        deadline, claim = Deadline(cancel, work.timeout_s, self._later), LeaseCheck(work.holds)
+            return await self._batcher.run(work, shared, deadline, sink)
+        claim = LeaseCheck(work.holds)
         request = Request(
             method=action.method,
             target=target,

@@ -35,7 +35,8 @@ def add(to: WorkerQueue, number: int, lane: Lane, due_us: int = 0, claimed_us: i
             state="claimed",
             due_us=due_us,
             claimed_us=claimed_us,
-        )
+        ),
+        added_us=0,
     )
     local.lane, local.phase = lane, "ready"
     to.add(local)
