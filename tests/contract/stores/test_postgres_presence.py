@@ -16,8 +16,8 @@ import asyncpg
 import pytest
 
 from everbell.domain.errors import StoreError
-from everbell.stores.postgres import PostgresStore
-from everbell.stores.postgres.presence import CONFIRM_S, GRACE_S
+from everbell.stores.postgres import PostgresStore, presence
+from everbell.stores.postgres.presence import CONFIRM_S, GRACE_S, key_of
 from support.contracts.making import NOW, SEC, add_job, claimed, node
 from support.contracts.processes import SPAWN, assign_together, beat_until_killed, race
 from support.postgres_server import PostgresServer
@@ -118,6 +118,41 @@ async def sessions(url: str, also: str = "") -> list[int]:
         return [row[0] for row in await admin.fetch(PRESENCES + also)]
     finally:
         await admin.close()
+
+
+# --- the first heartbeat ---------------------------------------------------------------------
+
+
+async def test_a_node_is_watched_from_its_first_heartbeat(
+    opened: Opener, con: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(presence, "HOLD_WAIT_S", 60.0)
+    store = await opened()
+    for name in ("n1", "rejoined"):
+        await store.heartbeat(node(name))
+        assert store.presence.key(name) == key_of(name)
+        assert await con.fetchval("SELECT presence FROM nodes WHERE id = $1", name) == key_of(name)
+
+
+async def test_a_session_that_opens_late_does_not_lock_the_row_of_its_node(
+    opened: Opener, con: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A heartbeat or ``declare_dead`` at that moment would skip the row."""
+    store, may_connect = await opened(), asyncio.Event()
+    connect = store.presence._connect
+
+    async def connect_late() -> Any:
+        await may_connect.wait()
+        return await connect()
+
+    monkeypatch.setattr(store.presence, "_connect", connect_late)
+    assert (await store.heartbeat(node("n1"))).accepted
+    store.wakeups().listen(lambda: None)
+    may_connect.set()
+    await until(lambda: store.presence._listening)  # the last step of opening the session
+    assert await con.fetchval("SELECT presence FROM nodes") is None
+    await store.heartbeat(node("n1"))
+    assert await con.fetchval("SELECT presence FROM nodes") == key_of("n1")
 
 
 # --- deaths ----------------------------------------------------------------------------------

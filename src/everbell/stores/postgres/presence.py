@@ -1,9 +1,9 @@
 """The session that shows other nodes that a process is alive, and that receives notifications.
 
-The process of a node holds a session lock for the node's id, and stores the key of the lock in the
-node's row (``presence``). The server releases the lock as soon as the process ends, long before the
-lease expires. But it also releases the lock if only the session is lost, and then no node may be
-declared dead:
+The process of a node holds a session lock for the node's id, and its heartbeats store the key of
+the lock in the node's row (``presence``). The server releases the lock as soon as the process ends,
+long before the lease expires. But it also releases the lock if only the session is lost, and then
+no node may be declared dead:
 
 - A process that loses this session clears ``presence`` in its row at once, and takes the lock
   again. Until the row proves that the node still counts as alive, ``unseen_s`` returns for how long
@@ -30,6 +30,8 @@ GAP_S = 2.0
 """Checks with a longer gap don't count as consecutive."""
 LIVENESS_TIMEOUT_S = 2.0
 FORGET_S = 1.0
+HOLD_WAIT_S = 0.5
+"""How long a node's first heartbeat waits for the lock. After that, a later one stores the key."""
 PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 0.5
 CHECK_S = 0.1
@@ -78,6 +80,7 @@ class Presence:
         self._con: Any = None
         self._wanted = ""
         self._held = ""
+        self._lock_taken = asyncio.Event()
         self._own_ids: set[str] = set()
         self._on_notify: Callable[[], None] | None = None
         self._listening = False
@@ -94,12 +97,17 @@ class Presence:
 
     # --- called by the store ---
 
-    def hold(self, node_id: str) -> None:
-        """Request the lock of this node, and release any other. Returns at once."""
-        if node_id != self._wanted:
-            self._wanted = node_id
-            self._own_ids.add(node_id)
-            self._start_or_wake()
+    async def hold(self, node_id: str) -> None:
+        """Request the lock of this node, and release any other. Only the first call waits."""
+        if node_id == self._wanted or self._closed:
+            return
+        self._wanted = node_id
+        self._own_ids.add(node_id)
+        self._lock_taken.clear()
+        self._start_or_wake()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(HOLD_WAIT_S):
+                await self._lock_taken.wait()
 
     def release(self, node_id: str) -> None:
         """Release the lock of this node."""
@@ -276,11 +284,14 @@ class Presence:
             self._held = wanted
             if held:
                 await self._con.fetchval(_FREE, key_of(held))
+            # Only after a loss: a heartbeat at the same moment would find its row locked.
             if (
                 wanted
+                and self._lost
                 and await self._con.fetchval(_SET_PRESENCE, wanted, key_of(wanted)) is not None
             ):
                 self.confirm_alive(wanted, key_of(wanted))
+        self._lock_taken.set()
 
     async def _update_listener(self) -> None:
         if self._on_notify is not None and not self._listening:

@@ -216,7 +216,7 @@ class PostgresStore(Connected):
 
     async def heartbeat(self, node: Node) -> HeartbeatReply:
         """See ClusterStore."""
-        self.presence.hold(node.id)
+        await self.presence.hold(node.id)
         presence = self.presence.key(node.id)
         reply, stored = await cluster.heartbeat(self._heartbeat_session, node, presence)
         if stored:
