@@ -148,11 +148,13 @@ class NodeEngine:
         changes_us = [entry.at_us for entry in await store.list_audit(None, RECENT_CHANGES)] or [0]
         newest_us = max(changes_us + [node.heartbeat_us for node in nodes])
         self.clock.resume(certain_us, newest_us, changes_us[0])
-        for tries_left in reversed(range(FIRST_HEARTBEAT_TRIES)):
+        # Recovery needs a comparison with the database's clock, and a slow reply doesn't give one.
+        tries_left = FIRST_HEARTBEAT_TRIES
+        while not self.clock.is_compared:
             try:
                 await self.heartbeat.step()
-                break
             except (StoreUnavailable, StoreUnknownOutcome):
+                tries_left -= 1
                 if not tries_left:
                     raise
                 await self.clock.sleep(self.heartbeat.retry_max_s)

@@ -75,7 +75,7 @@ class NodeClock:
         self._differs_by_s = 0.0
         # Comparisons at heartbeats. The first one decides alone: nothing else is known at the
         # start.
-        self._compared = False
+        self.is_compared = False
         self._bad_beats = BAD_BEATS - 1
         self._slow_beats = 0
         self._database_off_since_s: float | None = None
@@ -203,7 +203,7 @@ class NodeClock:
 
     def agrees_with_database(self) -> bool:
         """Return whether the clock agrees with the database's. Otherwise it can't check leases."""
-        return self._compared and not self.problem
+        return self.is_compared and not self.problem
 
     def lag_us(self) -> int:
         """Return the correction (us) of a wrong clock to the database's; 0 = the clock is right."""
@@ -219,7 +219,7 @@ class NodeClock:
         at_s = self.monotonic()
         if store_us is None or not elsewhere:
             self.offset_s = None if store_us is None else 0.0
-            self._compared = True
+            self.is_compared = True
             return
         off_s = (store_us - self._current.after((begun_s + at_s) / 2)) / US
         lasted_s = at_s - begun_s
@@ -232,9 +232,9 @@ class NodeClock:
             # The machine's clock was set, and is right now.
             self._accept(self._clock.now_us(), confirmed=True)
             off_s, may_be_right = 0.0, True
-        was_right = self._compared and not self.problem
+        was_right = self.is_compared and not self.problem
         jumped = self.offset_s is not None and abs(off_s - self.offset_s) > self._tolerance_s
-        self.offset_s, self._compared = off_s, True
+        self.offset_s, self.is_compared = off_s, True
         if may_be_right:
             self.confirm()
             self._database_off_since_s = None

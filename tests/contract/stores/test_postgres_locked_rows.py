@@ -238,6 +238,7 @@ async def test_others_are_declared_dead_while_the_row_of_a_node_is_locked(
     assert await store.declare_dead(NOW + 11 * SEC) == ["n2"]
 
 
+@pytest.mark.parametrize("store", [60.0], indirect=True)  # the heartbeat waits for the commit
 async def test_a_node_does_not_renew_its_lease_while_it_is_declared_dead(
     store: PostgresStore, con: Any
 ) -> None:

@@ -5,7 +5,7 @@ import pytest
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US
 from support.engine_bench import passes
-from support.small_cluster import DONE, story
+from support.small_cluster import BASE_US, DONE, story
 
 JOBS = 5
 
@@ -71,3 +71,30 @@ def test_a_node_starts_although_its_first_heartbeat_times_out():
         assert life.engine.may_claim()
 
     story(tell, nodes=0)
+
+
+def test_a_slow_first_heartbeat_does_not_postpone_recovery():
+    """A slow answer says little about the clock, and leases are only checked with a right clock."""
+
+    async def tell(small):
+        small.cluster.shared.clock_us = small.clock.now_us
+        job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
+        small.script["a", "work"] = [(60, DONE), (0, DONE)]
+        await passes(11)
+        small.cluster.crash(small.cluster.lives[0], "kill -9")
+        await passes(8)
+        heartbeat, delays_s = small.store.heartbeat, [0.4]
+
+        async def slow(node):
+            await passes(delays_s.pop() if delays_s else 0)
+            return await heartbeat(node)
+
+        small.store.heartbeat = slow
+        life = small.boot()
+        life.task.cancel()
+        await small.cluster.loop.create_task(life.engine.start(), context=life.context)
+        assert [node.state for node in await small.store.list_nodes()] == ["dead", "up"]
+        await passes(5)
+        assert [row.state for row in await small.rows(job)] == ["succeeded"] * 2
+
+    story(tell)
