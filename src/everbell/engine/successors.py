@@ -37,15 +37,19 @@ class Successors(Service):
         self._alerts: dict[int, list[Job]] = {}
         self._read_again_s = -math.inf
         self._read_ended: asyncio.Event | None = None
+        self._has_claimed = False
 
     def on_claimed(self) -> None:
         """Read the alerts in the background if the cache has expired."""
+        self._has_claimed = True
         if self.clock.monotonic() >= self._read_again_s:
             self.wake()
 
     async def step(self) -> float:
-        """Read the alerts, then wait for ``on_claimed``."""
-        await self._refresh()
+        """Read the alerts if runs were claimed, then wait for ``on_claimed``."""
+        if self._has_claimed:
+            await self._refresh()
+            self._has_claimed = False
         return IDLE_S
 
     def may_follow(self, job: Job, state: State) -> bool:

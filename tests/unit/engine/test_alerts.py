@@ -491,3 +491,20 @@ def test_a_run_that_has_ended_and_waits_for_the_alerts_does_not_skip_the_next_sl
         assert second.started_us is not None
 
     story(tell)
+
+
+def test_an_alert_that_is_created_just_after_the_start_reports_successful_runs():
+    """A node stores the alert of its configuration at that moment."""
+
+    async def tell(small):
+        async def prints(work, cancel, sink):
+            sink.write("out", b"hello")
+            return DONE
+
+        alert = await make_alert(small, on=("output",))
+        small.cluster.lives[0].executor.run = prints
+        run = await small.start(await small.job("a"))
+        await passes(3)
+        assert [message.parent for message in await small.rows(alert)][:1] == [run.id]
+
+    story(tell)
