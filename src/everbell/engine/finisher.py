@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import islice
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from everbell.domain.decision import DueJob
 from everbell.domain.run import Run
 from everbell.engine.loads import Loads
 from everbell.engine.service import IDLE_S, Service
@@ -62,6 +63,7 @@ class Finisher(Service):
         self._begins: list[_Begin] = []
         self._chunks: list[OutputChunk] = []
         self._expected: set[Run] = set()
+        self._stored_jobs: set[int] | None = None
         self._ends: deque[_End] = deque()
         self._locked: deque[_End] = deque()
         self._locked_pause_s = LOCKED_S
@@ -106,6 +108,15 @@ class Finisher(Service):
         """Return the ids of jobs with runs whose result isn't stored yet."""
         runs = (*self._expected, *(end.finish.run for end in (*self._ends, *self._locked)))
         return {run.key.job_id for run in runs}
+
+    def on_read(self) -> None:
+        """Note that a read of due jobs begins. It may not see results that are stored from now."""
+        self._stored_jobs = set()
+
+    def outdated(self, due: Iterable[DueJob]) -> set[int]:
+        """Return the ids of jobs for which the last read may count ended runs as active."""
+        active = {job.id for job in due if job.active}
+        return active and active & self.unstored_jobs().union(self._stored_jobs or ())
 
     async def flush(self) -> None:
         """Wait until everything accepted so far is stored, except results of locked runs."""
@@ -172,6 +183,8 @@ class Finisher(Service):
                 self._locked.append(end)
         stored = [pair for pair in zip(batch, answers, strict=True) if pair[1].outcome != "busy"]
         finishes = [end.finish for end, _ in stored]
+        if self._stored_jobs is not None:
+            self._stored_jobs.update(finish.run.key.job_id for finish in finishes)
         self._loads.ended(finishes)
         if self._observer is not None:
             self._observer.ended(finishes, [answer for _, answer in stored])

@@ -232,18 +232,17 @@ class RunLoop(Service):
         read = partial(self._store.due, until_us, size, labels=self._labels)
         # In a burst, help others only after this share, or all nodes would plan the same jobs.
         own = share and share.own_from(self._burst_slot_us, until_us)
+        self.finisher.on_read()
         due = await read(own)
         if not due and own != share:
             due = await read(share)
         self._burst_slot_us = due[-1].next_slot_us if len(due) >= size else NEVER_US
         self._read_until_us = until_us if due else 0
-        active = {job.id for job in due if job.active}
-        if active and active & self.finisher.unstored_jobs():
+        if self.finisher.outdated(due):
             # A run that has ended, but whose result isn't stored yet, must not skip the next slot.
             await self.finisher.flush()
+            self.finisher.on_read()
             due = await read(share)
-            unstored = self.finisher.unstored_jobs()
-            due = [job for job in due if not (job.active and job.id in unstored)]
         now_s, is_full = self.clock.monotonic(), len(due) >= size
         if not is_full or not self.catalog.has_several_projects or now_s < self._others_at_s:
             return due
@@ -257,8 +256,8 @@ class RunLoop(Service):
 
     # 2. Plan ---------------------------------------------------------------------------------
 
-    def _plan_jobs(self, due: Iterable[DueJob], free: int) -> list[tuple[DueJob, Plan]]:
-        now_us = self.clock.now_us()
+    def _plan_jobs(self, due: list[DueJob], free: int) -> list[tuple[DueJob, Plan]]:
+        now_us, outdated = self.clock.now_us(), self.finisher.outdated(due)
         plans: list[tuple[DueJob, Plan]] = []
         slots = SLOTS_PER_PASS
         waiting = Counter(run.key.job_id for run in self.inflight.select("ready"))
@@ -267,17 +266,17 @@ class RunLoop(Service):
                 break
             if job.id in waiting:
                 job = replace(job, waiting=waiting[job.id])  # noqa: PLW2901
-            made = self._plan(job, now_us, is_full=free <= 0)
+            made = self._plan(job, now_us, is_full=free <= 0, is_outdated=job.id in outdated)
             plans.append((job, made))
             if (decision := made.decision) is not None:
                 free -= len(decision.claims)
                 slots -= len(decision.claims) + sum(slot.count for slot in decision.marks)
         return plans
 
-    def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan:
+    def _plan(self, job: DueJob, now_us: int, *, is_full: bool, is_outdated: bool) -> Plan:
         """Plan a job's slots. If that fails, quarantine the job."""
         entry = self.catalog.get(job.id, job.version)
-        if entry is None:
+        if entry is None or (is_outdated and entry.job.definition.active_limit is not None):
             return Plan(None)
         if entry.problem:
             return quarantine(job, entry.problem)

@@ -1,0 +1,54 @@
+"""Whole nodes on virtual time: runs that have ended, but whose results are still being stored."""
+
+import pytest
+
+from everbell.domain.job import US
+from support.engine_bench import passes
+from support.small_cluster import BASE_US, DONE, story
+
+
+def slow_down(small, *, finish_s, reply_s=0.0):
+    """Delay the commit of results, and the reply to the query for due jobs."""
+    store = small.cluster.lives[0].engine.dependencies.store
+    finish, due = store.finish, store.due
+
+    async def finish_late(*args):
+        await passes(finish_s)
+        return await finish(*args)
+
+    async def reply_late(*args, **kwargs):
+        found = await due(*args, **kwargs)
+        await passes(reply_s)
+        return found
+
+    store.finish, store.due = finish_late, reply_late
+
+
+@pytest.mark.parametrize("finish_s", [0.0, 0.1, 0.2, 0.3, 0.5])
+@pytest.mark.parametrize("reply_s", [0.1, 0.2, 0.3])
+def test_a_result_that_is_stored_while_due_jobs_are_read_does_not_skip_a_slot(finish_s, reply_s):
+    async def tell(small):
+        slow_down(small, finish_s=finish_s, reply_s=reply_s)
+        small.script["a", "work"] = [(9.9, DONE), (0, DONE)]
+        job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
+        await passes(25)
+        first, second = await small.rows(job)
+        assert first.finished_us < second.key.slot_us
+        assert second.state == "succeeded"
+
+    story(tell)
+
+
+def test_a_job_whose_runs_end_all_the_time_still_gets_its_slots():
+    async def tell(small):
+        slow_down(small, finish_s=0.2)
+        small.script["a", "work"] = [(it / 10 + 0.05, DONE) for it in range(90)] + [(0, DONE)]
+        job = await small.job("a", schedule="@every 2s", anchor_us=BASE_US, overlap="allow")
+        for _ in range(90):
+            await small.start(job)
+        await passes(11)
+        slots = [row for row in await small.rows(job) if row.trigger == "schedule"]
+        assert [row.state for row in slots[:5]] == ["succeeded"] * 5
+        assert max(row.started_us - row.key.slot_us for row in slots[:5]) < US / 2
+
+    story(tell)
