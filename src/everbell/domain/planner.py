@@ -50,6 +50,13 @@ class Plan(Struct, frozen=True):
     wait_until_us: int | None = None
     replace: bool = False
 
+    @property
+    def skips_or_replaces(self) -> bool:
+        """Whether a slot is skipped, or a run is cancelled, because too many runs are active."""
+        marks = self.decision.marks if self.decision is not None else ()
+        skipped = {mark.reason for mark in marks if mark.state == "skipped"}
+        return self.replace or bool(skipped & {"overlap", "backlog"})
+
 
 class _Fire(Struct, frozen=True):
     slot_us: int

@@ -238,8 +238,7 @@ class RunLoop(Service):
             due = await read(share)
         self._burst_slot_us = due[-1].next_slot_us if len(due) >= size else NEVER_US
         self._read_until_us = until_us if due else 0
-        if self.finisher.outdated(due):
-            # A run that has ended, but whose result isn't stored yet, must not skip the next slot.
+        if self.finisher.outdated(due):  # a run that has ended must not skip the next slot
             await self.finisher.flush()
             self.finisher.on_read()
             due = await read(share)
@@ -266,17 +265,19 @@ class RunLoop(Service):
                 break
             if job.id in waiting:
                 job = replace(job, waiting=waiting[job.id])  # noqa: PLW2901
-            made = self._plan(job, now_us, is_full=free <= 0, is_outdated=job.id in outdated)
+            made = self._plan(job, now_us, is_full=free <= 0)
+            if job.id in outdated and made.skips_or_replaces:
+                made = Plan(None, wait_until_us=now_us + int(BLOCKED_S * US))
             plans.append((job, made))
             if (decision := made.decision) is not None:
                 free -= len(decision.claims)
                 slots -= len(decision.claims) + sum(slot.count for slot in decision.marks)
         return plans
 
-    def _plan(self, job: DueJob, now_us: int, *, is_full: bool, is_outdated: bool) -> Plan:
+    def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan:
         """Plan a job's slots. If that fails, quarantine the job."""
         entry = self.catalog.get(job.id, job.version)
-        if entry is None or (is_outdated and entry.job.definition.active_limit is not None):
+        if entry is None:
             return Plan(None)
         if entry.problem:
             return quarantine(job, entry.problem)

@@ -39,11 +39,12 @@ def test_a_result_that_is_stored_while_due_jobs_are_read_does_not_skip_a_slot(fi
     story(tell)
 
 
-def test_a_job_whose_runs_end_all_the_time_still_gets_its_slots():
+@pytest.mark.parametrize("room", [{"overlap": "allow"}, {"max_running": 100}])
+def test_a_job_whose_runs_end_all_the_time_still_gets_its_slots(room):
     async def tell(small):
         slow_down(small, finish_s=0.2)
         small.script["a", "work"] = [(it / 10 + 0.05, DONE) for it in range(90)] + [(0, DONE)]
-        job = await small.job("a", schedule="@every 2s", anchor_us=BASE_US, overlap="allow")
+        job = await small.job("a", schedule="@every 2s", anchor_us=BASE_US, **room)
         for _ in range(90):
             await small.start(job)
         await passes(11)
