@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Literal
 
 from everbell.config.schema import NodeSettings
@@ -76,13 +76,14 @@ class Heartbeat(Service):
         self.retry_max_s = min(settings.heartbeat / 2, self.retry_max_s)
         self.node_id = ""
         self.started_us = clock.now_us()
-        self._started_s = clock.monotonic()
+        self._joined_s = clock.monotonic()
         self._renewed_s = clock.monotonic()
         # The time at the last heartbeat without a jump of the clock.
         self._steady_us = clock.now_us()
         self._steady_s = clock.monotonic()
         self._reliable_from_s = clock.monotonic()
-        self._peers_us = 0
+        self._peers_us, self._peers_seen_s = 0, clock.monotonic()
+        self._oldest_beat_us: int | None = None
         self.throttled = ""
         self.drained = ""
         self._is_stopping = False
@@ -100,13 +101,19 @@ class Heartbeat(Service):
         """Show the node as ``draining`` from the next heartbeat on."""
         self._is_stopping = True
 
-    def on_nodes_seen(self, nodes: Iterable[Node]) -> None:
+    def join(self, nodes: Sequence[Node]) -> None:
+        """Note the nodes that were there first. Each of them may run by another time."""
+        self.on_nodes_seen(nodes)
+        beats = (it.heartbeat_us for it in nodes if it.state in LIVING)
+        self._oldest_beat_us, self._joined_s = min(beats, default=None), self.clock.monotonic()
+
+    def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Remember the time of the other live nodes: they check the lease by it.
 
         After an administrator sets the clock, one node may follow it ten minutes before another.
         """
         beats = (it.heartbeat_us for it in nodes if it.id != self.node_id and it.state in LIVING)
-        self._peers_us = max(beats, default=0)
+        self._peers_us, self._peers_seen_s = max(beats, default=0), self.clock.monotonic()
 
     def lease_holds(self) -> bool:
         """Return whether the lease is certainly valid, by the monotonic clock.
@@ -145,12 +152,16 @@ class Heartbeat(Service):
     def lease_check_time_us(self) -> int:
         """Return the time (us) to compare the leases of other nodes with.
 
-        A new node uses the earliest possible time: its clock may be ahead. After two leases,
-        every live node has seen its time and renews its lease accordingly.
+        A lease that looks expired to a new node may belong to a live node with an earlier time.
+        So no lease expires during the first lease of this node, and during the second, time counts
+        from the oldest heartbeat. By then, all live nodes renew their leases by this node's time.
         """
-        if self.clock.monotonic() - self._started_s < 2 * self._settings.lease:
-            return self.clock.certain_us()
-        return self.clock.now_us()
+        watched_s, now_us = self.clock.monotonic() - self._joined_s, self.clock.now_us()
+        if watched_s < self._settings.lease:
+            return 0
+        if watched_s < 2 * self._settings.lease and self._oldest_beat_us is not None:
+            return min(now_us, self._oldest_beat_us + round(watched_s * US))
+        return now_us
 
     def _note_steady_clock(self) -> None:
         self._steady_us, self._steady_s = self.clock.now_us(), self.clock.monotonic()
@@ -220,6 +231,7 @@ class Heartbeat(Service):
     def _node(self, rss: int, cpu: float) -> Node:
         lag_us = self.clock.lag_us()
         now = self.clock.now_us() + lag_us
+        peers_us = self._peers_us + round((self.clock.monotonic() - self._peers_seen_s) * US)
         inflight = self._run_loop.inflight
         state: Literal["up", "draining", "throttled"] = "throttled" if self.throttled else "up"
         if self._is_stopping or self.drained:
@@ -236,7 +248,7 @@ class Heartbeat(Service):
             version=self._identity.version,
             started_us=self.started_us,
             heartbeat_us=now,
-            lease_until_us=max(now, self._peers_us) + int(self._settings.lease * US),
+            lease_until_us=max(now, peers_us) + int(self._settings.lease * US),
             state=state,
             workers=self._identity.workers,
             running=len(inflight.running),

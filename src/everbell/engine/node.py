@@ -143,6 +143,7 @@ class NodeEngine:
         self.heartbeat.take_new_id()
         # The times that earlier nodes left in the database may be the only other clock.
         nodes = await store.list_nodes()
+        self.heartbeat.join(nodes)
         certain_us = max((node.certain_us for node in nodes), default=0)
         # Commands may have used a wrong clock while no node was running.
         changes_us = [entry.at_us for entry in await store.list_audit(None, RECENT_CHANGES)] or [0]

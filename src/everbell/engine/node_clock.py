@@ -49,7 +49,7 @@ class NodeClock:
     after three seconds.
 
     ``certain_us`` is the earliest possible time, whichever clock was wrong. It decides when holds
-    end, leases expire and history is deleted, since that can't be undone.
+    end and history is deleted, since that can't be undone.
 
     ``problem`` says why the node must not run jobs by its clock, "" = no problem. ``offset_s`` is
     the database's clock minus the node's, None = unknown. ``times_set_back`` counts how often

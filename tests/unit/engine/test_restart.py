@@ -55,6 +55,29 @@ def test_what_a_dead_node_left_does_not_wait_until_the_clock_is_confirmed(sees_d
     story(tell)
 
 
+@pytest.mark.parametrize("down_s", [40, 100])
+def test_an_overdue_slot_waits_for_a_run_that_died_with_the_last_node(down_s):
+    """The new node watches the old lease first. Until then, the run counts as active."""
+
+    async def tell(small):
+        given = {"schedule": "@every 30s", "anchor_us": BASE_US}
+        job = await small.job("a", delivery="at_most_once", **given)
+        other = await small.job("b", schedule="@every 7s", anchor_us=BASE_US)
+        small.script["a", "work"] = [(60, DONE), (0, DONE)]
+        await passes(31)
+        small.cluster.crash(small.cluster.lives[0], "kill -9")
+        await passes(down_s)
+        small.boot()
+        before = len(small.calls)
+        await passes(1)
+        assert (other.name, "work", 1) in small.calls[before:], "other jobs don't wait"
+        await passes(9)
+        states = [row.state for row in await small.rows(job) if row.state != "missed"]
+        assert states == ["lost", "succeeded"]
+
+    story(tell)
+
+
 def test_a_node_starts_although_its_first_heartbeat_times_out():
     async def tell(small):
         heartbeat, timeouts = small.store.heartbeat, [StoreUnknownOutcome("timed out")]
@@ -78,6 +101,7 @@ def test_a_slow_first_heartbeat_does_not_postpone_recovery():
 
     async def tell(small):
         small.cluster.shared.clock_us = small.clock.now_us
+        small.cluster.shared.sees_deaths = True
         job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
         small.script["a", "work"] = [(60, DONE), (0, DONE)]
         await passes(11)

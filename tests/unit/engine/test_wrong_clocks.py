@@ -9,7 +9,7 @@ from everbell.services import holds
 from everbell.services.context import LOCAL
 from everbell.testing.virtual import SimClock
 from support.engine_bench import BASE_US, passes
-from support.small_cluster import story
+from support.small_cluster import DONE, story
 
 
 def with_clock(small, off_s: float):
@@ -69,6 +69,73 @@ def test_nodes_of_one_machine_live_together_while_only_one_follows_its_clock():
         assert abs(clocks[0] - clocks[1]) > 180 * US
         assert [it.state for it in await small.store.list_nodes()] == ["up", "up"]
         assert [row.id for row in await small.rows(job) if row.attempt > 1] == []
+
+    story(tell, nodes=1)
+
+
+@pytest.mark.parametrize("ntp", [False, True])
+@pytest.mark.parametrize("step_s", [5, 10, 30, 55, 70, 3600])
+def test_nodes_that_start_after_a_step_forward_leave_running_nodes_alive(step_s, ntp):
+    """The first node keeps its old time for ten minutes, so its lease looks expired."""
+
+    async def tell(small):
+        job = await small.job("j")
+        small.script["j", "work"] = [(60, DONE)]
+        await passes(700)
+        await small.start(job)
+        await passes(1)
+        small.cluster.jump[0] += step_s * US
+        await passes(4)
+        for slot in (1, 2):
+            small.boot(slot).clock.is_synchronized = lambda: ntp
+            await passes(0.1)
+        await passes(20)
+        assert [it.state for it in await small.store.list_nodes()] == ["up"] * 3
+        assert small.calls == [("j", "work", 1)]
+
+    story(tell, nodes=1)
+
+
+@pytest.mark.parametrize("off_s", [-3600, -30, 30, 3600])
+def test_a_node_joins_with_another_time_if_the_store_has_no_clock(off_s):
+    async def tell(small):
+        await passes(10)
+        small.cluster.skews[1] = off_s * US
+        small.boot(1)
+        await passes(30)
+        assert [it.state for it in await small.store.list_nodes()] == ["up", "up"]
+
+    story(tell, nodes=1)
+
+
+def test_nodes_start_at_the_same_moment_with_different_times():
+    async def tell(small):
+        small.cluster.faults.latency_s = 0.05
+        small.cluster.skews[:3] = 0, 30 * US, -3600 * US
+        for slot in range(3):
+            small.boot(slot)
+        await passes(30)
+        assert [it.state for it in await small.store.list_nodes()] == ["up"] * 3
+
+    story(tell, nodes=0)
+
+
+@pytest.mark.parametrize("joined_s", [0.1, 0.7, 1.3, 1.9])
+@pytest.mark.parametrize("cut_s", [0.0, 0.5, 1.0, 1.5])
+def test_a_node_that_is_behind_gives_up_its_lease_before_it_is_declared_dead(joined_s, cut_s):
+    async def tell(small):
+        small.cluster.shared.sees_deaths = True
+        await passes(10 + joined_s)
+        small.cluster.skews[1] = 30 * US
+        small.boot(1)
+        await passes(20 + cut_s)
+        behind = small.cluster.lives[0]
+        small.cluster.cut(behind, "silent")
+        while behind.engine.heartbeat.lease_holds():
+            assert [it.state for it in await small.store.list_nodes()] == ["up", "up"]
+            await passes(0.1)
+        await passes(3)
+        assert [it.state for it in await small.store.list_nodes()] == ["dead", "up"]
 
     story(tell, nodes=1)
 
