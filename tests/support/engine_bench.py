@@ -230,6 +230,9 @@ class Bench:
     def may_start(self) -> bool:
         return self.lease_holds
 
+    def is_recovering(self) -> bool:
+        return False
+
     def on_claimed(self) -> None:
         return
 

@@ -67,6 +67,10 @@ class RunEvents(Protocol):
         """Return whether the claims are valid: the lease holds, and all changes are known."""
         ...
 
+    def is_recovering(self) -> bool:
+        """Return whether runs that count as active may have died before this node started."""
+        ...
+
     def on_claimed(self) -> None:
         """Watch for changes: this node has runs that others may cancel."""
         ...

@@ -10,8 +10,9 @@ from everbell.config.schema import NodeSettings
 from everbell.domain.errors import StoreError
 from everbell.domain.job import US, Record
 from everbell.domain.records import LIVING, Node
+from everbell.domain.rewind import LEASE_MAX_US
 from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.node_clock import NodeClock
+from everbell.engine.node_clock import STEP_S, NodeClock
 from everbell.engine.placement import Placement
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
@@ -82,8 +83,10 @@ class Heartbeat(Service):
         self._steady_us = clock.now_us()
         self._steady_s = clock.monotonic()
         self._reliable_from_s = clock.monotonic()
-        self._peers_us, self._peers_seen_s = 0, clock.monotonic()
+        # When (monotonic) the latest heartbeats of the other nodes were first seen, by their time.
+        self._peer_beats_s: dict[int, float] = {}
         self._oldest_beat_us: int | None = None
+        self._watch_s = 2 * settings.lease
         self.throttled = ""
         self.drained = ""
         self._is_stopping = False
@@ -104,8 +107,11 @@ class Heartbeat(Service):
     def join(self, nodes: Sequence[Node]) -> None:
         """Note the nodes that were there first. Each of them may run by another time."""
         self.on_nodes_seen(nodes)
-        beats = (it.heartbeat_us for it in nodes if it.state in LIVING)
-        self._oldest_beat_us, self._joined_s = min(beats, default=None), self.clock.monotonic()
+        self._joined_s = self.clock.monotonic()
+        if living := [it for it in nodes if it.state in LIVING]:
+            self._oldest_beat_us = min(it.heartbeat_us for it in living)
+            longest_us = max(it.lease_until_us - it.heartbeat_us for it in living)
+            self._watch_s = max(self._watch_s, min(longest_us, LEASE_MAX_US) / US)
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Remember the time of the other live nodes: they check the lease by it.
@@ -113,7 +119,17 @@ class Heartbeat(Service):
         After an administrator sets the clock, one node may follow it ten minutes before another.
         """
         beats = (it.heartbeat_us for it in nodes if it.id != self.node_id and it.state in LIVING)
-        self._peers_us, self._peers_seen_s = max(beats, default=0), self.clock.monotonic()
+        now_s = self.clock.monotonic()
+        self._peer_beats_s = {it: self._peer_beats_s.get(it, now_s) for it in beats}
+
+    def _lease_start_us(self, now_us: int) -> int:
+        """Return the time (us) of the node that is furthest ahead; a lease must count from it."""
+        now_s = self.clock.monotonic()
+        times = (it + round((now_s - seen_s) * US) for it, seen_s in self._peer_beats_s.items())
+        latest_us = max(times, default=0)
+        if latest_us <= now_us + STEP_S * US:
+            return max(now_us, latest_us)
+        return latest_us + int(self._settings.heartbeat * US)  # its age when it was first seen
 
     def lease_holds(self) -> bool:
         """Return whether the lease is certainly valid, by the monotonic clock.
@@ -150,16 +166,16 @@ class Heartbeat(Service):
         return self.lease_holds() and is_over and self.clock.agrees_with_database()
 
     def lease_check_time_us(self) -> int:
-        """Return the time (us) to compare the leases of other nodes with.
+        """Return the time (us) to compare the leases of other nodes with; 0 = none has expired.
 
         A lease that looks expired to a new node may belong to a live node with an earlier time.
-        So no lease expires during the first lease of this node, and during the second, time counts
-        from the oldest heartbeat. By then, all live nodes renew their leases by this node's time.
+        So no lease expires during the first lease of this node. Then time counts from the oldest
+        heartbeat, until all live nodes must have seen this node and renewed by its time.
         """
         watched_s, now_us = self.clock.monotonic() - self._joined_s, self.clock.now_us()
         if watched_s < self._settings.lease:
             return 0
-        if watched_s < 2 * self._settings.lease and self._oldest_beat_us is not None:
+        if watched_s < self._watch_s and self._oldest_beat_us is not None:
             return min(now_us, self._oldest_beat_us + round(watched_s * US))
         return now_us
 
@@ -231,7 +247,6 @@ class Heartbeat(Service):
     def _node(self, rss: int, cpu: float) -> Node:
         lag_us = self.clock.lag_us()
         now = self.clock.now_us() + lag_us
-        peers_us = self._peers_us + round((self.clock.monotonic() - self._peers_seen_s) * US)
         inflight = self._run_loop.inflight
         state: Literal["up", "draining", "throttled"] = "throttled" if self.throttled else "up"
         if self._is_stopping or self.drained:
@@ -248,7 +263,7 @@ class Heartbeat(Service):
             version=self._identity.version,
             started_us=self.started_us,
             heartbeat_us=now,
-            lease_until_us=max(now, peers_us) + int(self._settings.lease * US),
+            lease_until_us=self._lease_start_us(now) + int(self._settings.lease * US),
             state=state,
             workers=self._identity.workers,
             running=len(inflight.running),

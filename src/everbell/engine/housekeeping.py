@@ -41,6 +41,9 @@ class Recovery(Service):
 
     ``on_death`` is called when a node died, ``on_recovered`` when its runs are in the queue, and
     ``on_stored_time`` with the latest time (us) that its clock had reached.
+
+    ``is_waiting``: this node found runs with expired leases when it started, and can't tell yet
+    whether their nodes are dead (see ``Heartbeat.lease_check_time_us``).
     """
 
     name = "recovery"
@@ -69,6 +72,16 @@ class Recovery(Service):
         self._check_orphans_at_s = -math.inf
         self._is_alone = False
         self._cancelled: set[RunKey] = set()
+        self.is_waiting = False
+
+    async def catch_up(self) -> None:
+        """Take over what dead nodes left, before planning: their runs would skip slots."""
+        while not await self.step():
+            pass
+        await self._check_waiting()
+
+    async def _check_waiting(self) -> None:
+        self.is_waiting = bool(await self._store.orphans(self.clock.now_us(), 1))
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Poll for dead nodes often only while there are others that can die."""
@@ -90,6 +103,9 @@ class Recovery(Service):
             self._on_death()
         if self.clock.monotonic() < self._check_orphans_at_s:
             return pause_s
+        if self.is_waiting:
+            # Before recovering: a read of due jobs that is in progress still counts these runs.
+            await self._check_waiting()
         orphans = await self._store.orphans(lease_check_time_us, ORPHANS_MAX)
         now_us = self.clock.now_us()
         if orphans:

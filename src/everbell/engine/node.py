@@ -161,9 +161,7 @@ class NodeEngine:
                 await self.clock.sleep(self.heartbeat.retry_max_s)
         await self.catalog.start()
         if self.recovery in self.services():
-            # Runs of a process that died here would keep their jobs from being planned.
-            while not await self.recovery.step():
-                pass
+            await self.recovery.catch_up()
         self._is_running = True
         for service in self.services():
             service.start(self.on_failure)
@@ -251,6 +249,10 @@ class NodeEngine:
             self.watcher.wake()
             return False
         return self.heartbeat.lease_holds()
+
+    def is_recovering(self) -> bool:
+        """See RunEvents."""
+        return self.recovery.is_waiting
 
     def on_claimed(self) -> None:
         """See RunEvents."""

@@ -266,7 +266,7 @@ class RunLoop(Service):
             if job.id in waiting:
                 job = replace(job, waiting=waiting[job.id])  # noqa: PLW2901
             made = self._plan(job, now_us, is_full=free <= 0)
-            if job.id in outdated and made.skips_or_replaces:
+            if (job.id in outdated or self._events.is_recovering()) and made.skips_or_replaces:
                 made = Plan(None, wait_until_us=now_us + int(BLOCKED_S * US))
             plans.append((job, made))
             if (decision := made.decision) is not None:

@@ -91,7 +91,7 @@ class ClusterStore(Protocol):
       process has ended, because the kernel or the database server has released their lock. This
       ends their lease, so that ``orphans`` lists their runs. A live node that lost its lock, or
       that this process couldn't watch all the time, isn't declared dead before its lease expires;
-      nor is a node that is only suspended.
+      nor is a node that is only suspended. With ``now_us`` 0, no lease has expired.
     - ``sees_deaths``: ``declare_dead`` can be called every quarter of a second, and only writes if
       a node died.
     - ``unseen_s``: for how many seconds other nodes may have considered this process dead although

@@ -66,8 +66,9 @@ async def test_a_killed_process_is_dead_at_once_and_a_paused_one_is_not(
         assert await store.orphans(NOW, 9) == []
         child.kill()
         child.join()
-        assert await store.declare_dead(NOW) == ["other"]
-    assert await store.orphans(NOW, 9) == [run]
+        assert await store.declare_dead(0) == ["other"], "a new node lets no lease expire"
+    assert await store.orphans(0, 9) == [run]
+    assert all(it.lease_until_us >= it.heartbeat_us for it in await store.list_nodes())
     assert await store.declare_dead(NOW) == []
 
 

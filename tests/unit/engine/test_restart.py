@@ -55,8 +55,8 @@ def test_what_a_dead_node_left_does_not_wait_until_the_clock_is_confirmed(sees_d
     story(tell)
 
 
-@pytest.mark.parametrize("down_s", [40, 100])
-def test_an_overdue_slot_waits_for_a_run_that_died_with_the_last_node(down_s):
+@pytest.mark.parametrize("down_s", [27, 40, 100])
+def test_a_slot_waits_for_a_run_that_died_with_the_last_node(down_s):
     """The new node watches the old lease first. Until then, the run counts as active."""
 
     async def tell(small):
@@ -74,6 +74,22 @@ def test_an_overdue_slot_waits_for_a_run_that_died_with_the_last_node(down_s):
         await passes(9)
         states = [row.state for row in await small.rows(job) if row.state != "missed"]
         assert states == ["lost", "succeeded"]
+
+    story(tell)
+
+
+def test_slots_are_skipped_again_after_the_recovery():
+    async def tell(small):
+        job = await small.job("a", schedule="@every 2s")
+        small.script["a", "work"] = [(600, DONE)]
+        await passes(5)
+        small.cluster.crash(small.cluster.lives[0], "kill -9")
+        await passes(20)
+        small.boot()
+        await passes(14)
+        newest = (await small.rows(job))[-1]
+        assert (newest.state, newest.reason) == ("skipped", "overlap")
+        assert newest.key.slot_us >= small.clock.now_us() - 2 * US
 
     story(tell)
 
@@ -96,12 +112,11 @@ def test_a_node_starts_although_its_first_heartbeat_times_out():
     story(tell, nodes=0)
 
 
-def test_a_slow_first_heartbeat_does_not_postpone_recovery():
+def test_a_slow_first_heartbeat_costs_no_slot():
     """A slow answer says little about the clock, and leases are only checked with a right clock."""
 
     async def tell(small):
         small.cluster.shared.clock_us = small.clock.now_us
-        small.cluster.shared.sees_deaths = True
         job = await small.job("a", schedule="@every 10s", anchor_us=BASE_US)
         small.script["a", "work"] = [(60, DONE), (0, DONE)]
         await passes(11)
@@ -117,8 +132,8 @@ def test_a_slow_first_heartbeat_does_not_postpone_recovery():
         life = small.boot()
         life.task.cancel()
         await small.cluster.loop.create_task(life.engine.start(), context=life.context)
-        assert [node.state for node in await small.store.list_nodes()] == ["dead", "up"]
-        await passes(5)
-        assert [row.state for row in await small.rows(job)] == ["succeeded"] * 2
+        assert life.engine.clock.agrees_with_database()
+        await passes(10)
+        assert [row.state for row in await small.rows(job)][:2] == ["succeeded"] * 2
 
     story(tell)

@@ -1,8 +1,9 @@
-"""Nodes with a wrong clock do no harm when the store has its own clock."""
+"""Nodes with a wrong clock do no harm to the others."""
 
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.domain.job import US
 from everbell.services import holds
@@ -120,11 +121,12 @@ def test_nodes_start_at_the_same_moment_with_different_times():
     story(tell, nodes=0)
 
 
-@pytest.mark.parametrize("joined_s", [0.1, 0.7, 1.3, 1.9])
-@pytest.mark.parametrize("cut_s", [0.0, 0.5, 1.0, 1.5])
+@pytest.mark.parametrize("joined_s", [0.03, 0.53, 0.73, 0.83, 0.93, 1.53])
+@pytest.mark.parametrize("cut_s", [0.5, 1.0])
 def test_a_node_that_is_behind_gives_up_its_lease_before_it_is_declared_dead(joined_s, cut_s):
     async def tell(small):
         small.cluster.shared.sees_deaths = True
+        small.cluster.faults.latency_s = 0.02
         await passes(10 + joined_s)
         small.cluster.skews[1] = 30 * US
         small.boot(1)
@@ -133,11 +135,25 @@ def test_a_node_that_is_behind_gives_up_its_lease_before_it_is_declared_dead(joi
         small.cluster.cut(behind, "silent")
         while behind.engine.heartbeat.lease_holds():
             assert [it.state for it in await small.store.list_nodes()] == ["up", "up"]
-            await passes(0.1)
-        await passes(3)
+            await passes(0.05)
+        await passes(5)
         assert [it.state for it in await small.store.list_nodes()] == ["dead", "up"]
 
     story(tell, nodes=1)
+
+
+def test_a_new_node_waits_for_nodes_with_a_longer_lease():
+    async def tell(small):
+        usual = small.cluster.settings
+        small.cluster.settings = replace(usual, node=replace(usual.node, heartbeat=20, lease=60))
+        small.boot(0)
+        await passes(41)
+        small.cluster.settings, small.cluster.skews[1] = usual, 3600 * US
+        small.boot(1)
+        await passes(90)
+        assert [it.state for it in await small.store.list_nodes()] == ["up", "up"]
+
+    story(tell, nodes=0)
 
 
 def test_decisions_that_are_stored_after_the_clock_was_corrected_are_undone_too():

@@ -55,7 +55,8 @@ _DECLARE = (
     " ended AS (INSERT INTO spare_leases (node, until_us) SELECT id, 0 FROM gone"
     " ON CONFLICT (node) DO UPDATE SET until_us = 0"
     " WHERE spare_leases.until_us < $1 OR spare_leases.node = ANY ($2::text[]) RETURNING node)"
-    " UPDATE nodes SET state = 'dead', lease_until_us = least(lease_until_us, $1)"
+    " UPDATE nodes SET state = 'dead',"
+    " lease_until_us = least(lease_until_us, greatest(heartbeat_us, $1))"
     " FROM ended WHERE id = node RETURNING id"
 )
 _ASSIGN = (

@@ -75,7 +75,8 @@ def declare_dead(sql: apsw.Cursor, now_us: int, ended: Sequence[str]) -> list[st
     dead = [str(node_id) for (node_id,) in found]
     if dead:
         sql.execute(
-            "UPDATE nodes SET state = 'dead', lease_until_us = min(lease_until_us, ?)"
+            "UPDATE nodes SET state = 'dead',"
+            " lease_until_us = min(lease_until_us, max(heartbeat_us, ?))"
             " WHERE id IN (SELECT value FROM json_each(?))",
             (now_us, rows.json_list(dead)),
         )
