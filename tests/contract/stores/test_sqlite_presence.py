@@ -54,8 +54,9 @@ def process(what: Callable[..., None], path: Path) -> Iterator[tuple[Any, Any]]:
         child.join(10)
 
 
+@pytest.mark.parametrize("now_us", [NOW, 0], ids=["running node", "new node"])
 async def test_a_killed_process_is_dead_at_once_and_a_paused_one_is_not(
-    path: Path, opened: Opener
+    path: Path, opened: Opener, now_us: int
 ) -> None:
     store = await opened("own")
     run = await claimed(store, await add_job(store), "other")
@@ -66,8 +67,8 @@ async def test_a_killed_process_is_dead_at_once_and_a_paused_one_is_not(
         assert await store.orphans(NOW, 9) == []
         child.kill()
         child.join()
-        assert await store.declare_dead(0) == ["other"], "a new node lets no lease expire"
-    assert await store.orphans(0, 9) == [run]
+        assert await store.declare_dead(now_us) == ["other"]
+    assert await store.orphans(now_us, 9) == [run]
     assert all(it.lease_until_us >= it.heartbeat_us for it in await store.list_nodes())
     assert await store.declare_dead(NOW) == []
 

@@ -133,7 +133,7 @@ def test_a_slow_first_heartbeat_costs_no_slot():
         life.task.cancel()
         await small.cluster.loop.create_task(life.engine.start(), context=life.context)
         assert life.engine.clock.agrees_with_database()
-        await passes(10)
-        assert [row.state for row in await small.rows(job)][:2] == ["succeeded"] * 2
+        await passes(9)
+        assert [row.state for row in await small.rows(job)] == ["succeeded"] * 2
 
     story(tell)
