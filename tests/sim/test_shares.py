@@ -112,6 +112,20 @@ def test_three_nodes_start_about_as_many_runs_each_and_in_time() -> None:
     in_world(story)
 
 
+@pytest.mark.parametrize("joins_after_s", [0.0, 0.3, 1.0])
+def test_no_run_is_late_while_shards_move_to_a_new_node(joins_after_s: float) -> None:
+    async def story(world: World) -> None:
+        await world.start()
+        await world.passes(joins_after_s)
+        since = world.loop.time()
+        world.cluster.boot(3).executor.brisk = True
+        await world.passes(10)
+        assert world.lateness(since)[-1] < 0.05
+        assert world.starts(since + 7)["n3"] > 3 * JOBS / 8
+
+    in_world(story)
+
+
 def test_a_drained_node_starts_nothing_and_the_others_all_until_it_is_resumed() -> None:
     async def story(world: World) -> None:
         await world.start()

@@ -78,6 +78,7 @@ class NodeEngine:
             store=store,
             run_loop=self.run_loop,
             behind_us=look_ahead_us(settings) + BEHIND_US,
+            handover_s=beat_s,
             on_nodes_seen=self._on_nodes_seen,
         )
         self.heartbeat = Heartbeat(

@@ -7,6 +7,7 @@ result is stored. If the owner of a job doesn't decide it in time, other nodes d
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
@@ -25,13 +26,17 @@ CONFLICT_S = 0.1
 STEADY_S = 15.0
 """Shards move after a node's capacity has changed for this long."""
 REPORT_S = 10.0
+"""How often nodes report the loads of their shards, and the oldest one compares them."""
+UNEVEN_S = REPORT_S + 2.0
+"""Shards move after the loads have been uneven for this long: by then, every node has reported."""
 
 
 class Placement(Service):
     """Keeps this node's ``Share``. The oldest live scheduler also updates the assignment.
 
     If ``share`` is None, this node decides every job, as when it is alone. Without an assignment,
-    all jobs still run, only less evenly spread.
+    all jobs still run, only less evenly spread. After shards have moved, their old owner decides
+    their jobs too for ``handover_s``, until the new owner knows of them.
     """
 
     name = "placement"
@@ -43,6 +48,7 @@ class Placement(Service):
         store: ClusterStore,
         run_loop: RunLoop,
         behind_us: int,
+        handover_s: float,
         on_nodes_seen: Callable[[Sequence[Node]], None],
     ) -> None:
         super().__init__(clock)
@@ -50,6 +56,8 @@ class Placement(Service):
         self._run_loop = run_loop
         self._loads = run_loop.loads
         self._behind_us = behind_us
+        self._handover_s = handover_s
+        self._handover_ends_s = math.inf
         self._on_nodes_seen = on_nodes_seen
         self.share: Share | None = None
         self._epoch = -1
@@ -59,6 +67,7 @@ class Placement(Service):
         self._steady: dict[str, tuple[float, float, float]] = {}
         self._reported_at = -REPORT_S
         self._renew_at = -REPORT_S
+        self._rebalance_at = math.inf
 
     def on_epoch(self, epoch: int) -> None:
         """Note the epoch of the current assignment. A new one is read soon."""
@@ -69,6 +78,9 @@ class Placement(Service):
 
     async def step(self) -> float:
         """Read the nodes, and the assignment if either has changed."""
+        if self.clock.monotonic() >= self._handover_ends_s:
+            self._handover_ends_s = math.inf
+            self._run_loop.set_share(self.share)
         nodes = await self._store.list_nodes()
         self._on_nodes_seen(nodes)
         if not self._run_loop.is_scheduler:
@@ -116,7 +128,8 @@ class Placement(Service):
 
     async def _renew(self, nodes: Sequence[Node], found: Sequence[NodeCapacity]) -> bool:
         """Compute the assignment and store it if it changed; False if another node was faster."""
-        self._renew_at = self.clock.monotonic() + REPORT_S
+        now = self.clock.monotonic()
+        self._renew_at = now + REPORT_S
         if self.share is None:
             # Report the loads known here before other nodes get some of the shards.
             self._reported_at = -REPORT_S
@@ -125,7 +138,12 @@ class Placement(Service):
         owners = place(
             self._debounce_capacities(found), loads, self._assignment.owners, self._homes
         )
+        rebalance_at, self._rebalance_at = min(self._rebalance_at, now + UNEVEN_S), math.inf
         if not owners or owners == self._assignment.owners:
+            return True
+        if set(owners) == set(self._assignment.owners) and now < rebalance_at:
+            # No node came or left. After jobs were added, the first node to report looks busiest.
+            self._renew_at = self._rebalance_at = rebalance_at
             return True
         new = ShardAssignment(epoch=self._assignment.epoch + 1, owners=owners)
         if not await self._store.set_assignment(new):
@@ -188,6 +206,9 @@ class Placement(Service):
         stored = await self._store.shard_loads() if taken and share is not None else {}
         self._loads.own(taken, before - after, stored)
         self.share = share
+        if share is not None and before - after:
+            self._handover_ends_s = self.clock.monotonic() + self._handover_s
+            share = replace(share, shards=tuple(sorted(before | after)))
         self._run_loop.set_share(share)
 
     async def _report(self) -> None:

@@ -80,6 +80,7 @@ class Cluster:
             store=self.store,
             run_loop=Mock(node_id=node_id, is_scheduler=True, loads=self.loads[node_id]),
             behind_us=750_000,
+            handover_s=2.0,
             on_nodes_seen=self.seen.append,
         )
         self.placements[node_id] = made
@@ -182,6 +183,21 @@ async def test_the_owner_reports_what_changed_noticeably_and_shards_move(cluster
     assert set(await cluster.store.shard_loads()) == set(mine)
     owners = (await cluster.store.get_assignment()).owners
     assert Counter(owners[shard] for shard in mine) == {"a": 10, "b": 10}
+
+
+@pytest.mark.parametrize("added_after_s", range(10))
+async def test_new_jobs_that_are_spread_evenly_stay_although_nodes_report_at_different_times(
+    cluster: Cluster, added_after_s: int
+) -> None:
+    for node_id in "abc":
+        await cluster.start(node_id)
+        await cluster.steps(3)
+    await cluster.steps(added_after_s)
+    before = await cluster.store.get_assignment()
+    for shard, owner in enumerate(before.owners[:100]):
+        cluster.loads[owner].decided([decision(shard, 1.0)])
+    await cluster.steps(round(4 * REPORT_S))
+    assert await cluster.store.get_assignment() == before
 
 
 async def test_all_nodes_serve_the_shards_of_a_dead_node_until_they_are_reassigned(
