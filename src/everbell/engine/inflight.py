@@ -215,8 +215,9 @@ class InFlight:
             self._timer.cancel()
             self._timer = None
         if self._due_times:
-            # Whole milliseconds, rounded up: event loops round down, and would fire too early.
-            wait_ms = max(-(-(self._due_times[0] - now_us) // 1000), 1)
+            # Timers can fire up to 1 ms late, so round down. If that is too early, wait another
+            # millisecond; a shorter wait would spin.
+            wait_ms = max((self._due_times[0] - now_us) // 1000, 1)
             delay_s = min(wait_ms / 1000, RECHECK_S)
             self._timer = asyncio.get_running_loop().call_later(delay_s, self.start_due)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US
@@ -145,6 +146,22 @@ def test_no_run_starts_early_when_the_clock_goes_back():
 
     [(at_us, _), *_] = virtually(story())
     assert BASE_US + 2_000_000 <= at_us <= BASE_US + 2_001_000
+
+
+@pytest.mark.parametrize("due_after_us", [10_000, 10_100, 10_500, 10_950])
+def test_a_timer_that_fires_late_is_not_also_rounded_up(due_after_us, monkeypatch):
+    async def story():
+        clock, started = SimClock(BASE_US), []
+        inflight = in_flight(clock, lambda _: started.append(clock.now_us()))
+        loop, due_us = asyncio.get_running_loop(), BASE_US + due_after_us
+        with monkeypatch.context() as patch:
+            call_later = loop.call_later
+            patch.setattr(loop, "call_later", lambda s, call: call_later(s + 0.0009, call))
+            inflight.add([replace(make_run(slot_us=due_us), claimed_us=BASE_US)])
+        await passes(1)
+        return started[0] - due_us
+
+    assert 0 <= virtually(story()) <= 1000
 
 
 def test_runs_that_are_due_together_start_oldest_first_and_without_dropped_ones():
