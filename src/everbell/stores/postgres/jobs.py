@@ -47,6 +47,10 @@ _VERSIONS = (
     " SELECT id, version, updated_us, enabled, definition FROM jobs"
     " JOIN unnest($1::bigint[], $2::text[]) AS a (job, definition) ON id = job"
 )
+_HOLD_NEW = (
+    f"UPDATE jobs SET held = {rows.HELD} WHERE EXISTS (SELECT FROM holds)"  # usually there is none
+    f" AND id = ANY ($1::bigint[]) AND {rows.HELD} > 0"
+)
 _TAKEN = (
     "SELECT name FROM definitions JOIN unnest($1::bigint[], $2::text[]) AS a (project, wanted)"
     " ON owner_id = a.project AND name = a.wanted LIMIT 1"
@@ -70,9 +74,7 @@ async def add_jobs(
     await _check_new(sql, jobs, owners)
     ids = list(await locks.new_ids(sql, "jobs", len(jobs)))
     await _insert(sql, jobs, ids, now_us)
-    await sql.change(
-        f"UPDATE jobs SET held = {rows.HELD} WHERE id = ANY ($1::bigint[]) AND {rows.HELD} > 0", ids
-    )
+    await sql.change(_HOLD_NEW, ids)
     named = [
         (job_id, job.project_id, job.definition.limits)
         for job_id, job in zip(ids, jobs, strict=True)
