@@ -84,12 +84,12 @@ async def deaths(store: PostgresStore, for_s: float) -> list[str]:
     return found
 
 
-async def first_death(store: PostgresStore, for_s: float = 20.0) -> float:
+async def first_death(store: PostgresStore, for_s: float = 20.0, now_us: int = NOW) -> float:
     """Return after how many seconds a death was seen; the leases are of an hour."""
     now = asyncio.get_running_loop().time
     begun = now()
     while now() - begun < for_s:
-        if await store.declare_dead(NOW):
+        if await store.declare_dead(now_us):
             return now() - begun
         await asyncio.sleep(LOOK_S)
     raise AssertionError("nobody died")
@@ -158,8 +158,9 @@ async def test_a_session_that_opens_late_does_not_lock_the_row_of_its_node(
 # --- deaths ----------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("now_us", [NOW, 0], ids=["old node", "new node that lets no lease expire"])
 async def test_a_killed_process_is_noticed_long_before_its_lease_is_over(
-    url: str, opened: Opener
+    url: str, opened: Opener, now_us: int
 ) -> None:
     watching = await opened("n1")
     job = await add_job(watching)
@@ -168,7 +169,7 @@ async def test_a_killed_process_is_noticed_long_before_its_lease_is_over(
         assert await deaths(watching, GRACE_S + 0.1) == []
         assert await watching.orphans(NOW, 9) == []
         os.kill(child.pid, signal.SIGKILL)
-        assert await first_death(watching) >= CONFIRM_S
+        assert await first_death(watching, now_us=now_us) >= CONFIRM_S
         assert await watching.orphans(NOW, 9) == [run]
         found = {it.id: (it.state, it.lease_until_us) for it in await watching.list_nodes()}
         assert found["n2"] == ("dead", NOW)
