@@ -146,7 +146,7 @@ def mixed(count: int = 100) -> dict[str, tuple[int, float]]:
     }
 
 
-LEARN_S = 60
+LEARN_S = 90
 
 
 def _settled(url: str, steady_s: float) -> float:

@@ -24,7 +24,9 @@ INHERITED_ESTIMATE_S = 7200.0
 MIN_SHARD_CHANGE = 0.25
 """A shard's weight is reported when it changes by this fraction,"""
 MIN_TOTAL_CHANGE = 0.005
-"""unless the change is less than this fraction of the total weight."""
+"""unless the change is less than this fraction of the total weight,"""
+MIN_SUM_CHANGE = 0.05
+"""and all changes add up to less than this fraction of it."""
 
 
 class _Job:
@@ -96,20 +98,20 @@ class Loads:
             job.mean = seconds if job.mean is None else job.mean + SMOOTHING * (seconds - job.mean)
             self._weigh(job_id, job)
 
-    def own(
-        self, taken: Collection[int], lost: Collection[int], stored: Mapping[int, float]
-    ) -> None:
-        """Start with the ``stored`` weights of new shards of this node; forget those it lost."""
+    def own(self, taken: Collection[int], stored: Mapping[int, float]) -> None:
+        """Start with the ``stored`` weights of new shards of this node."""
         now = self._clock.monotonic()
         for shard in taken:
             if stored.get(shard, 0.0) > 0:
                 self._reported_by_others[shard] = (stored[shard], now)
                 self._reported[shard] = stored[shard]
+
+    def disown(self, lost: set[int]) -> None:
+        """Forget shards that belong to other nodes now."""
         for shard in lost:
             self._reported_by_others.pop(shard, None)
             self._reported.pop(shard, None)
-        lost = set(lost)
-        for job_id in [it for it in self._jobs if shard_of(it) in lost] if lost else ():
+        for job_id in [it for it in self._jobs if shard_of(it) in lost]:
             self._forget(job_id, self._jobs.pop(job_id))
 
     def weights(self) -> dict[int, float]:
@@ -127,12 +129,14 @@ class Loads:
     def changed(self, shards: Collection[int]) -> dict[int, float]:
         """Return the weights of these shards that changed noticeably since the last report."""
         weights = self.weights()
-        slight = MIN_TOTAL_CHANGE * sum(weights.values())
+        total = sum(weights.values())
+        drift = sum(weights.get(it, 0.0) - self._reported.get(it, 0.0) for it in shards)
+        slight = MIN_TOTAL_CHANGE * total if abs(drift) < MIN_SUM_CHANGE * total else 0.0
         changed: dict[int, float] = {}
         for shard in shards:
-            now, before = weights.get(shard, 0.0), self._reported.get(shard, 0.0)
+            now, before = round(weights.get(shard, 0.0), 3), self._reported.get(shard, 0.0)
             if abs(now - before) > max(MIN_SHARD_CHANGE * max(now, before), slight):
-                changed[shard] = round(now, 3)
+                changed[shard] = now
         return changed
 
     def on_reported(self, weights: Mapping[int, float]) -> None:

@@ -24,9 +24,9 @@ log = logging.getLogger(__name__)
 CONFLICT_S = 0.1
 """Pause after another node stored an assignment first."""
 STEADY_S = 15.0
-"""Shards move after a node's capacity has changed for this long."""
+"""A change of a node's capacity counts after it has lasted this long."""
 REPORT_S = 10.0
-"""How often nodes report the loads of their shards, and the oldest one compares them."""
+"""How often nodes report the loads of their shards, and the oldest scheduler compares them."""
 UNEVEN_S = REPORT_S + 2.0
 """Shards move after the loads have been uneven for this long: by then, every node has reported."""
 
@@ -35,8 +35,8 @@ class Placement(Service):
     """Keeps this node's ``Share``. The oldest live scheduler also updates the assignment.
 
     If ``share`` is None, this node decides every job, as when it is alone. Without an assignment,
-    all jobs still run, only less evenly spread. After shards have moved, their old owner decides
-    their jobs too for ``handover_s``, until the new owner knows of them.
+    all jobs still run, only less evenly spread. After shards have moved, their old owner keeps
+    deciding their jobs for ``handover_s``, so that the new owner has time to learn of the move.
     """
 
     name = "placement"
@@ -57,7 +57,8 @@ class Placement(Service):
         self._loads = run_loop.loads
         self._behind_us = behind_us
         self._handover_s = handover_s
-        self._handover_ends_s = math.inf
+        self._handover_ends_s = 0.0
+        self._handed_over: set[int] = set()
         self._on_nodes_seen = on_nodes_seen
         self.share: Share | None = None
         self._epoch = -1
@@ -78,8 +79,9 @@ class Placement(Service):
 
     async def step(self) -> float:
         """Read the nodes, and the assignment if either has changed."""
-        if self.clock.monotonic() >= self._handover_ends_s:
-            self._handover_ends_s = math.inf
+        if self._handed_over and self.clock.monotonic() >= self._handover_ends_s:
+            self._loads.disown(self._handed_over)
+            self._handed_over = set()
             self._run_loop.set_share(self.share)
         nodes = await self._store.list_nodes()
         self._on_nodes_seen(nodes)
@@ -92,12 +94,14 @@ class Placement(Service):
             for node in nodes
             if node.state in LIVING and node.lease_until_us >= now and "scheduler" in node.roles
         )
+        me = self._run_loop.node_id
+        leads = len(elders) > 1 and elders[0][1] == me
+        if not leads:
+            self._rebalance_at = math.inf
         if len(elders) <= 1:
             self._seen = ("", ())
             await self._set(None)
             return self.period_s
-        me = self._run_loop.node_id
-        leads = elders[0][1] == me
         seen = (me, tuple(found))
         is_time = leads and self.clock.monotonic() >= self._renew_at
         if seen != self._seen or self._epoch != self._assignment.epoch or is_time:
@@ -142,7 +146,7 @@ class Placement(Service):
         if not owners or owners == self._assignment.owners:
             return True
         if set(owners) == set(self._assignment.owners) and now < rebalance_at:
-            # No node came or left. After jobs were added, the first node to report looks busiest.
+            # Same nodes: wait for all reports, or the first to report new jobs would look busiest.
             self._renew_at = self._rebalance_at = rebalance_at
             return True
         new = ShardAssignment(epoch=self._assignment.epoch + 1, owners=owners)
@@ -204,12 +208,12 @@ class Placement(Service):
         before, after = _shards(self.share), _shards(share)
         taken = after - before
         stored = await self._store.shard_loads() if taken and share is not None else {}
-        self._loads.own(taken, before - after, stored)
+        self._loads.own(taken, stored)
         self.share = share
-        if share is not None and before - after:
-            self._handover_ends_s = self.clock.monotonic() + self._handover_s
-            share = replace(share, shards=tuple(sorted(before | after)))
-        self._run_loop.set_share(share)
+        self._handed_over = (self._handed_over | before) - after
+        self._handover_ends_s = self.clock.monotonic() + self._handover_s
+        shards = tuple(sorted(after | self._handed_over))
+        self._run_loop.set_share(share and replace(share, shards=shards))
 
     async def _report(self) -> None:
         """Store the load of this node's shards if it has changed."""

@@ -84,7 +84,7 @@ def test_jobs_of_one_shard_add_up_and_go_one_by_one(loads: Loads) -> None:
     loads.decided([Decision(job_id=5, project_id=1, version=1, cursor_us=1, next_slot_us=None)])
     assert last.job_id == 5
     assert loads.weights() == {5: pytest.approx(120 * UNKNOWN_S)}
-    loads.own((), (5,), {})
+    loads.disown({5})
     assert loads.weights() == {}
     assert len(loads) == 0
 
@@ -112,6 +112,16 @@ def test_the_tally_is_bounded(loads: Loads, monkeypatch: pytest.MonkeyPatch) -> 
     assert set(loads.weights()) == {3, 4, 5}
 
 
+@pytest.mark.parametrize("days", [1.4, 30])
+def test_the_tiny_load_of_a_rare_job_is_not_reported_again_and_again(
+    loads: Loads, days: float
+) -> None:
+    loads.decided([decision(1, days * 86_400)])
+    loads.ended([finish(1, 0.01)])
+    loads.on_reported(loads.changed([1]))
+    assert loads.changed([1]) == {}
+
+
 def test_only_noticeable_changes_are_reported(loads: Loads) -> None:
     loads.decided([decision(job_id, 60.0) for job_id in (1, 2, 3)])
     changed = loads.changed(range(SHARDS))
@@ -128,11 +138,11 @@ def test_only_noticeable_changes_are_reported(loads: Loads) -> None:
 def test_a_shard_that_came_weighs_what_its_owner_before_said(
     loads: Loads, clock: HandClock
 ) -> None:
-    loads.own((4, 5), (), {4: 50.0})
+    loads.own((4, 5), {4: 50.0})
     assert loads.weights() == {4: 50.0}
     assert loads.changed((4, 5)) == {}
     loads.decided([decision(4, 36.0)])
     assert loads.weights()[4] == pytest.approx(100 * UNKNOWN_S)
-    loads.own((6,), (), {6: 50.0})
+    loads.own((6,), {6: 50.0})
     clock.at += INHERITED_ESTIMATE_S + 1
     assert 6 not in loads.weights()

@@ -185,19 +185,37 @@ async def test_the_owner_reports_what_changed_noticeably_and_shards_move(cluster
     assert Counter(owners[shard] for shard in mine) == {"a": 10, "b": 10}
 
 
-@pytest.mark.parametrize("added_after_s", range(10))
+@pytest.mark.parametrize("count", [100, 1000])
+@pytest.mark.parametrize("added_after_s", [0, 3, 6, 9])
 async def test_new_jobs_that_are_spread_evenly_stay_although_nodes_report_at_different_times(
-    cluster: Cluster, added_after_s: int
+    cluster: Cluster, added_after_s: int, count: int
 ) -> None:
     for node_id in "abc":
         await cluster.start(node_id)
         await cluster.steps(3)
     await cluster.steps(added_after_s)
     before = await cluster.store.get_assignment()
-    for shard, owner in enumerate(before.owners[:100]):
+    for shard, owner in enumerate(before.owners[:count]):
         cluster.loads[owner].decided([decision(shard, 1.0)])
     await cluster.steps(round(4 * REPORT_S))
     assert await cluster.store.get_assignment() == before
+
+
+async def test_a_node_decides_shards_that_it_lost_until_the_last_handover_ends(
+    cluster: Cluster,
+) -> None:
+    a = await cluster.start("a")
+    await cluster.start("b")
+    await cluster.steps(5)
+    set_share, had = a._run_loop.set_share, a.share
+    for node_id in "cd":
+        await cluster.start(node_id)
+        await cluster.steps(1)
+        set_share.assert_called_with(had)
+    cluster.loads["a"].decided([decision(shard, 1.0) for shard in had.shards])
+    await cluster.steps(2)
+    set_share.assert_called_with(a.share)
+    assert len(a.share.shards) == len(cluster.loads["a"]) == SHARDS // 4
 
 
 async def test_all_nodes_serve_the_shards_of_a_dead_node_until_they_are_reassigned(
