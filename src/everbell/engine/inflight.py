@@ -215,10 +215,11 @@ class InFlight:
             self._timer.cancel()
             self._timer = None
         if self._due_times:
-            # Timers can fire up to 1 ms late, so round down. If that is too early, wait another
-            # millisecond; a shorter wait would spin.
-            wait_ms = max((self._due_times[0] - now_us) // 1000, 1)
-            delay_s = min(wait_ms / 1000, RECHECK_S)
+            # Timers count whole milliseconds, and can fire one late. Rounding down starts runs
+            # sooner, but often needs a second wake-up, which is too costly for a single run.
+            due_us = self._due_times[0]
+            rounded = math.floor if len(self._waiting[due_us]) > 1 else math.ceil
+            delay_s = min(max(rounded((due_us - now_us) / 1000), 1) / 1000, RECHECK_S)
             self._timer = asyncio.get_running_loop().call_later(delay_s, self.start_due)
 
     def on_polled(self, polled: Moment) -> None:

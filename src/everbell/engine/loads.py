@@ -130,6 +130,7 @@ class Loads:
         """Return the weights of these shards that changed noticeably since the last report."""
         weights = self.weights()
         total = sum(weights.values())
+        shards = [it for it in shards if it in weights or it in self._reported]
         drift = sum(weights.get(it, 0.0) - self._reported.get(it, 0.0) for it in shards)
         slight = MIN_TOTAL_CHANGE * total if abs(drift) < MIN_SUM_CHANGE * total else 0.0
         changed: dict[int, float] = {}

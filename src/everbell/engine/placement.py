@@ -69,6 +69,8 @@ class Placement(Service):
         self._reported_at = -REPORT_S
         self._renew_at = -REPORT_S
         self._rebalance_at = math.inf
+        # The last capacities, loads and owners for which no shard had to move.
+        self._even: tuple[list[NodeCapacity], dict[int, float], tuple[str, ...]] | None = None
 
     def on_epoch(self, epoch: int) -> None:
         """Note the epoch of the current assignment. A new one is read soon."""
@@ -139,11 +141,11 @@ class Placement(Service):
             self._reported_at = -REPORT_S
             await self._report()
         loads = await self._store.shard_loads() | self._own_loads()
-        owners = place(
-            self._debounce_capacities(found), loads, self._assignment.owners, self._homes
-        )
+        inputs = (self._debounce_capacities(found), loads, self._assignment.owners)
+        owners = self._assignment.owners if inputs == self._even else place(*inputs, self._homes)
         rebalance_at, self._rebalance_at = min(self._rebalance_at, now + UNEVEN_S), math.inf
         if not owners or owners == self._assignment.owners:
+            self._even = inputs
             return True
         if set(owners) == set(self._assignment.owners) and now < rebalance_at:
             # Same nodes: wait for all reports, or the first to report new jobs would look busiest.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 import time
-from functools import partial
+from functools import cache, partial
 
 _TIME_ERROR = 5
 
@@ -21,6 +21,11 @@ class _Timex(ctypes.Structure):
         ("seconds", ctypes.c_long),
         ("rest", ctypes.c_long * 32),
     )
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None)
 
 
 class SystemClock:
@@ -41,7 +46,7 @@ class SystemClock:
         """Return whether the kernel's clock is synchronized. False if this process sees another."""
         state = _Timex()
         try:
-            answer: int = ctypes.CDLL(None).adjtimex(ctypes.byref(state))
+            answer: int = _libc().adjtimex(ctypes.byref(state))
         except (AttributeError, OSError):
             return False
         return 0 <= answer < _TIME_ERROR and bool(abs(state.seconds - time.time()) < 2)

@@ -149,7 +149,9 @@ def test_no_run_starts_early_when_the_clock_goes_back():
 
 
 @pytest.mark.parametrize("due_after_us", [10_000, 10_100, 10_500, 10_950])
-def test_a_timer_that_fires_late_is_not_also_rounded_up(due_after_us, monkeypatch):
+def test_a_late_timer_delays_runs_that_are_due_together_by_a_millisecond_at_most(
+    due_after_us, monkeypatch
+):
     async def story():
         clock, started = SimClock(BASE_US), []
         inflight = in_flight(clock, lambda _: started.append(clock.now_us()))
@@ -157,7 +159,7 @@ def test_a_timer_that_fires_late_is_not_also_rounded_up(due_after_us, monkeypatc
         with monkeypatch.context() as patch:
             call_later = loop.call_later
             patch.setattr(loop, "call_later", lambda s, call: call_later(s + 0.0009, call))
-            inflight.add([replace(make_run(slot_us=due_us), claimed_us=BASE_US)])
+            inflight.add([make_run(job_id, due_us, claimed_us=BASE_US) for job_id in (1, 2)])
         await passes(1)
         return started[0] - due_us
 
