@@ -23,6 +23,8 @@ from everbell.ports.observer import Trace
 
 RECHECK_S = 1.0
 """The wall clock may jump while a timer runs, so it is read at least this often."""
+BURST = 10
+"""This many runs that are due at the same time get a more precise timer."""
 STUCK_US = 1_000_000
 LONG_US = 5_000_000
 WORKERS_PER_PREFETCH = 4
@@ -215,11 +217,14 @@ class InFlight:
             self._timer.cancel()
             self._timer = None
         if self._due_times:
-            # Timers count whole milliseconds, and can fire one late. Rounding down starts runs
-            # sooner, but often needs a second wake-up, which is too costly for a single run.
+            # Timers count whole milliseconds, and can fire one late. For a burst, wake up early and
+            # wait again; uvloop polls through the last half millisecond. That costs too much CPU
+            # for single runs.
             due_us = self._due_times[0]
-            rounded = math.floor if len(self._waiting[due_us]) > 1 else math.ceil
-            delay_s = min(max(rounded((due_us - now_us) / 1000), 1) / 1000, RECHECK_S)
+            left_ms = (due_us - now_us) / 1000
+            is_burst = len(self._waiting[due_us]) >= BURST
+            wait_ms = (math.floor(left_ms) or left_ms) if is_burst else math.ceil(left_ms)
+            delay_s = min(wait_ms / 1000, RECHECK_S)
             self._timer = asyncio.get_running_loop().call_later(delay_s, self.start_due)
 
     def on_polled(self, polled: Moment) -> None:

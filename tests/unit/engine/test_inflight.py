@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -11,7 +12,7 @@ from everbell.domain.job import US
 from everbell.domain.run import Run, RunKey
 from everbell.domain.run_rules import Moment, is_claim_certain
 from everbell.domain.sharing import Capacity, Lane
-from everbell.engine.inflight import LONG_US, STUCK_US, InFlight, LocalRun, WorkerQueue
+from everbell.engine.inflight import BURST, LONG_US, STUCK_US, InFlight, LocalRun, WorkerQueue
 from support.engine_bench import (
     BASE_US,
     SimClock,
@@ -148,22 +149,19 @@ def test_no_run_starts_early_when_the_clock_goes_back():
     assert BASE_US + 2_000_000 <= at_us <= BASE_US + 2_001_000
 
 
-@pytest.mark.parametrize("due_after_us", [10_000, 10_100, 10_500, 10_950])
-def test_a_late_timer_delays_runs_that_are_due_together_by_a_millisecond_at_most(
-    due_after_us, monkeypatch
-):
+@pytest.mark.parametrize(("count", "late_us", "timers"), [(BURST, 0, 2), (BURST - 1, 500, 1)])
+def test_a_burst_gets_a_second_timer_to_start_exactly_on_time(count, late_us, timers):
     async def story():
-        clock, started = SimClock(BASE_US), []
-        inflight = in_flight(clock, lambda _: started.append(clock.now_us()))
-        loop, due_us = asyncio.get_running_loop(), BASE_US + due_after_us
-        with monkeypatch.context() as patch:
-            call_later = loop.call_later
-            patch.setattr(loop, "call_later", lambda s, call: call_later(s + 0.0009, call))
-            inflight.add([make_run(job_id, due_us, claimed_us=BASE_US) for job_id in (1, 2)])
-        await passes(1)
-        return started[0] - due_us
+        clock, started, due_us = SimClock(BASE_US), [], BASE_US + 10_500
+        inflight = in_flight(clock, lambda _: started.append(clock.now_us() - due_us))
+        runs = [make_run(job_id, due_us, claimed_us=BASE_US) for job_id in range(count)]
+        with patch.object(inflight, "start_due", wraps=inflight.start_due) as start_due:
+            inflight.add(runs)
+            start_due.reset_mock()
+            await passes(1)
+        return started, start_due.call_count
 
-    assert 0 <= virtually(story()) <= 1000
+    assert virtually(story()) == ([late_us], timers)
 
 
 def test_runs_that_are_due_together_start_oldest_first_and_without_dropped_ones():
