@@ -67,13 +67,13 @@ class Claims:
         """Drop claims that are gone, return claims of stopped jobs, and cancel runs."""
         store, inflight = self._store, self._inflight
         await self._return()
-        waiting = inflight.select("waiting", "ready")
+        waiting = [*inflight.select("waiting", "ready"), *inflight.preparing()]
         if waiting:
             kept = set(await store.still_claimed([(run.key, run.token) for run in waiting]))
             self._drop([run for run in waiting if run.key not in kept])
         now_us = self._clock.now_us()
         late = [run for run in inflight.select("waiting") if run.due_us <= now_us]
-        due = [*inflight.select("ready"), *late]
+        due = [*inflight.preparing(), *inflight.select("ready"), *late]
         if due:
             holds = await store.list_holds()
             ids = sorted({run.key.job_id for run in due})

@@ -97,6 +97,9 @@ class Attempt:
         self.trace: Trace | None = None
         self.redaction: Redaction | None = None
         self.received = NOTHING
+        if local.run.cancel_requested:
+            self.stop_reason = "cancelled"
+            self.cancel.set()
 
     def end_trace(self, state: str, error: str, clock: Clock) -> None:
         """End the trace, if there is one that hasn't ended."""
@@ -156,6 +159,13 @@ class InFlight:
         """Return the runs in these phases, phase by phase."""
         used = [phase for phase in phases if self._counts[phase]]
         return [it.run for phase in used for it in self._runs.values() if it.phase == phase]
+
+    def preparing(self) -> list[Run]:
+        """Return the runs that have a worker, but are still reading their job or their input."""
+        return [it.run for it in self.running.values() if self._is_preparing(it.local)]
+
+    def _is_preparing(self, local: LocalRun) -> bool:
+        return local.phase == "running" and self.running[local.run.key].started_us is None
 
     def tokens(self) -> dict[RunKey, int]:
         """Return the token of each claim; 0 for claims that are about to leave this node."""
@@ -283,7 +293,7 @@ class InFlight:
     def drop(self, keys: Iterable[RunKey], phase: Phase = "gone") -> list[Run]:
         """Remove runs that haven't started, and return them."""
         found = [local for key in keys if (local := self._runs.get(key)) is not None]
-        dropped = [local for local in found if local.phase in {"waiting", "ready"}]
+        dropped = [it for it in found if it.phase in {"waiting", "ready"} or self._is_preparing(it)]
         had_ready = self._counts["ready"]
         for local in dropped:
             self.move(local, phase)

@@ -442,9 +442,8 @@ class RunLoop(Service):
             job, project = known or await until_available(self.clock, run, self.catalog.read)(run)
             if run.trigger not in PLANNED:
                 attempt.received = await until_available(self.clock, run, receive)(self._store, run)
-            if run.cancel_requested and not attempt.cancel.is_set():
-                attempt.stop_reason = "cancelled"
-                attempt.cancel.set()
+            if attempt.local.phase != "running":
+                return  # it was stopped or taken over while its job was read
             outcome: Outcome | None
             if job is None or project is None:
                 outcome = Outcome(state="cancelled", reason="job_deleted")

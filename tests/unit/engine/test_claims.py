@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -115,6 +115,28 @@ def test_a_change_that_is_slow_to_commit_starts_no_slot_twice(delay_s):
         return [(work.run.key.slot_us - job.created_us) // US for work in small.given]
 
     assert small_cluster.story(story) == [1, 2, 3, 4, 5, 6]
+
+
+@pytest.mark.parametrize("change", ["disabled", "revoked"])
+def test_a_run_that_is_stopped_while_its_job_is_read_does_not_start(change):
+    async def story():
+        store, run = FakeStore(make_job()), make_run()
+        store.still_claimed = AsyncMock(return_value=[] if change == "revoked" else [run.key])
+        store.list_holds = store.cancel_flags = AsyncMock(return_value=[])
+        bench = Bench(store, FakeExecutor())
+        store.slow_s = 10
+        bench.start([run])
+        await passes(1)
+        store.slow_s = 0
+        store.jobs[1] = replace(make_job(), enabled=change != "disabled")
+        await bench.claims.verify()
+        await passes(20)
+        assert bench.executor.started == store.finished == bench.broken == []
+        assert store.handed == ([run] if change == "disabled" else [])
+        assert bench.inflight.tokens() == {}
+        assert bench.run_loop.capacity.taken(run.project_id) == 0
+
+    virtually(story())
 
 
 def test_claims_that_are_being_handed_back_are_not_adopted():
