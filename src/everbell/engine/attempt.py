@@ -72,19 +72,22 @@ class AttemptRunner:
     async def perform(self, attempt: Attempt, job: Job, project: Project) -> Outcome | None:
         """Run one attempt and return its outcome.
 
-        Return None if it didn't begin, because its job was stopped or another node has taken the
-        run.
+        Return None if it didn't begin, because its job was stopped, another node has taken the
+        run, or the lease expired.
         """
         # 1. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
         #    who can run a job can't necessarily read its secrets.
-        attempt.started_us = self._clock.now_us()
         definition = job.definition
         secrets: tuple[str, ...] = ()
         if self._catalog.has_secrets(job):
             filled = await self._fill_secrets(attempt, job, project)
+            if not self._has_lease(attempt):
+                return None
             if isinstance(filled, Outcome):
+                attempt.started_us = self._clock.now_us()
                 return filled
             definition, secrets = filled.definition, filled.values
+        attempt.started_us = self._clock.now_us()
         definition = with_input(definition, attempt.received.input)
         work = AttemptRequest(
             run=attempt.run,
@@ -141,6 +144,9 @@ class AttemptRunner:
             filled = await fill(job.definition, project)
         except RefusedError as error:
             return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
+        finally:
+            if attempt.local.phase != "running":
+                attempt.stop_reason = "fenced"  # it was stopped or taken over meanwhile
         if filled.redaction is not None:
             attempt.redaction = filled.redaction
             attempt.sink = RedactedSink(attempt.sink, filled.redaction)
@@ -154,7 +160,7 @@ class AttemptRunner:
         """Wait until the lease is valid again; return False if the run was stopped meanwhile."""
         while not self._events.may_start() and not attempt.cancel.is_set():
             await self._clock.sleep(CHECK_AGAIN_S)
-        return not attempt.cancel.is_set()
+        return attempt.local.phase == "running" and not attempt.cancel.is_set()
 
     async def _call(self, attempt: Attempt, work: AttemptRequest) -> Outcome:
         """Run the action with its executor. Errors and timeouts become outcomes."""

@@ -107,6 +107,8 @@ class Recovery(Service):
             # Before recovering: a read of due jobs that is in progress still counts these runs.
             await self._check_waiting()
         orphans = await self._store.orphans(lease_check_time_us, ORPHANS_MAX)
+        if not self._heartbeat.lease_checks_reliable():
+            return pause_s  # after a pause, the others may run by an earlier time than the query's
         now_us = self.clock.now_us()
         if orphans:
             ids = sorted({run.key.job_id for run in orphans})

@@ -227,7 +227,8 @@ class NodeEngine:
             self.heartbeat.wake()
         if change.cancelled:
             self.run_loop.claims.cancel(change.cancelled)
-        if change.cancelled or self.run_loop.inflight.count("ready"):
+        inflight = self.run_loop.inflight
+        if change.cancelled or inflight.count("ready") or inflight.preparing():
             # Runs may have to be killed, and those that wait for a worker may have been held,
             # disabled or deleted.
             self.watcher.verify_soon()

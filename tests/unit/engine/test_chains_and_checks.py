@@ -148,6 +148,18 @@ def test_what_is_not_planned_is_not_checked():
     story(tell)
 
 
+def test_no_job_starts_with_a_claim_that_was_replaced_during_its_check():
+    async def whole():
+        bench = Bench(FakeStore(make_job(check=CHECK)), FakeExecutor(lasts_s=5))
+        bench.start([make_run(token=1)])
+        await passes(1)
+        bench.start([make_run(token=2)])
+        await passes(30)
+        return [run.token for run in bench.executor.started]
+
+    assert virtually(whole()) == [1, 2, 2], "a check, then a check and the job"
+
+
 def test_no_job_starts_after_the_lease_was_lost_during_its_check():
     async def whole(back):
         job = make_job(check=CHECK)

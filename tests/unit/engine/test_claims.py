@@ -139,6 +139,30 @@ def test_a_run_that_is_stopped_while_its_job_is_read_does_not_start(change):
     virtually(story())
 
 
+def test_a_run_whose_job_is_disabled_here_while_its_secrets_are_read_does_not_start():
+    async def story(small):
+        async def slowly(job_definition, project):
+            await passes(10)
+            return Mock(definition=job_definition, values=(), redaction=None)
+
+        engine = small.cluster.lives[0].engine
+        engine.catalog.has_secrets = lambda _: True
+        engine.run_loop.attempts._secrets.fill = slowly
+        job = await small.job("a", schedule="@every 1m")
+        await passes(61)
+        assert engine.run_loop.inflight.running
+        await jobs.change(
+            small.services,
+            LOCAL,
+            job.id,
+            lambda it: Draft(definition=job.definition, enabled=False),
+        )
+        await passes(20)
+        return small.given
+
+    assert small_cluster.story(story) == []
+
+
 def test_claims_that_are_being_handed_back_are_not_adopted():
     async def story():
         bench = Bench(ClaimStore(make_job()), FakeExecutor())

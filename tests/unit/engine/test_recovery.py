@@ -113,3 +113,15 @@ async def test_a_node_polls_for_the_dead_often_only_while_others_live() -> None:
     assert await one.step() == 2.0
     one.on_nodes_seen([Mock(id="n3", state="up")])
     assert await one.step() == DEAD_POLL_S
+
+
+async def test_a_node_that_was_paused_while_it_looked_for_orphans_recovers_none() -> None:
+    store, clock = Graves(sees_deaths=False), HandClock()
+
+    async def paused(_now_us: int, _limit: int) -> list[Run]:
+        store.may_judge = False
+        return [Run(key=RunKey(BASE_US, 1), project_id=1, version=1, state="claimed")]
+
+    store.orphans = paused  # type: ignore[method-assign, assignment]
+    await recovery(store, clock).step()
+    assert store.verdicts == []
