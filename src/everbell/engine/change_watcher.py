@@ -14,8 +14,8 @@ from everbell.ports.cluster import ClusterStore
 
 log = logging.getLogger(__name__)
 
-IDLE_S = 0.5
-"""Polling interval while other nodes can't cancel any run of this node."""
+IDLE_S = 0.75
+"""Polling interval while this node has no runs that others could cancel; below ``FRESH_S``."""
 FRESH_S = 1.0
 """A node that hasn't polled for this long starts nothing: its process may have been suspended."""
 

@@ -68,14 +68,15 @@ def test_a_watcher_dozes_while_nothing_can_be_cancelled_and_attends_at_once():
         one = watcher(store)
         one._run_loop.inflight.unstarted = lambda: len(busy)
         one.start(lambda *_: None)
-        await passes(5)
-        assert 10 <= store.looks <= 11
+        await passes(5.2)  # just before the next poll
+        assert store.looks == 7
+        assert one.is_fresh()
         busy.append(True)
         one.on_claimed()
-        await passes(0.05)
-        assert 11 <= store.looks <= 12
+        await passes(0.01)
+        assert store.looks == 8
         await passes(1)
-        assert store.looks >= 20
+        assert store.looks >= 17
         assert one.is_fresh()
         await one.stop()
 

@@ -14,7 +14,6 @@ from everbell.stores import rows
 from everbell.stores.postgres import cluster
 from everbell.stores.postgres.connection import Target, Tls, connect, context
 from everbell.stores.postgres.errors import translate
-from everbell.stores.postgres.presence import LEASE
 from everbell.stores.postgres.rewind import NEVER_RAN
 from everbell.stores.postgres.schema import check_schema, migrations
 from everbell.stores.postgres.session import FAILURES, Sql
@@ -25,7 +24,7 @@ _OF_RUNS = (
     f" WHERE r.state IN {rows.ACTIVE_STATES} AND "
 )
 _ORPHANS = _OF_RUNS + (
-    f"NOT EXISTS (SELECT 1 FROM nodes WHERE nodes.id = r.node AND {LEASE} >= $1"
+    f"NOT EXISTS (SELECT 1 FROM nodes WHERE nodes.id = r.node AND {cluster.LEASE} >= $1"
     " AND nodes.state NOT IN ('dead', 'left'))"
 )
 _OF_JOBS = "SELECT d.name FROM jobs j JOIN definitions d ON d.job_id = j.id WHERE $1 > 0 AND "

@@ -11,10 +11,11 @@ from everbell.domain.records import Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment, packed, unpacked
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.presence import LEASE
 from everbell.stores.postgres.session import Session, Sql
 
 MIN_TIMEOUT_S = 0.5
+LEASE = "greatest(lease_until_us, (SELECT until_us FROM spare_leases WHERE node = nodes.id))"
+"""The end of a node's lease, which may have been renewed while the node's row was locked."""
 _NAMES = rows.NODE.split(", ")
 _VALUES = arrays.numbered(len(_NAMES) + 1)
 _LEASE_AT = f"${_NAMES.index('lease_until_us') + 1}"

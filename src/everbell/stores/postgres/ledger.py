@@ -14,7 +14,7 @@ from everbell.ports.store import Marked, Verdict
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.claims import ACTIVE
-from everbell.stores.postgres.presence import LEASE
+from everbell.stores.postgres.cluster import LEASE
 from everbell.stores.postgres.session import Session, Sql
 
 _SAME_KEY = "r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger"

@@ -22,9 +22,9 @@ from everbell.domain.migration import (
 )
 from everbell.domain.run import ACTIVE
 from everbell.ports.migration import Sequences, Snapshot, Source
+from everbell.stores.postgres.cluster import LEASE
 from everbell.stores.postgres.errors import MOVED
 from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_mark
-from everbell.stores.postgres.presence import LEASE
 from everbell.stores.postgres.schema import migrations, prepare
 
 ROWS = 500

@@ -43,23 +43,22 @@ _NAME = (
 )
 _HOLD = "SELECT pg_advisory_lock($1)"
 _FREE = "SELECT pg_advisory_unlock($1)"
-LEASE = "greatest(lease_until_us, (SELECT until_us FROM spare_leases WHERE node = nodes.id))"
-"""The end of a node's lease, which may have been renewed while the node's row was locked."""
 # A returned row proves that the node was not declared dead. If another session has locked the row,
 # the next heartbeat repeats this.
 _SET_PRESENCE = (
     "UPDATE nodes SET presence = $2 WHERE id = (SELECT id FROM nodes WHERE id = $1"
     " AND state NOT IN ('dead', 'left') FOR NO KEY UPDATE SKIP LOCKED) RETURNING 1"
 )
+# This runs often, so it leaves out spare leases. They are read before a node is declared dead.
 _LIVENESS = (
-    f"SELECT id, {LEASE} < $1, coalesce(pg_try_advisory_xact_lock_shared(presence), false),"
+    "SELECT id, lease_until_us < $1, coalesce(pg_try_advisory_xact_lock_shared(presence), false),"
     " clock_timestamp() - pg_postmaster_start_time() > make_interval(secs => $2)"
     " FROM nodes WHERE state NOT IN ('dead', 'left')"
 )
 
 
 class LivenessCheck(NamedTuple):
-    """The result of a check: whether a lease has expired, and nodes whose sessions have ended."""
+    """The result of a check: whether a lease may have expired, and nodes without a session."""
 
     over: bool
     vanished: tuple[str, ...] = ()
