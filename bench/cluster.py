@@ -121,7 +121,7 @@ def failovers(server: PostgresServer, *, quick: bool) -> dict[str, Any]:
 def spreads(server: PostgresServer, *, quick: bool) -> dict[str, Any]:
     """Measure how evenly mixed jobs are spread over the nodes."""
     _say("spread of 100 mixed jobs")
-    return spread(server, 10 if quick else 34, 10 if quick else 30)
+    return spread(server, 15 if quick else 34, 10 if quick else 30)
 
 
 MEASURES: dict[str, Callable[..., dict[str, Any]]] = {
