@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import pwd
 import shutil
 import sys
@@ -18,17 +17,13 @@ from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
 from everbell.domain.machines import EXPOSED_HINT, commands_user, exposed_secrets
 from everbell.domain.records import Node
-from everbell.telemetry.clock import SystemClock
+from everbell.telemetry.clock import SystemClock, ntp_state
 from everbell.telemetry.zone_rules import package_version, system_version
 
 OK, WARN, BAD = "ok", "warn", "bad"
 REMOTE = frozenset(
     {"nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "fuse.sshfs", "ceph", "glusterfs"}
 )
-TIME_ERROR = 5
-"""Answer of ``adjtimex(2)``: the clock is not synchronized."""
-
-
 SOON_DAYS = 14
 """Certificates are usually renewed 30 days before they expire."""
 
@@ -91,7 +86,7 @@ def clocks(home: Path) -> Iterable[Finding]:
     if year < 2025:
         text = f"the clock shows the year {year:.0f}"
         yield Finding(BAD, "clock", text, "set it: schedules depend on it")
-    synchronized = _synchronized()
+    synchronized = ntp_state()
     if synchronized is None:
         yield Finding(OK, "clock", "unknown whether it is synchronized")
     elif synchronized:
@@ -99,14 +94,6 @@ def clocks(home: Path) -> Iterable[Finding]:
     else:
         hint = "run chrony, ntpd or systemd-timesyncd (in a container: on its host)"
         yield Finding(WARN, "clock", "not synchronized, according to the kernel", hint)
-
-
-def _synchronized() -> bool | None:
-    try:
-        answer = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))
-    except (OSError, AttributeError):
-        return None
-    return None if answer < 0 else answer != TIME_ERROR
 
 
 def zones() -> Finding:

@@ -145,7 +145,7 @@ class AttemptRunner:
         except RefusedError as error:
             return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
         finally:
-            if attempt.local.phase != "running":
+            if attempt.is_dropped:
                 attempt.stop_reason = "fenced"  # it was stopped or taken over meanwhile
         if filled.redaction is not None:
             attempt.redaction = filled.redaction
@@ -160,7 +160,7 @@ class AttemptRunner:
         """Wait until the lease is valid again; return False if the run was stopped meanwhile."""
         while not self._events.may_start() and not attempt.cancel.is_set():
             await self._clock.sleep(CHECK_AGAIN_S)
-        return attempt.local.phase == "running" and not attempt.cancel.is_set()
+        return not attempt.is_dropped and not attempt.cancel.is_set()
 
     async def _call(self, attempt: Attempt, work: AttemptRequest) -> Outcome:
         """Run the action with its executor. Errors and timeouts become outcomes."""

@@ -101,6 +101,11 @@ class Attempt:
             self.stop_reason = "cancelled"
             self.cancel.set()
 
+    @property
+    def is_dropped(self) -> bool:
+        """Whether its run was dropped, returned or claimed again since this attempt began."""
+        return self.local.phase != "running"
+
     def end_trace(self, state: str, error: str, clock: Clock) -> None:
         """End the trace, if there is one that hasn't ended."""
         if self.trace is not None:

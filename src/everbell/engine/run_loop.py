@@ -442,7 +442,7 @@ class RunLoop(Service):
             job, project = known or await until_available(self.clock, run, self.catalog.read)(run)
             if run.trigger not in PLANNED:
                 attempt.received = await until_available(self.clock, run, receive)(self._store, run)
-            if attempt.local.phase != "running":
+            if attempt.is_dropped:
                 return  # it was stopped or taken over while its job was read
             outcome: Outcome | None
             if job is None or project is None:

@@ -8,6 +8,7 @@ import time
 from functools import cache, partial
 
 _TIME_ERROR = 5
+"""Answer of ``adjtimex(2)``: the clock is not synchronized."""
 
 
 class _Timex(ctypes.Structure):
@@ -28,6 +29,18 @@ def _libc() -> ctypes.CDLL:
     return ctypes.CDLL(None)
 
 
+def ntp_state() -> bool | None:
+    """Return whether the kernel's clock is synchronized; None = unknown, or not our clock."""
+    state = _Timex()
+    try:
+        answer: int = _libc().adjtimex(ctypes.byref(state))
+    except (AttributeError, OSError):
+        return None
+    if answer < 0 or abs(state.seconds - time.time()) >= 2:
+        return None
+    return answer != _TIME_ERROR
+
+
 class SystemClock:
     """The clock of the machine (``everbell.ports.clock.Clock``)."""
 
@@ -43,13 +56,8 @@ class SystemClock:
     """Return monotonic seconds. On Linux, they include the time that the machine is suspended."""
 
     def is_synchronized(self) -> bool:
-        """Return whether the kernel's clock is synchronized. False if this process sees another."""
-        state = _Timex()
-        try:
-            answer: int = _libc().adjtimex(ctypes.byref(state))
-        except (AttributeError, OSError):
-            return False
-        return 0 <= answer < _TIME_ERROR and bool(abs(state.seconds - time.time()) < 2)
+        """Return whether this clock is known to be synchronized."""
+        return bool(ntp_state())
 
     async def sleep(self, seconds: float) -> None:
         """Wait at least ``seconds`` by the monotonic clock; zero or less only yields."""
