@@ -140,14 +140,16 @@ class AttemptRunner:
         From here on, secrets are hidden in the run's output and log lines.
         """
         fill = until_available(self._clock, attempt.run, self._secrets.fill)
+        filled: Filled | Outcome
         try:
             filled = await fill(job.definition, project)
         except RefusedError as error:
-            return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
-        finally:
-            if attempt.is_dropped:
-                attempt.stop_reason = "fenced"  # it was stopped or taken over meanwhile
-        if filled.redaction is not None:
+            filled = Outcome(state="failed", error=error.message, reason="refused", retryable=False)
+        # Wait here: on a slow database, a run that starts over could be too late every time.
+        await self._may_continue(attempt)
+        if attempt.is_dropped:
+            attempt.stop_reason = "fenced"  # it was stopped or taken over meanwhile
+        elif not isinstance(filled, Outcome) and filled.redaction is not None:
             attempt.redaction = filled.redaction
             attempt.sink = RedactedSink(attempt.sink, filled.redaction)
             LOG_HIDES.set(filled.redaction.text)

@@ -163,6 +163,23 @@ def test_a_run_whose_job_is_disabled_here_while_its_secrets_are_read_does_not_st
     assert small_cluster.story(story) == []
 
 
+def test_a_run_starts_although_the_last_poll_is_too_old_whenever_its_secrets_arrive():
+    async def story(small):
+        async def slowly(job_definition, project):
+            await passes(0.2)
+            engine.watcher._polled_s -= 2
+            return Mock(definition=job_definition, values=(), redaction=None)
+
+        engine = small.cluster.lives[0].engine
+        engine.catalog.has_secrets = lambda _: True
+        engine.run_loop.attempts._secrets.fill = slowly
+        await small.job("a", schedule="@every 1m")
+        await passes(70)
+        return small.given
+
+    assert len(small_cluster.story(story)) == 1
+
+
 def test_claims_that_are_being_handed_back_are_not_adopted():
     async def story():
         bench = Bench(ClaimStore(make_job()), FakeExecutor())
