@@ -25,6 +25,8 @@ RECHECK_S = 1.0
 """The wall clock may jump while a timer runs, so it is read at least this often."""
 BURST = 10
 """This many runs that are due at the same time get a more precise timer."""
+WAKE_UP_MS = 0.3
+"""A timer fires about this much later than requested, so it is set this much earlier."""
 STUCK_US = 1_000_000
 LONG_US = 5_000_000
 WORKERS_PER_PREFETCH = 4
@@ -238,7 +240,8 @@ class InFlight:
             due_us = self._due_times[0]
             left_ms = (due_us - now_us) / 1000
             is_burst = len(self._waiting[due_us]) >= BURST
-            wait_ms = (math.floor(left_ms) or left_ms) if is_burst else math.ceil(left_ms)
+            rounded_ms = max(math.ceil(left_ms - WAKE_UP_MS), 1)
+            wait_ms = (math.floor(left_ms) or left_ms) if is_burst else rounded_ms
             delay_s = min(wait_ms / 1000, RECHECK_S)
             self._timer = asyncio.get_running_loop().call_later(delay_s, self.start_due)
 

@@ -149,10 +149,13 @@ def test_no_run_starts_early_when_the_clock_goes_back():
     assert BASE_US + 2_000_000 <= at_us <= BASE_US + 2_001_000
 
 
-@pytest.mark.parametrize(("count", "late_us", "timers"), [(BURST, 0, 2), (BURST - 1, 500, 1)])
-def test_a_burst_gets_a_second_timer_to_start_exactly_on_time(count, late_us, timers):
+@pytest.mark.parametrize(
+    ("count", "in_us", "late_us", "timers"),
+    [(BURST, 10_500, 0, 2), (BURST - 1, 10_500, 500, 1), (1, 10_200, 800, 2), (1, 200, 800, 1)],
+)
+def test_timers_start_bursts_exactly_on_time_and_no_run_early(count, in_us, late_us, timers):
     async def story():
-        clock, started, due_us = SimClock(BASE_US), [], BASE_US + 10_500
+        clock, started, due_us = SimClock(BASE_US), [], BASE_US + in_us
         inflight = in_flight(clock, lambda _: started.append(clock.now_us() - due_us))
         runs = [make_run(job_id, due_us, claimed_us=BASE_US) for job_id in range(count)]
         with patch.object(inflight, "start_due", wraps=inflight.start_due) as start_due:
