@@ -195,7 +195,8 @@ class NodeEngine:
                 await claims.return_all()
                 await store.leave(self.node_id, self.clock.now_us())
         except (TimeoutError, StoreError) as error:
-            log.warning("database unavailable; another node takes over what is left: %s", error)
+            why = str(error) or f"timed out after {LEAVE_S:g} s"
+            log.warning("database unavailable; another node takes over what is left: %s", why)
         await self.finisher.stop()
         await self.notifier.leave()
         for executor in self.dependencies.executors.values():

@@ -212,6 +212,34 @@ async def test_a_commit_whose_answer_was_lost_is_of_unknown_outcome(
     assert (await store.get_project("p")).name == "p"
 
 
+@pytest.mark.parametrize("operation", ["read", "write", "single statement"])
+async def test_a_connection_that_is_dropped_between_prepare_and_execute_is_just_lost(
+    store: PostgresStore, monkeypatch: pytest.MonkeyPatch, operation: str
+) -> None:
+    job = await add_job(store)
+    run = await claimed(store, job)
+    call = {
+        "read": lambda: store.get_run(run.key),
+        "write": lambda: store.meta("a", "b"),
+        "single statement": lambda: store.finish([end(run)], NOW),
+    }[operation]
+    prepare = asyncpg.Connection._get_statement
+
+    async def prepare_and_drop(*args: object, **named: object) -> object:
+        statement = await prepare(*args, **named)
+        store._pool.drop()  # as a heartbeat does when it gets no reply
+        return statement
+
+    with monkeypatch.context() as patched:
+        patched.setattr(asyncpg.Connection, "_get_statement", prepare_and_drop)
+        with pytest.raises(StoreUnavailable) as caught:
+            await call()
+    assert not isinstance(caught.value, StoreUnknownOutcome)
+    store._pool.recovered()
+    assert await store.get_run(run.key) == run
+    assert await call()
+
+
 async def test_a_lock_is_waited_for_and_said(url: str) -> None:
     store = await PostgresStore.open(url, busy_timeout_s=0.1)
     job = await add_job(store)

@@ -97,6 +97,22 @@ def _unusable(key: str, path: str, error: Exception) -> ConfigError:
     return ConfigError(message, hint="name a readable PEM file; cert and key must belong together")
 
 
+class _Connection(asyncpg.Connection):  # type: ignore[misc]  # the driver has no types
+    """A connection that can be terminated while another task uses it."""
+
+    _protocol: Any
+
+    def terminate(self) -> None:
+        """Close at once. A call in progress then fails with "connection is closed".
+
+        The driver forgets its protocol here, so a call that has just prepared its statement would
+        raise AttributeError.
+        """
+        protocol = self._protocol
+        super().terminate()
+        self._protocol = protocol
+
+
 async def connect(target: Target, trust: ssl.SSLContext | None) -> Any:
     """Open one connection to the primary. Raises what the driver raises."""
     # 0 would mean no limit.
@@ -108,6 +124,7 @@ async def connect(target: Target, trust: ssl.SSLContext | None) -> Any:
     more: dict[str, Any] = {} if trust is None else {"ssl": trust}
     con = await asyncpg.connect(
         target.url,
+        connection_class=_Connection,
         timeout=CONNECT_S,
         command_timeout=CALL_S + 5,
         server_settings=settings,
