@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.records import LIVING, Node
-from everbell.domain.run import RunKey
+from everbell.domain.run import Run, RunKey
 from everbell.domain.settle import Defaults, Settlement, recover
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
@@ -128,7 +128,7 @@ class Recovery(Service):
             log.warning("recovered %s from dead nodes", _count(count, "run"))
             self._on_recovered()
             # Runs that were claimed while the clock was ahead must not wait for that time again.
-            self._on_stored_time(max(min(it.claimed_us or 0, it.due_us) for it in orphans))
+            self._on_stored_time(max(_reached_us(run) for run in orphans))
         # Their node died before it could end them. Now they are queued, and end at once.
         for key in sorted(self._cancelled):
             with contextlib.suppress(NotFoundError):
@@ -236,6 +236,14 @@ class Retention(Service):
             self._audit_purged_us = now_us
             await self._store.purge_audit(now_us - self._audit_us)
         return 0.1 if deleted >= PURGE_MAX else self.period_s
+
+
+def _reached_us(run: Run) -> int:
+    """Return a time that the clock of a run's node has certainly reached.
+
+    If the run is running, a correction of the clock may have moved ``claimed_us`` back.
+    """
+    return run.due_us if run.state == "running" else min(run.claimed_us or 0, run.due_us)
 
 
 def _count(count: int, noun: str) -> str:

@@ -125,3 +125,20 @@ async def test_a_node_that_was_paused_while_it_looked_for_orphans_recovers_none(
     store.orphans = paused  # type: ignore[method-assign, assignment]
     await recovery(store, clock).step()
     assert store.verdicts == []
+
+
+@pytest.mark.parametrize(("state", "is_ahead"), [("running", True), ("claimed", False)])
+async def test_a_run_that_was_running_before_its_due_time_shows_that_a_clock_was_ahead(
+    state: Any, *, is_ahead: bool
+) -> None:
+    store, clock, times = Graves(sees_deaths=False), HandClock(), list[int]()
+    # An earlier correction has moved ``claimed_us`` back. A claimed run may be a retry that waits.
+    due_us = BASE_US + 3_600_000_000
+    key = RunKey(due_us, 1)
+    store.left = [
+        Run(key=key, project_id=1, version=1, state=state, due_us=due_us, claimed_us=BASE_US)
+    ]
+    one = recovery(store, clock)
+    one._on_stored_time = times.append
+    await one.step()
+    assert times == [due_us if is_ahead else BASE_US]
