@@ -8,7 +8,7 @@ from support.sim.scenario import draw, simulate
 
 FOUND_BUGS = (45, 52, 55, 191, 501, 2070, 2867, 4091, 70387, 71059, 76335)
 """`make sim-soak` runs thousands of others, and for longer."""
-SLOW = (48, 175, 365, 633, 2388, 2916, 4100, 5378, 6135) if EFFORT > 1 else ()
+SLOW = (48, 175, 365, 633, 2388, 2916, 4100, 5378, 6135, 77551) if EFFORT > 1 else ()
 """These found bugs too; `make test-deep` runs them."""
 
 

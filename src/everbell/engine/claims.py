@@ -58,6 +58,9 @@ class Claims:
         self._on_returned = on_returned
         self._search_at_s = math.inf
         self._search_pauses_s: Iterator[float] = iter(())
+        self.planned_us = 0
+        """When this node last planned slots."""
+        self._unsure_us = 0  # the latest such time of decisions that may still be committed
         self.claiming = asyncio.Lock()
         """Held while the reply to a claim is pending: a claim that isn't known yet isn't lost."""
 
@@ -210,6 +213,7 @@ class Claims:
         """Note that a reply of the database was lost: it may have given this node claims."""
         self._search_at_s = -math.inf
         self._search_pauses_s = iter(SEARCH_PAUSES_S)
+        self._unsure_us = max(self._unsure_us, self.planned_us)
 
     def is_search_due(self) -> bool:
         """Return whether it is time for ``find_lost``."""
@@ -240,6 +244,10 @@ class Claims:
                     is_certain = False
             if is_certain:
                 self._search_at_s = self._clock.monotonic() + next(self._search_pauses_s, math.inf)
+            # Decisions by a clock that was ahead may have been committed after its correction.
+            self._events.on_stored_time(self._unsure_us)
+            if self._search_at_s == math.inf:
+                self._unsure_us = 0
             if lost:
                 log.warning("recovered %d claims whose acknowledgement was lost", len(lost))
                 self._inflight.add(lost)

@@ -257,6 +257,7 @@ class RunLoop(Service):
 
     def _plan_jobs(self, due: list[DueJob], free: int) -> list[tuple[DueJob, Plan]]:
         now_us, outdated = self.clock.now_us(), self.finisher.outdated(due)
+        self.claims.planned_us = now_us
         plans: list[tuple[DueJob, Plan]] = []
         slots = SLOTS_PER_PASS
         waiting = Counter(run.key.job_id for run in self.inflight.select("ready"))

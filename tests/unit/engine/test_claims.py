@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from everbell.domain.errors import NotFoundError, StoreUnknownOutcome
 from everbell.domain.job import US, Retry
 from everbell.domain.run import RunKey
+from everbell.engine.claims import SEARCH_PAUSES_S
 from everbell.ports.observer import Change
 from everbell.ports.store import Decided
 from everbell.services import jobs
@@ -178,6 +179,19 @@ def test_a_run_starts_although_the_last_poll_is_too_old_whenever_its_secrets_arr
         return small.given
 
     assert len(small_cluster.story(story)) == 1
+
+
+def test_decisions_that_may_still_be_committed_are_checked_for_a_clock_that_was_ahead():
+    async def story():
+        bench, times = Bench(ClaimStore(make_job()), FakeExecutor()), []
+        bench.on_stored_time = times.append
+        bench.run_loop._plan_jobs([], 1)
+        bench.claims.expect_lost()
+        for _ in range(len(SEARCH_PAUSES_S) + 2):
+            await bench.claims.find_lost()
+        return times
+
+    assert virtually(story()) == [BASE_US] * (len(SEARCH_PAUSES_S) + 1) + [0]
 
 
 def test_claims_that_are_being_handed_back_are_not_adopted():
