@@ -10,7 +10,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from everbell.domain.errors import Bug, RefusedError, UserError
-from everbell.domain.job import Job
+from everbell.domain.job import Action, Job
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import with_input
@@ -81,14 +81,21 @@ class AttemptRunner:
         secrets: tuple[str, ...] = ()
         if self._catalog.has_secrets(job):
             filled = await self._fill_secrets(attempt, job, project)
-            if not self._has_lease(attempt):
+            if attempt.is_dropped or not self._has_lease(attempt):
                 return None
             if isinstance(filled, Outcome):
                 attempt.started_us = self._clock.now_us()
                 return filled
             definition, secrets = filled.definition, filled.values
-        attempt.started_us = self._clock.now_us()
         definition = with_input(definition, attempt.received.input)
+        check = definition.check if wants_check(definition, attempt.run) else None
+        # 2. A run that must not be repeated stores its start before its action, in case this node
+        #    dies. A check can be repeated, so it comes first.
+        runs_once = attempt.is_marked = definition.delivery == "at_most_once"
+        if runs_once and check is None and not await self._store_start(attempt):
+            return None
+        # Up to here, stopping the job stops the run. Don't wait between this and the executor.
+        attempt.started_us = self._clock.now_us()
         work = AttemptRequest(
             run=attempt.run,
             job_uuid=job.uuid,
@@ -104,34 +111,18 @@ class AttemptRunner:
             holds=partial(self._has_lease, attempt),
             kill=attempt.kill,
         )
-        runs_once = definition.delivery == "at_most_once"
-        attempt.is_marked = runs_once  # step 3 stores it
         if self._tracer is not None:
             attempt.trace = self._tracer.begin(attempt.run, job, project, attempt.started_us)
             work = replace(work, traceparent=attempt.trace.traceparent)
-        # 2. The check decides whether there is anything to do.
-        if definition.check is not None and wants_check(definition, attempt.run):
-            timeout_s = min(work.timeout_s, CHECK_TIMEOUT_S)
-            checked = await self._call(
-                attempt, replace(work, action=definition.check, timeout_s=timeout_s)
-            )
-            found = read_check(definition.check, checked)
-            if not await self._may_continue(attempt):
-                return Outcome(state="cancelled")
-            if found == "nothing":
-                reason = checked.reason or "nothing_to_do"  # a function may return its own reason
-                return Outcome(state="skipped", reason=reason, code=checked.code)
-            if found == "unsure":
-                answer = checked.error or f"it returned {checked.code}"
-                text = f"the check failed, so the job runs: {answer}\n"
-                attempt.sink.write("err", text.encode())
-        # 3. Store the start of a run that must not be repeated, in case this node dies.
-        if runs_once:
-            if not await self._finisher.begin(attempt.run, attempt.started_us):
+        # 3. The check decides whether there is anything to do.
+        if check is not None:
+            if (ended := await self._check(attempt, work, check)) is not None:
+                return ended
+            if runs_once and not await self._store_start(attempt):
                 return None
-            if not await self._may_continue(attempt):
-                return Outcome(state="cancelled")
         # 4. The action itself.
+        if attempt.cancel.is_set():
+            return Outcome(state="cancelled")
         return await self._call(attempt, work)
 
     async def _fill_secrets(self, attempt: Attempt, job: Job, project: Project) -> Filled | Outcome:
@@ -147,22 +138,44 @@ class AttemptRunner:
             filled = Outcome(state="failed", error=error.message, reason="refused", retryable=False)
         # Wait here: on a slow database, a run that starts over could be too late every time.
         await self._may_continue(attempt)
-        if attempt.is_dropped:
-            attempt.stop_reason = "fenced"  # it was stopped or taken over meanwhile
-        elif not isinstance(filled, Outcome) and filled.redaction is not None:
+        if not isinstance(filled, Outcome) and filled.redaction is not None:
             attempt.redaction = filled.redaction
             attempt.sink = RedactedSink(attempt.sink, filled.redaction)
             LOG_HIDES.set(filled.redaction.text)
         return filled
+
+    async def _store_start(self, attempt: Attempt) -> bool:
+        """Mark the run as running in the database; return False if it must not start."""
+        if not await self._finisher.begin(attempt.run, attempt.started_us or self._clock.now_us()):
+            return False
+        await self._may_continue(attempt)
+        return not attempt.is_dropped
+
+    async def _check(self, attempt: Attempt, work: AttemptRequest, check: Action) -> Outcome | None:
+        """Run the job's check. Return the outcome of the run, or None if its action follows."""
+        timeout_s = min(work.timeout_s, CHECK_TIMEOUT_S)
+        checked = await self._call(attempt, replace(work, action=check, timeout_s=timeout_s))
+        found = read_check(check, checked)
+        if not await self._may_continue(attempt):
+            return Outcome(state="cancelled")
+        if found == "nothing":
+            reason = checked.reason or "nothing_to_do"  # a function may return its own reason
+            return Outcome(state="skipped", reason=reason, code=checked.code)
+        if found == "unsure":
+            answer = checked.error or f"it returned {checked.code}"
+            attempt.sink.write("err", f"the check failed, so the job runs: {answer}\n".encode())
+        return None
 
     def _has_lease(self, attempt: Attempt) -> bool:
         return attempt.stop_reason != "fenced" and self._events.may_start()
 
     async def _may_continue(self, attempt: Attempt) -> bool:
         """Wait until the lease is valid again; return False if the run was stopped meanwhile."""
-        while not self._events.may_start() and not attempt.cancel.is_set():
+        while not attempt.is_dropped and not attempt.cancel.is_set():
+            if self._events.may_start():
+                return True
             await self._clock.sleep(CHECK_AGAIN_S)
-        return not attempt.is_dropped and not attempt.cancel.is_set()
+        return False
 
     async def _call(self, attempt: Attempt, work: AttemptRequest) -> Outcome:
         """Run the action with its executor. Errors and timeouts become outcomes."""

@@ -168,7 +168,7 @@ class InFlight:
         return [it.run for phase in used for it in self._runs.values() if it.phase == phase]
 
     def preparing(self) -> list[Run]:
-        """Return the runs that have a worker, but still read their job, input or secrets."""
+        """Return the runs that have a worker, but still wait for the database before they start."""
         return [it.run for it in self.running.values() if self._is_preparing(it.local)]
 
     def _is_preparing(self, local: LocalRun) -> bool:

@@ -458,7 +458,7 @@ class RunLoop(Service):
                 if isinstance(job.definition.action, ExternalAction):
                     self.inflight.free_worker(attempt)
                 outcome = await self.attempts.perform(attempt, job, project)
-            if attempt.stop_reason == "fenced":
+            if attempt.stop_reason == "fenced" or (outcome is None and attempt.is_dropped):
                 return
             if outcome is None:
                 self.inflight.wait_for_worker(attempt.local, attempt.local.lane)

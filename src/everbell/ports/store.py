@@ -358,7 +358,8 @@ class RunStore(Protocol):
     - ``then``, of a finish or a verdict, is queued in the same batch as the end of its parent. Runs
       of deleted jobs are left out, and those of disabled jobs end as skipped.
     - ``hand_back`` returns claimed runs that haven't started to the queue, each with the given
-      reason. If their job was disabled meanwhile, they end as described for ``change_job``.
+      reason, even if they were marked as running with ``begins``. If their job was disabled
+      meanwhile, they end as described for ``change_job``.
     - ``orphans`` lists active runs whose node isn't alive at ``now_us`` (its lease has expired, or
       it is unknown).
     - ``recover`` is guarded by (key, attempt, token, state): ``queued`` returns the run to the

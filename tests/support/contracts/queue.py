@@ -252,15 +252,23 @@ class QueueContract:
 
     async def test_hand_back_returns_claims_that_did_not_start(self, store: Store) -> None:
         a, b = await add_jobs(store, new_job("a"), new_job("b"))
-        waits, begun = await claimed(store, a), await claimed(store, b)
-        await store.mark_running([(begun, NOW)], NOW)
-        foreign = replace(waits, token=waits.token + 50)
-        assert await store.hand_back([waits, begun, foreign], NOW) == []
+        waits, other = await claimed(store, a), await claimed(store, b)
+        foreign = replace(other, token=other.token + 50)
+        assert await store.hand_back([waits, foreign], NOW) == []
+        assert await store.get_run(other.key) == other
         back = await store.get_run(waits.key)
         assert (back.state, back.node, back.attempt) == ("queued", "", 1)
         [taken] = await store.take_queued("n2", NOW + SEC, 10)
         assert (taken.key, taken.attempt, taken.token > waits.token) == (waits.key, 1, True)
         assert [it.outcome for it in await store.finish([end(waits)], NOW)] == ["stale"]
+
+    async def test_hand_back_undoes_a_start_that_was_only_stored(self, store: Store) -> None:
+        run = await claimed(store, await add_job(store))
+        assert await store.mark_running([(run, NOW)], NOW, begins=True) == ["stored"]
+        assert await store.hand_back([run], NOW) == []
+        assert await store.mark_running([(run, NOW)], NOW, begins=True) == ["stale"]
+        back = await store.get_run(run.key)
+        assert (back.state, back.node, back.attempt, back.started_us) == ("queued", "", 1, None)
 
     async def test_of_many_that_take_each_run_goes_to_one(self, store: Store) -> None:
         job = await add_job(store, overlap="allow")

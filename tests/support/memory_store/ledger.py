@@ -67,11 +67,10 @@ class MemoryLedger(MemoryClaims):
     async def hand_back(self, runs: Sequence[Run], now_us: int) -> list[RunKey]:
         """See RunStore."""
         for run in runs:
-            found = self._data.fenced(run, ("claimed",))
+            found = self._data.fenced(run, ACTIVE)
             if found is not None:
-                back = self._data.put(
-                    replace(found, state="queued", node="", claimed_us=None, reason=run.reason)
-                )
+                back = replace(found, state="queued", node="", claimed_us=None, started_us=None)
+                back = self._data.put(replace(back, reason=run.reason))
                 self._data.skip_if_disabled(back, self._data.jobs[run.key.job_id], now_us)
         return []
 

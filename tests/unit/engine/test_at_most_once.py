@@ -2,9 +2,10 @@
 
 import pytest
 
+from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US
 from everbell.ports.store import Verdict
-from everbell.services import jobs
+from everbell.services import holds, jobs
 from everbell.services.context import LOCAL
 from support.engine_bench import passes
 from support.small_cluster import CHECK, DONE, story
@@ -100,5 +101,45 @@ def test_a_run_whose_begin_waits_for_the_store_does_not_begin_once_its_job_was_d
         [row] = await small.ended(job)
         assert (row.state, row.reason) == ("skipped", "disabled")
         assert small.calls == []
+
+    story(tell)
+
+
+@pytest.mark.parametrize("reply", ["late", "lost"])
+@pytest.mark.parametrize(
+    ("stop", "left"),
+    [("delete", []), ("disable", [("skipped", None)]), ("hold", [("queued", None)])],
+)
+def test_a_run_does_not_start_if_its_job_is_stopped_after_its_start_was_stored(stop, left, reply):
+    async def tell(small):
+        job = await small.job("a", schedule="@every 20s", delivery="at_most_once")
+        mark, marks = small.store.mark_running, []
+
+        async def then_stop(runs, now_us, *, begins):
+            answers = await mark(runs, now_us, begins=begins)
+            marks.append(answers)
+            if len(marks) > 1:
+                return answers
+            if stop == "delete":
+                await jobs.delete(small.services, LOCAL, job.id)
+            elif stop == "disable":
+                await jobs.set_enabled(small.services, LOCAL, job.id, enabled=False)
+            else:
+                await holds.add(small.services, LOCAL, "job", job.id)
+            if reply == "lost":
+                raise StoreUnknownOutcome("the connection broke")
+            await passes(2)
+            return answers
+
+        small.store.mark_running = then_stop
+        await passes(30)
+        assert marks[0] == ["stored"]
+        assert small.calls == []
+        assert [(row.state, row.started_us) for row in await small.rows(job)] == left
+        if stop == "hold":
+            [hold] = await holds.list_all(small.services, LOCAL)
+            await holds.release(small.services, LOCAL, hold.id, "skip")
+            await passes(3)
+            assert small.calls == [("a", "work", 1)]
 
     story(tell)

@@ -294,8 +294,8 @@ def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey
     """See RunStore.hand_back."""
     for run in runs:
         sql.execute(
-            "UPDATE runs SET state = 'queued', node = '', claimed_us = NULL, reason = ?"
-            f" WHERE {_FENCE} AND state = 'claimed'",
+            "UPDATE runs SET state = 'queued', node = '', claimed_us = NULL, started_us = NULL,"
+            f" reason = ? WHERE {_FENCE} AND {_ACTIVE}",
             (run.reason, *key_of(run), run.attempt, run.token),
         )
     for job_id in {run.key.job_id for run in runs}:
