@@ -243,6 +243,9 @@ class Bench:
     def on_refused(self) -> None:
         return
 
+    def on_forgotten(self, runs: Sequence[Run]) -> None:
+        return
+
     def on_stored_time(self, at_us: int) -> None:
         return
 

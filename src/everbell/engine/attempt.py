@@ -72,8 +72,7 @@ class AttemptRunner:
     async def perform(self, attempt: Attempt, job: Job, project: Project) -> Outcome | None:
         """Run one attempt and return its outcome.
 
-        Return None if it didn't begin, because its job was stopped, another node has taken the
-        run, or the lease expired.
+        Return None if the database refused its start, or the run was dropped in the meantime.
         """
         # 1. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
         #    who can run a job can't necessarily read its secrets.
@@ -81,8 +80,8 @@ class AttemptRunner:
         secrets: tuple[str, ...] = ()
         if self._catalog.has_secrets(job):
             filled = await self._fill_secrets(attempt, job, project)
-            if attempt.is_dropped or not self._has_lease(attempt):
-                return None
+            if not await self.may_continue(attempt):
+                return Outcome(state="cancelled")
             if isinstance(filled, Outcome):
                 attempt.started_us = self._clock.now_us()
                 return filled
@@ -131,14 +130,11 @@ class AttemptRunner:
         From here on, secrets are hidden in the run's output and log lines.
         """
         fill = until_available(self._clock, attempt.run, self._secrets.fill)
-        filled: Filled | Outcome
         try:
             filled = await fill(job.definition, project)
         except RefusedError as error:
-            filled = Outcome(state="failed", error=error.message, reason="refused", retryable=False)
-        # Wait here: on a slow database, a run that starts over could be too late every time.
-        await self._may_continue(attempt)
-        if not isinstance(filled, Outcome) and filled.redaction is not None:
+            return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
+        if filled.redaction is not None:
             attempt.redaction = filled.redaction
             attempt.sink = RedactedSink(attempt.sink, filled.redaction)
             LOG_HIDES.set(filled.redaction.text)
@@ -148,7 +144,7 @@ class AttemptRunner:
         """Mark the run as running in the database; return False if it must not start."""
         if not await self._finisher.begin(attempt.run, attempt.started_us or self._clock.now_us()):
             return False
-        await self._may_continue(attempt)
+        await self.may_continue(attempt)
         return not attempt.is_dropped
 
     async def _check(self, attempt: Attempt, work: AttemptRequest, check: Action) -> Outcome | None:
@@ -156,7 +152,7 @@ class AttemptRunner:
         timeout_s = min(work.timeout_s, CHECK_TIMEOUT_S)
         checked = await self._call(attempt, replace(work, action=check, timeout_s=timeout_s))
         found = read_check(check, checked)
-        if not await self._may_continue(attempt):
+        if not await self.may_continue(attempt):
             return Outcome(state="cancelled")
         if found == "nothing":
             reason = checked.reason or "nothing_to_do"  # a function may return its own reason
@@ -169,8 +165,12 @@ class AttemptRunner:
     def _has_lease(self, attempt: Attempt) -> bool:
         return attempt.stop_reason != "fenced" and self._events.may_start()
 
-    async def _may_continue(self, attempt: Attempt) -> bool:
-        """Wait until the lease is valid again; return False if the run was stopped meanwhile."""
+    async def may_continue(self, attempt: Attempt) -> bool:
+        """Wait until this node may start runs; return False if the run was stopped meanwhile.
+
+        Call this after each wait for the database. The run keeps its worker: on a slow database,
+        one that starts over could be too late every time.
+        """
         while not attempt.is_dropped and not attempt.cancel.is_set():
             if self._events.may_start():
                 return True

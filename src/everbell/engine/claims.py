@@ -168,10 +168,14 @@ class Claims:
                 self._inflight.move(local, "gone")
         self._on_returned()
 
+    def give_up_unstarted(self) -> None:
+        """Don't start any of the runs that this node has now; they are returned later."""
+        waiting = [*self._inflight.select("waiting", "ready"), *self._inflight.preparing()]
+        self._inflight.drop([run.key for run in waiting], "returning")
+
     async def return_all(self) -> None:
         """Return all runs that haven't started. Raises StoreError."""
-        waiting = self._inflight.select("waiting", "ready")
-        self._inflight.drop([run.key for run in waiting], "returning")
+        self.give_up_unstarted()
         await self._return()
 
     async def return_late(self) -> None:
@@ -248,7 +252,9 @@ class Claims:
             self._events.on_stored_time(self._unsure_us)
             if self._search_at_s == math.inf:
                 self._unsure_us = 0
-            if lost:
+            # A run that is marked as running may have started, so it must not simply start again.
+            self._events.on_forgotten([run for run in lost if run.state == "running"])
+            if lost := [run for run in lost if run.state != "running"]:
                 log.warning("recovered %d claims whose acknowledgement was lost", len(lost))
                 self._inflight.add(lost)
                 # The clock may have been corrected since, without knowing of these claims.

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from everbell.config.schema import Settings
 from everbell.domain.job import US, Retry
+from everbell.domain.run import Run
 from everbell.domain.settle import Defaults
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import CaptureSink, Executor
@@ -81,6 +82,10 @@ class RunEvents(Protocol):
 
     def on_refused(self) -> None:
         """Start nothing before the next poll: the database refused the start of a run."""
+        ...
+
+    def on_forgotten(self, runs: Sequence[Run]) -> None:
+        """Note runs that the database shows as running on this node, which doesn't know them."""
         ...
 
     def on_stored_time(self, at_us: int) -> None:

@@ -72,6 +72,7 @@ class Recovery(Service):
         self._check_orphans_at_s = -math.inf
         self._is_alone = False
         self._cancelled: set[RunKey] = set()
+        self._forgotten: list[Run] = []
         self.is_waiting = False
 
     async def catch_up(self) -> None:
@@ -88,6 +89,13 @@ class Recovery(Service):
         was_alone, me = self._is_alone, self._heartbeat.node_id
         self._is_alone = all(node.id == me or node.state not in LIVING for node in nodes)
         if was_alone and not self._is_alone:
+            self.wake()
+
+    def add_orphans(self, runs: Sequence[Run]) -> None:
+        """Treat runs of this node like those of a dead one: their results are lost."""
+        if runs:
+            self._forgotten += runs
+            self._check_orphans_at_s = -math.inf
             self.wake()
 
     async def step(self) -> float:
@@ -109,7 +117,8 @@ class Recovery(Service):
         orphans = await self._store.orphans(lease_check_time_us, ORPHANS_MAX)
         if not self._heartbeat.lease_checks_reliable():
             return pause_s  # after a pause, the others may run by an earlier time than the query's
-        now_us = self.clock.now_us()
+        now_us, forgotten = self.clock.now_us(), self._forgotten[:]
+        orphans = list({run.key: run for run in (*forgotten, *orphans)}.values())
         if orphans:
             ids = sorted({run.key.job_id for run in orphans})
             jobs: dict[int, Job] = {job.id: job for job in await self._store.get_jobs(ids)}
@@ -125,6 +134,7 @@ class Recovery(Service):
                 if run.cancel_requested and run.due_us > now_us:
                     self._cancelled.add(run.key)
             count = await self._store.recover(verdicts, now_us)
+            del self._forgotten[: len(forgotten)]
             log.warning("recovered %s from dead nodes", _count(count, "run"))
             self._on_recovered()
             # Runs that were claimed while the clock was ahead must not wait for that time again.
@@ -134,7 +144,7 @@ class Recovery(Service):
             with contextlib.suppress(NotFoundError):
                 await self._store.request_cancel(key, now_us)
             self._cancelled.remove(key)
-        if len(orphans) == ORPHANS_MAX:
+        if len(orphans) >= ORPHANS_MAX:
             return 0.0
         self._check_orphans_at_s = self.clock.monotonic() + self.period_s - DEAD_POLL_S / 2
         return pause_s

@@ -10,6 +10,7 @@ from everbell.config.schema import Settings
 from everbell.domain.cluster_warnings import notices
 from everbell.domain.errors import StoreError, StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.records import Node
+from everbell.domain.run import Run
 from everbell.engine.change_watcher import ChangeWatcher
 from everbell.engine.clock_correction import ClockCorrection
 from everbell.engine.dependencies import NodeDependencies, job_defaults, look_ahead_us
@@ -182,6 +183,7 @@ class NodeEngine:
             await claims.verify()
             await claims.return_all()
         except StoreError as error:
+            claims.give_up_unstarted()
             log.warning("could not return claims; other nodes take them over later: %s", error)
         # 3. Let running runs end, then stop them.
         await self._end_runs(self.settings.execution.shutdown_grace if grace_s is None else grace_s)
@@ -273,6 +275,10 @@ class NodeEngine:
     def on_stored_time(self, at_us: int) -> None:
         """See RunEvents."""
         self.clock.on_stored_time(at_us)
+
+    def on_forgotten(self, runs: Sequence[Run]) -> None:
+        """See RunEvents."""
+        self.recovery.add_orphans(runs)
 
     def on_failure(self, name: str, error: BaseException) -> None:
         """See RunEvents."""

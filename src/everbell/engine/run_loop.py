@@ -443,22 +443,19 @@ class RunLoop(Service):
             job, project = known or await until_available(self.clock, run, self.catalog.read)(run)
             if run.trigger not in PLANNED:
                 attempt.received = await until_available(self.clock, run, receive)(self._store, run)
-            if attempt.is_dropped:
-                return  # it was stopped or taken over while its job was read
+            may_continue = await self.attempts.may_continue(attempt)
             outcome: Outcome | None
             if job is None or project is None:
                 outcome = Outcome(state="cancelled", reason="job_deleted")
-            elif attempt.cancel.is_set():
+            elif not may_continue:
                 outcome = Outcome(state="cancelled")
-            elif not self._events.may_start():
-                # The lease expired while the job was read: wait until it is valid again.
-                self.inflight.wait_for_worker(attempt.local, attempt.local.lane)
-                return
             else:
                 if isinstance(job.definition.action, ExternalAction):
                     self.inflight.free_worker(attempt)
                 outcome = await self.attempts.perform(attempt, job, project)
-            if attempt.stop_reason == "fenced" or (outcome is None and attempt.is_dropped):
+            if attempt.is_dropped and attempt.started_us is None:
+                return  # it was stopped, returned or taken over while it waited for the database
+            if attempt.stop_reason == "fenced":
                 return
             if outcome is None:
                 self.inflight.wait_for_worker(attempt.local, attempt.local.lane)

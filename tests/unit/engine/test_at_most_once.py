@@ -1,5 +1,7 @@
 """Runs that must not begin twice, when their node dies."""
 
+import asyncio
+
 import pytest
 
 from everbell.domain.errors import StoreUnknownOutcome
@@ -141,5 +143,55 @@ def test_a_run_does_not_start_if_its_job_is_stopped_after_its_start_was_stored(s
             await holds.release(small.services, LOCAL, hold.id, "skip")
             await passes(3)
             assert small.calls == [("a", "work", 1)]
+
+    story(tell)
+
+
+@pytest.mark.parametrize("stops", [True, False])
+def test_a_running_run_that_its_node_has_forgotten_is_lost_and_not_repeated(stops):
+    async def tell(small):
+        job = await small.job("a", delivery="at_most_once")
+        life = small.cluster.lives[0]
+        life.engine.finisher.finish = lambda *_: None  # as after a bug, or a database failover
+        await small.start(job)
+        await passes(1)
+        [row] = await small.rows(job)
+        inflight = life.engine.run_loop.inflight
+        inflight.move(inflight.get(row.key), "gone")
+        if stops:
+            await small.cluster.stop(life, 5)
+            small.boot()
+        else:
+            life.engine.run_loop.claims.expect_lost()
+        [row] = await small.ended(job, seconds=15)
+        assert row.state == "lost"
+        assert len(small.calls) == 1
+
+    story(tell)
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+def test_a_node_that_stops_while_it_stores_a_start_does_not_cancel_the_run(is_down):
+    async def tell(small):
+        job = await small.job("a", delivery="at_most_once")
+        mark, marks = small.store.mark_running, []
+
+        async def slowly(runs, now_us, *, begins):
+            answers = await mark(runs, now_us, begins=begins)
+            marks.append(answers)
+            await passes(3 if len(marks) == 1 else 0)
+            return answers
+
+        small.store.mark_running = slowly
+        await small.start(job)
+        await passes(0.5)
+        small.cluster.faults.outage = is_down
+        asyncio.get_running_loop().call_later(2, setattr, small.cluster.faults, "outage", False)
+        await small.cluster.stop(small.cluster.lives[0], 1)
+        assert small.calls == []
+        small.boot()
+        [row] = await small.ended(job, seconds=15)
+        assert row.state == "succeeded"
+        assert small.calls == [("a", "work", 1)]
 
     story(tell)

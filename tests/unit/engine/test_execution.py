@@ -58,11 +58,13 @@ def test_no_run_starts_after_the_lease_was_lost_while_its_job_was_read():
         await passes(1)
         bench.lease_holds = False
         await passes(20)
-        return bench
+        assert bench.executor.started == []
+        assert len(bench.inflight.preparing()) == 1, "it waits, for the lease or for the fence"
+        bench.lease_holds = True
+        await passes(1)
+        assert len(bench.executor.started) == 1
 
-    bench = virtually(story())
-    assert bench.executor.started == []
-    assert bench.inflight.count("ready") == 1, "it waits, for the lease or for the fence"
+    virtually(story())
 
 
 def test_a_new_claim_of_a_run_waits_for_the_end_of_the_old_attempt_here():
