@@ -30,11 +30,8 @@ BASE_US = 1_800_000_000 * US
 
 def virtually(coroutine: Coroutine[Any, Any, Any]) -> Any:
     """Run a coroutine in virtual time."""
-    loop = VirtualLoop(1)
-    try:
-        return loop.run_until_complete(coroutine)
-    finally:
-        loop.close()
+    with asyncio.Runner(loop_factory=lambda: VirtualLoop(1)) as runner:  # ends leftover tasks
+        return runner.run(coroutine)
 
 
 async def passes(seconds: float) -> None:

@@ -70,7 +70,7 @@ class Claims:
         """Drop claims that are gone, return claims of stopped jobs, and cancel runs."""
         store, inflight = self._store, self._inflight
         await self._return()
-        waiting = [*inflight.select("waiting", "ready"), *inflight.preparing()]
+        waiting = self._unstarted()
         if waiting:
             kept = set(await store.still_claimed([(run.key, run.token) for run in waiting]))
             self._drop([run for run in waiting if run.key not in kept])
@@ -90,6 +90,9 @@ class Claims:
             cancelled = await store.cancel_flags(self._events.node_id)
             self.cancel(cancelled)
             await self._kill(cancelled)
+
+    def _unstarted(self) -> list[Run]:
+        return [*self._inflight.select("waiting", "ready"), *self._inflight.preparing()]
 
     def _drop(self, claims: Sequence[Run]) -> None:
         """Drop claims, unless this node has claimed the runs again since."""
@@ -170,8 +173,7 @@ class Claims:
 
     def give_up_unstarted(self) -> None:
         """Don't start any of the runs that this node has now; they are returned later."""
-        waiting = [*self._inflight.select("waiting", "ready"), *self._inflight.preparing()]
-        self._inflight.drop([run.key for run in waiting], "returning")
+        self._inflight.drop([run.key for run in self._unstarted()], "returning")
 
     async def return_all(self) -> None:
         """Return all runs that haven't started. Raises StoreError."""
@@ -197,7 +199,7 @@ class Claims:
         Retries are kept, and wait here for as long as intended.
         """
         inflight, latest_us = self._inflight, now_us + AHEAD_US
-        early = [run for run in inflight.select("waiting", "ready") if run.due_us > latest_us]
+        early = [run for run in self._unstarted() if run.due_us > latest_us]
         inflight.drop([run.key for run in early if run.attempt == 1], "returning")
         early = [run for run in inflight.select("waiting") if run.due_us > latest_us]
         retries = inflight.drop([run.key for run in early if (run.claimed_us or 0) > now_us])

@@ -172,7 +172,9 @@ class InFlight:
         return [it.run for it in self.running.values() if self._is_preparing(it.local)]
 
     def _is_preparing(self, local: LocalRun) -> bool:
-        return local.phase == "running" and self.running[local.run.key].started_us is None
+        attempt = self.running[local.run.key] if local.phase == "running" else None
+        # A cancelled attempt never starts, and stores its own end.
+        return attempt is not None and attempt.started_us is None and not attempt.cancel.is_set()
 
     def tokens(self) -> dict[RunKey, int]:
         """Return the token of each claim; 0 for claims that are about to leave this node."""

@@ -140,6 +140,38 @@ def test_a_run_that_is_stopped_while_its_job_is_read_does_not_start(change):
     virtually(story())
 
 
+def test_a_run_that_was_due_by_a_wrong_clock_is_returned_while_its_job_is_read():
+    async def story():
+        store, run = FakeStore(make_job()), make_run()
+        bench = Bench(store, FakeExecutor())
+        store.slow_s = 10
+        bench.start([run])
+        await passes(1)
+        await bench.claims.return_early(run.due_us - 3600 * US)
+        await passes(20)
+        assert bench.executor.started == []
+        assert store.handed == [run]
+
+    virtually(story())
+
+
+def test_a_run_that_is_cancelled_while_its_job_is_read_ends_instead_of_being_returned():
+    async def story():
+        store, run = FakeStore(make_job()), make_run()
+        bench = Bench(store, FakeExecutor())
+        store.slow_s = 10
+        bench.start([run])
+        await passes(1)
+        store.slow_s = 0
+        bench.claims.cancel([run.key])
+        await bench.claims.return_all()
+        await passes(20)
+        assert bench.executor.started == store.handed == []
+        assert [finish.state for finish in store.finished] == ["cancelled"]
+
+    virtually(story())
+
+
 def test_a_run_whose_job_is_disabled_here_while_its_secrets_are_read_does_not_start():
     async def story(small):
         async def slowly(job_definition, project):
