@@ -118,16 +118,22 @@ def test_a_change_that_is_slow_to_commit_starts_no_slot_twice(delay_s):
     assert small_cluster.story(story) == [1, 2, 3, 4, 5, 6]
 
 
+async def reading_its_job():
+    """Start a run, and return one second into the ten that reading its job takes."""
+    store, run = FakeStore(make_job()), make_run()
+    bench = Bench(store, FakeExecutor())
+    store.slow_s = 10
+    bench.start([run])
+    await passes(1)
+    return bench, store, run
+
+
 @pytest.mark.parametrize("change", ["disabled", "revoked"])
 def test_a_run_that_is_stopped_while_its_job_is_read_does_not_start(change):
     async def story():
-        store, run = FakeStore(make_job()), make_run()
+        bench, store, run = await reading_its_job()
         store.still_claimed = AsyncMock(return_value=[] if change == "revoked" else [run.key])
         store.list_holds = store.cancel_flags = AsyncMock(return_value=[])
-        bench = Bench(store, FakeExecutor())
-        store.slow_s = 10
-        bench.start([run])
-        await passes(1)
         store.slow_s = 0
         store.jobs[1] = replace(make_job(), enabled=change != "disabled")
         await bench.claims.verify()
@@ -142,11 +148,7 @@ def test_a_run_that_is_stopped_while_its_job_is_read_does_not_start(change):
 
 def test_a_run_that_was_due_by_a_wrong_clock_is_returned_while_its_job_is_read():
     async def story():
-        store, run = FakeStore(make_job()), make_run()
-        bench = Bench(store, FakeExecutor())
-        store.slow_s = 10
-        bench.start([run])
-        await passes(1)
+        bench, store, run = await reading_its_job()
         await bench.claims.return_early(run.due_us - 3600 * US)
         await passes(20)
         assert bench.executor.started == []
@@ -157,11 +159,7 @@ def test_a_run_that_was_due_by_a_wrong_clock_is_returned_while_its_job_is_read()
 
 def test_a_run_that_is_cancelled_while_its_job_is_read_ends_instead_of_being_returned():
     async def story():
-        store, run = FakeStore(make_job()), make_run()
-        bench = Bench(store, FakeExecutor())
-        store.slow_s = 10
-        bench.start([run])
-        await passes(1)
+        bench, store, run = await reading_its_job()
         store.slow_s = 0
         bench.claims.cancel([run.key])
         await bench.claims.return_all()
