@@ -62,7 +62,8 @@ def test_the_proxies_of_the_page_pass_requests_on(
     port = free_port()
     text = example(proxy).replace("127.0.0.1:9091", f"127.0.0.1:{node.port}")
     if proxy == "nginx":
-        text = text.replace("443", str(port)).replace("cron.example.com", "localhost", 1)
+        text = text.replace("listen 443 ", f"listen {port} ")
+        text = text.replace("cron.example.com", "localhost", 1)
         text = re.sub(r"/etc/\S+fullchain.pem", f"{tmp_path}/server.pem", text)
         text = re.sub(r"/etc/\S+privkey.pem", f"{tmp_path}/server.key", text)
         base = f"pid {tmp_path}/pid; error_log stderr; daemon off; events {{}}\n"
