@@ -233,6 +233,37 @@ class QueueContract:
         await store.release(held.id, "skip", NOW)
         assert len(await store.take_queued("n1", NOW, 10)) == 1
 
+    async def test_a_release_skips_the_queued_slots_that_came_due_during_its_hold(
+        self, store: Store
+    ) -> None:
+        job, other = await add_jobs(store, new_job("a"), new_job("b"))
+        slots = (NOW, NOW + 1, NOW + SEC)  # due before the hold, during it, and after it
+        marks = tuple(mark(slot_us, "queued") for slot_us in slots)
+        marks += (replace(mark(NOW + 2, "queued"), trigger="catch_up"),)  # of an earlier release
+        await store.decide("n1", [decision(it, marks=marks) for it in (job, other)], NOW)
+        await store.enqueue(replace(new_run(job), key=RunKey(NOW + 1, job.id, "m1")), NOW)
+        held = await store.add_hold(hold("job", job.id))
+        await store.release(held.id, "skip", NOW + SEC)
+        [run] = await store.list_runs(RunFilter(states=("skipped",)), 10)
+        assert (run.key, run.reason) == (RunKey(NOW + 1, job.id), "held")
+        assert run.finished_us == NOW + SEC
+        assert len(await store.list_runs(RunFilter(states=("queued",)), 10)) == 8
+
+    async def test_the_last_release_decides_on_a_queued_slot(self, store: Store) -> None:
+        kept, skipped = await add_jobs(store, new_job("a"), new_job("b"))
+        marks = (mark(NOW + 1, "queued"),)
+        await store.decide("n1", [decision(it, marks=marks) for it in (kept, skipped)], NOW)
+        everything = await store.add_hold(hold())
+        first, second = [
+            await store.add_hold(replace(hold("job", it.id), created_us=NOW + SEC))
+            for it in (kept, skipped)
+        ]
+        await store.release(everything.id, "skip", NOW + 2 * SEC)
+        await store.release(first.id, "each", NOW + 3 * SEC)
+        await store.release(second.id, "skip", NOW + 3 * SEC)
+        [run] = await store.take_queued("n1", NOW + 3 * SEC, 10)
+        assert run.key.job_id == kept.id
+
     async def test_a_slot_marked_queued_is_taken_like_any(self, store: Store) -> None:
         job = await add_job(store)
         await store.decide("n1", [decision(job, marks=(mark(NOW, "queued"),))], NOW)

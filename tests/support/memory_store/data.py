@@ -241,6 +241,21 @@ class Data:
             if job is not None:
                 self.skip_if_disabled(self.enqueue(run), job, now_us)
 
+    def skip_held(self, hold: Hold, now_us: int) -> None:
+        """End queued slots that came due during a released hold, or one that overlapped it."""
+        overlapping = [
+            it
+            for it, release in self.releases
+            if release.set_back_us is None and release.until_us > hold.created_us
+        ]
+        for run in list(self.all_runs()):
+            if run.state != "queued" or run.attempt > 1 or run.trigger != "schedule":
+                continue
+            job, slot_us = self.jobs[run.key.job_id], run.key.slot_us
+            was_held = any(it.covers(job) and it.created_us < slot_us for it in overlapping)
+            if was_held and slot_us < now_us and hold.covers(job) and not self.held(job):
+                self.put(replace(run, state="skipped", reason="held", finished_us=now_us))
+
     def skip_if_disabled(self, run: Run, job: Job, now_us: int) -> None:
         """End a queued first attempt of a disabled job, which will never start."""
         if never_starts(run, job):

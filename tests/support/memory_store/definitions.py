@@ -328,6 +328,8 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             raise no_such("hold", hold_id)
         release = Release(from_us=hold.created_us, until_us=now_us, choice=choice)
         data.releases.append((hold, release))
+        if choice == "skip":
+            data.skip_held(hold, now_us)
         return hold
 
     async def remember(self, scope: str, key: str, value: bytes, now_us: int) -> bytes | None:

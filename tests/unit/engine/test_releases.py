@@ -81,3 +81,15 @@ def test_a_release_under_another_hold_leaves_the_choice_to_the_last_one():
         assert outcomes(await decided(small, job), since_us, 2 * HELD_S) == (2 * HELD_S, 0)
 
     story(tell)
+
+
+def test_skip_also_covers_a_run_that_was_claimed_just_before_the_hold():
+    async def tell(small):
+        job = await small.job("a", schedule="@every 1s", delivery="at_most_once")
+        await passes(0.75)  # the first slot is claimed ahead
+        since_us = small.clock.now_us()
+        await held(small, "job", job.id, "skip")
+        await passes(5)
+        assert outcomes(await small.rows(job), since_us, HELD_S) == (0, HELD_S)
+
+    story(tell)

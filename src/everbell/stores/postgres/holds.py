@@ -75,5 +75,8 @@ async def release(sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int) ->
         now_us,
         choice,
     )
+    if choice == "skip":
+        skip = rows.SKIP_HELD.format(scope=_SCOPE[hold.scope], since="$2", now="$3")
+        await sql.change(skip, hold.target_id, hold.created_us, now_us)
     sql.affects_claims = True
     return hold
