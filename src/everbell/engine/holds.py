@@ -56,7 +56,7 @@ class HoldEnds(Service):
         self._read_at_s = now_s + UNCHANGED_S
         now = self.clock.certain_us()
         over = [hold for hold in ends if hold.until_us is not None and hold.until_us <= now]
-        for hold in over:
+        for hold in sorted(over, key=lambda it: it.until_us or 0):  # the last release decides
             await self._end(hold, now)
         if over:
             self._on_released()

@@ -65,23 +65,22 @@ NOTIFIES = (
 """Whether a job sends messages to people. Both databases have an index with this condition."""
 NO_HOLD = "held = 0 AND NOT EXISTS (SELECT 1 FROM holds WHERE scope = 'all')"
 """Whether a job isn't held: ``held`` counts the holds of the job and of its project."""
-HELD = (
-    f"(SELECT count(*) FROM holds WHERE scope <> 'all' AND {IN_SCOPE}"
-    f" AND (scope = 'job' OR NOT {NOTIFIES}))"
-)
+_COVERS = f"{IN_SCOPE} AND (scope = 'job' OR NOT {NOTIFIES})"
+HELD = f"(SELECT count(*) FROM holds WHERE scope <> 'all' AND {_COVERS})"
 MAY_START = f"held = 0 AND (NOT EXISTS (SELECT 1 FROM holds WHERE scope = 'all') OR {NOTIFIES})"
 """Whether holds let a job's queued runs start: only its own hold stops messages to people."""
 SKIP_HELD = (
     "UPDATE runs SET state = 'skipped', reason = 'held', finished_us = {now}"
-    " WHERE state = 'queued' AND attempt = 1 AND cause = 'schedule' AND slot_us < {now}"
-    f" AND EXISTS (SELECT 1 FROM jobs WHERE jobs.id = runs.job_id AND {{scope}} AND {NO_HOLD}"
-    f" AND EXISTS (SELECT 1 FROM releases WHERE {IN_SCOPE} AND set_back_us IS NULL"
+    " WHERE state = 'queued' AND attempt = 1 AND cause = 'schedule' AND +slot_us < {now}"
+    f" AND EXISTS (SELECT 1 FROM jobs WHERE jobs.id = runs.job_id AND {MAY_START}"
+    f" AND EXISTS (SELECT 1 FROM releases WHERE releases.id = {{hold}} AND {_COVERS})"
+    f" AND EXISTS (SELECT 1 FROM releases WHERE {_COVERS} AND set_back_us IS NULL"
     " AND until_us > {since} AND from_us < runs.slot_us))"
 )
 """Ends slots that were claimed ahead of a hold, and came due during it without starting.
 
 They are queued, so the planner doesn't see them. A hold that overlapped the released one counts
-too: the last release decides.
+too: the last release decides. The ``+`` keeps SQLite from searching the whole ledger by its key.
 """
 
 

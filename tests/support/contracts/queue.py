@@ -6,7 +6,7 @@ import asyncio
 
 from msgspec.structs import replace
 
-from everbell.domain.job import CommandAction, HttpAction
+from everbell.domain.job import CommandAction, HttpAction, NotifyAction
 from everbell.domain.run import Run, RunKey
 from everbell.domain.sharing import Capacity
 from everbell.ports.store import RunFilter, Store, Verdict
@@ -248,6 +248,15 @@ class QueueContract:
         assert (run.key, run.reason) == (RunKey(NOW + 1, job.id), "held")
         assert run.finished_us == NOW + SEC
         assert len(await store.list_runs(RunFilter(states=("queued",)), 10)) == 8
+
+    async def test_a_release_skips_no_message_that_its_hold_let_through(self, store: Store) -> None:
+        alert = await add_job(store, "ops", action=NotifyAction(to=("ops@example.com",)))
+        await store.decide("n1", [decision(alert, marks=(mark(NOW + 1, "queued"),))], NOW)
+        for one in (hold(), hold("project", alert.project_id)):
+            await store.release((await store.add_hold(one)).id, "skip", NOW + 2 * SEC)
+        later = await store.add_hold(replace(hold("job", alert.id), created_us=NOW + SEC))
+        await store.release(later.id, "skip", NOW + 2 * SEC)
+        assert len(await store.take_queued("n1", NOW + 2 * SEC, 10)) == 1
 
     async def test_the_last_release_decides_on_a_queued_slot(self, store: Store) -> None:
         kept, skipped = await add_jobs(store, new_job("a"), new_job("b"))

@@ -93,3 +93,19 @@ def test_skip_also_covers_a_run_that_was_claimed_just_before_the_hold():
         assert outcomes(await small.rows(job), since_us, HELD_S) == (0, HELD_S)
 
     story(tell)
+
+
+def test_of_holds_that_expire_during_an_outage_the_longest_decides_on_such_a_run():
+    async def tell(small):
+        job = await small.job("a", schedule="@every 1s", delivery="at_most_once", overlap="queue")
+        await passes(0.75)
+        since_us = small.clock.now_us()
+        for scope, target, seconds, then in (("job", job.id, 8, "each"), ("all", None, 4, "skip")):
+            end = holds.End(since_us + seconds * 1_000_000, then)
+            await holds.add(small.services, LOCAL, scope, target, end=end)
+        await passes(2)
+        small.cluster.crash(small.cluster.lives[0], "by the test")
+        await passes(HELD_S)
+        assert outcomes(await decided(small, job), since_us, 8) == (8, 0)
+
+    story(tell)

@@ -9,9 +9,9 @@ import apsw
 import pytest
 
 from everbell.ports.store import RunFilter
-from everbell.stores.sqlite import history, ledger
+from everbell.stores.sqlite import history, jobs, ledger
 from everbell.stores.sqlite.connection import open_read_only_file, open_reader, open_writer
-from support.contracts.making import NOW
+from support.contracts.making import NOW, hold
 
 RUNS = 20_000
 STEPS = 100
@@ -68,6 +68,16 @@ def test_unfinished_runs_are_found_without_reading_the_ledger(
         found = [run.key.slot_us for run in history.list_runs(sql, where, 100, None)]
         assert found == sorted(found, reverse=True)
         assert len(found) == RUNS // 1000 * (2 if len(where.states) == 3 else 1)
+    assert sum(steps) < RUNS
+
+
+def test_a_release_finds_queued_runs_without_reading_the_ledger(file: Path) -> None:
+    db = open_writer(str(file), synchronous="off", busy_timeout_s=1)
+    steps: list[int] = []
+    db.set_progress_handler(lambda: steps.append(STEPS) or False, STEPS)
+    held = jobs.add_hold(db.cursor(), hold())
+    jobs.release(db.cursor(), held.id, "skip", NOW + 1)
+    db.close()
     assert sum(steps) < RUNS
 
 

@@ -76,7 +76,7 @@ async def release(sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int) ->
         choice,
     )
     if choice == "skip":
-        skip = rows.SKIP_HELD.format(scope=_SCOPE[hold.scope], since="$2", now="$3")
-        await sql.change(skip, hold.target_id, hold.created_us, now_us)
+        skip = rows.SKIP_HELD.format(hold="$1", since="$2", now="$3")
+        await sql.change(skip, hold.id, hold.created_us, now_us)
     sql.affects_claims = True
     return hold

@@ -302,6 +302,6 @@ def release(sql: apsw.Cursor, hold_id: int, choice: ReleaseChoice, now_us: int) 
         (hold.id, hold.scope, hold.target_id, hold.created_us, now_us, choice),
     )
     if choice == "skip":
-        skip = rows.SKIP_HELD.format(scope=_SCOPE[hold.scope], since="?2", now="?3")
-        sql.execute(skip, (hold.target_id, hold.created_us, now_us))
+        skip = rows.SKIP_HELD.format(hold="?1", since="?2", now="?3")
+        sql.execute(skip, (hold.id, hold.created_us, now_us))
     return hold
