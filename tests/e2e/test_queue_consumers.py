@@ -65,7 +65,8 @@ def consumer(file: str, home: Path, server: RedisServer, out: Path) -> subproces
 
 
 def built(out: Path) -> list[str]:
-    lines = out.read_text().splitlines() if out.exists() else []
+    # Leave out a line that the consumer is still writing.
+    lines = out.read_text().split("\n")[:-1] if out.exists() else []
     assert all(line.startswith("built ") for line in lines), lines
     return [line.split()[2] for line in lines]
 
