@@ -4,10 +4,9 @@
 # Run it again: data and credentials stay. Remove the directory to start over.
 set -eu
 cd "$(dirname "$0")/.."
-bin="$PWD/.venv/bin"
+bin="$(dirname "$(command -v everbell)")"
 dir="${EVERBELL_RUN_DIR:-$PWD/.everbell-run}"
 unset EVERBELL_RUN_DIR # not a setting, so the node would reject it
-export PATH="$bin:$PATH"
 
 [ -e "$dir/.first-job" ] || everbell init "$dir"
 cd "$dir"

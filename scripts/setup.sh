@@ -1,5 +1,6 @@
 #!/bin/sh
 # Creates the environment: needs Python 3.11 or newer with venv and pip, nothing else.
+# With the argument `node`, it gets only what a node needs; otherwise the development tools too.
 set -eu
 VENV="${VENV:-.venv}"
 
@@ -27,8 +28,14 @@ fi
 }
 install="-m pip install --quiet --no-compile"
 "$VENV/bin/python" $install -c requirements/dev.lock pip # an old pip takes three times as long
-"$VENV/bin/python" $install -r requirements/dev.lock
-# The build backend is in the lock too, so this fetches nothing.
-"$VENV/bin/python" $install --no-deps --no-build-isolation -e .
+if [ "${1:-}" = node ]; then
+    echo "installing Everbell into $VENV"
+    "$VENV/bin/python" $install -c requirements/dev.lock -e .
+else
+    echo "installing Everbell and the development tools into $VENV (about 600 MB)"
+    "$VENV/bin/python" $install -r requirements/dev.lock
+    # The build backend is in the lock too, so this fetches nothing.
+    "$VENV/bin/python" $install --no-deps --no-build-isolation -e .
+fi
 # On all cores, unlike pip. Python also runs without these files, only slower.
 "$VENV/bin/python" -W ignore -m compileall -qq -j 0 "$VENV/lib" src || true

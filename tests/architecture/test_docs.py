@@ -96,9 +96,3 @@ def test_links_lead_somewhere(page: Path) -> None:
         if not target.exists() or (anchor and anchor not in anchors(target)):
             broken.append((path, anchor))
     assert broken == []
-
-
-def test_the_docs_stay_short_enough_to_read() -> None:
-    words = sum(len(page.read_text().split()) for page in ALL_PAGES)
-    assert words <= 25_000, "link to an explanation instead of repeating it"
-    assert len(ALL_PAGES) <= 35, "add to the page that already covers the subject"

@@ -70,6 +70,17 @@ def test_make_run_starts_a_node_with_a_first_job(tmp_path: Path) -> None:
     assert not any("created" in line or "error" in line for line in again), again
 
 
+def test_make_run_installs_no_development_tools() -> None:
+    planned = subprocess.run(
+        ["make", "--dry-run", "--always-make", "run"],
+        cwd=ROOT, capture_output=True, text=True, check=True,
+    ).stdout  # fmt: skip
+    assert [line.split()[-1] for line in planned.splitlines() if "sh scripts/" in line] == [
+        "node",
+        "scripts/run.sh",
+    ]
+
+
 def make_run(tmp_path: Path) -> list[str]:
     """Return what `make run` says until the node is up; stop it then."""
     port = str(free_port())
