@@ -11,9 +11,13 @@ from hypothesis import HealthCheck, settings
 
 from everbell.stores.sqlite.connection import empty_database
 from support.effort import EFFORT
+from support.offline import loopback_only
 from support.postgres_server import PostgresServer
 from support.redis_server import RedisServer
 from support.rqlite_cluster import RqliteCluster
+
+loopback_only.install()
+os.environ["PYTHONPATH"] = loopback_only.python_path(*filter(None, [os.environ.get("PYTHONPATH")]))
 
 settings.register_profile(
     "own",

@@ -14,6 +14,7 @@ import psutil
 import pytest
 
 from support.nodes import until
+from support.offline.loopback_only import python_path
 from support.postgres_server import PostgresServer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.server, pytest.mark.timeout(480)]
@@ -86,7 +87,7 @@ class Shop:
         self.env = {
             **os.environ,
             "DJANGO_SETTINGS_MODULE": "load_settings",
-            "PYTHONPATH": str(home),
+            "PYTHONPATH": python_path(home),
             "SHOP_DIR": str(home),
             "SHOP_POSTGRES": database,
         }

@@ -122,7 +122,8 @@ def node(machine: Machine) -> NodeProcess:
     """The installed service, started."""
     machine.file(
         PROGRAM,
-        "#!/bin/sh\nPYTHONPATH=/opt/checkout/src PYTHONDONTWRITEBYTECODE=1"
+        "#!/bin/sh\nPYTHONPATH=/opt/checkout/src:/opt/checkout/tests/support/offline"
+        " PYTHONDONTWRITEBYTECODE=1"
         ' exec /opt/venv/bin/python -m everbell "$@"\n',
         0o755,
     )

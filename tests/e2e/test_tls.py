@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from everbell.client import Client, Unreachable
+from support import program
 from support.certificates import make_certificates
-from support.nodes import STEADY_NODE, NodeProcess
+from support.nodes import STEADY_NODE, NodeProcess, until
 
 ROOT = Path(__file__).resolve().parents[2]
 CONFIG = STEADY_NODE.replace(
@@ -118,9 +119,16 @@ def test_a_renewed_certificate_needs_no_restart(node: TlsNode, tmp_path: Path) -
 
 
 def test_a_node_warns_if_others_can_reach_it_without_tls(tmp_path: Path) -> None:
-    node = NodeProcess(tmp_path / "node", STEADY_NODE.replace("127.0.0.1", "0.0.0.0"))
+    node = NodeProcess(tmp_path / "node")
+    # The node stays on loopback, and takes that for an address that others can reach.
+    code = (
+        "from everbell.api import serving; serving.is_shared = lambda _: True;"
+        "from everbell.cli.main import main; main(['start'])"
+    )
     try:
-        node.start()
-        assert "the API listens on 0.0.0.0 without TLS" in node.log()
+        with (node.directory / "node.log").open("ab") as log:
+            inside = (sys.executable, "-c", code)
+            node.process = program.start([], node.directory, os.environ, log, inside=inside)
+        until(lambda: "the API listens on 127.0.0.1 without TLS" in node.log(), 20, "the warning")
     finally:
         node.close()

@@ -16,6 +16,7 @@ from pathlib import Path
 from support import program
 from support.free_ports import free_port
 from support.nodes import PATIENT_SERVERS
+from support.offline.loopback_only import python_path
 from support.rqlite_cluster import PROGRAM
 
 CLOCK = ("LD_PRELOAD", "CLOCK_SHIFT_S", "TZ")
@@ -194,6 +195,7 @@ class Shell:
                 "LANG": "C.UTF-8",
                 "COLUMNS": "200",
                 "NO_COLOR": "1",
+                "PYTHONPATH": python_path(),
                 "EVERBELL_SERVER_PORT": self.ports["9091"],
                 "EVERBELL_BUS_PORT": self.ports["8005"],
                 "CHECKOUT": str(ROOT),

@@ -3,11 +3,22 @@ from types import SimpleNamespace
 
 import pytest
 
+from everbell.config.schema import Callbacks
 from everbell.domain.job import CommandAction, HttpAction, ScriptAction
+from everbell.executors.http import HttpExecutor
 from support.executor_contract import ExecutorContract
 
 PRINT = 'echo "$EVERBELL_RUN_ID $EVERBELL_SLOT $EVERBELL_ATTEMPT $EVERBELL_TOKEN"'
 HANG = "echo ready; exec sleep 60"
+
+
+@pytest.fixture
+async def http(clock):
+    """An executor that may call the test's server, but no other loopback address."""
+    callbacks = Callbacks(private_addresses="deny", allow=("127.0.0.1/32",))
+    executor = HttpExecutor(callbacks, clock, "everbell/test")
+    yield executor
+    await executor.close()
 
 
 def received_by_process(sink):
@@ -28,7 +39,7 @@ class TestHttp(ExecutorContract):
             good=HttpAction(url=f"{server.url}/ok"),
             bad=HttpAction(url=f"{server.url}/fail"),
             hanging=HttpAction(url=f"{server.url}/hang"),
-            impossible=HttpAction(url="http://169.254.169.254/latest/meta-data"),
+            impossible=HttpAction(url=f"http://127.0.0.2:{server.port}/"),
             received=received,
         )
 
@@ -45,7 +56,7 @@ class TestBatch(ExecutorContract):
             good=HttpAction(url=f"{server.url}/ok", batch=True),
             bad=HttpAction(url=f"{server.url}/fail", batch=True),
             hanging=HttpAction(url=f"{server.url}/hang", batch=True),
-            impossible=HttpAction(url="http://169.254.169.254/latest/meta-data", batch=True),
+            impossible=HttpAction(url=f"http://127.0.0.2:{server.port}/", batch=True),
             received=received,
         )
 

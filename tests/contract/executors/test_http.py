@@ -18,6 +18,8 @@ from everbell.executors.http import BODY_LIMIT, HttpExecutor
 from everbell.executors.http_exchange import INTERIM_MAX
 from support.executor_contract import SECRET, ListSink, assignment
 
+ONLY_THE_SERVER = Callbacks(private_addresses="deny", allow=("127.0.0.1/32",))
+
 
 class FakeResolver(AbstractResolver):
     """Gives the answers in turn; the last one stays."""
@@ -258,9 +260,9 @@ async def test_a_body_in_tiny_chunks_is_read_only_in_part(http):
 
 
 async def test_check_does_no_dns(clock):
-    resolver = FakeResolver(["169.254.169.254"])
+    resolver = FakeResolver(["127.0.0.2"])
     executor = HttpExecutor(Callbacks(), clock, "t", resolver)
-    executor.check(HttpAction(url="http://metadata.example/"))
+    executor.check(HttpAction(url="http://callback.example/"))
     assert resolver.asked == 0
 
 
@@ -291,8 +293,8 @@ async def test_what_was_checked_is_connected_to(server, clock):
 
 
 async def test_a_name_that_is_rebound_between_attempts_is_refused(server, clock):
-    resolver = FakeResolver(["127.0.0.1"], ["169.254.169.254"])
-    executor = HttpExecutor(Callbacks(), clock, "t", resolver)
+    resolver = FakeResolver(["127.0.0.1"], ["127.0.0.2"])
+    executor = HttpExecutor(ONLY_THE_SERVER, clock, "t", resolver)
 
     async def reply(request):
         return web.Response(status=503, headers={"connection": "close"})
@@ -302,7 +304,7 @@ async def test_a_name_that_is_rebound_between_attempts_is_refused(server, clock)
     assert (await go(executor, action)).code == 503
     with pytest.raises(RefusedError, match=r"callbacks to rebound\.example are refused") as caught:
         await go(executor, action, attempt=3)
-    assert "169.254" not in caught.value.message, "what a name stands for here is not the job's"
+    assert "127.0.0.2" not in caught.value.message, "what a name stands for here is not the job's"
     assert resolver.asked == 2
     assert len(server.seen) == 1
     await executor.close()
@@ -310,11 +312,10 @@ async def test_a_name_that_is_rebound_between_attempts_is_refused(server, clock)
 
 @pytest.mark.parametrize(
     "answers",
-    [["127.0.0.1"], ["8.8.8.8", "127.0.0.1"], ["::ffff:127.0.0.1"], ["10.0.0.1"], ["fe80::1%lo"]],
+    [["127.0.0.2"], ["127.0.0.1", "127.0.0.2"], ["::ffff:127.0.0.2"], ["::1"], ["::1%lo"]],
 )
 async def test_one_bad_answer_spoils_a_name(server, clock, answers):
-    callbacks = Callbacks(private_addresses="deny")
-    executor = HttpExecutor(callbacks, clock, "t", FakeResolver(answers))
+    executor = HttpExecutor(ONLY_THE_SERVER, clock, "t", FakeResolver(answers))
     with pytest.raises(RefusedError):
         await go(executor, HttpAction(url=f"http://mixed.example:{server.port}/"))
     assert server.seen == []
@@ -325,19 +326,23 @@ async def test_private_addresses_denied_also_as_literals(server, clock):
     executor = HttpExecutor(Callbacks(private_addresses="deny"), clock, "t")
     with pytest.raises(RefusedError):
         await go(executor, HttpAction(url=server.url))
-    listed = Callbacks(private_addresses="deny", allow=("127.0.0.1/32",))
-    allowed = HttpExecutor(listed, clock, "t")
+    allowed = HttpExecutor(ONLY_THE_SERVER, clock, "t")
     assert (await go(allowed, HttpAction(url=server.url))).state == "succeeded"
     assert len(server.seen) == 1
     await executor.close()
     await allowed.close()
 
 
-async def test_a_name_is_looked_up_by_the_system(http, server):
+async def test_a_name_is_looked_up_by_the_system(http, server, monkeypatch):
     outcome = await go(http, HttpAction(url=f"http://localhost:{server.port}/"))
     assert outcome.state == "succeeded", outcome
-    refused = HttpAction(url="http://nowhere.invalid/")
-    assert (await go(http, refused)).error == "no address found for host nowhere.invalid"
+
+    def unknown(*_, **__):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    refused = HttpAction(url="http://localhost:1/")
+    assert (await go(http, refused)).error == "no address found for host localhost"
 
 
 async def test_words_for_a_server_without_tls(http):

@@ -15,6 +15,7 @@ from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors import commands, process
 from everbell.executors.commands import CommandExecutor
 from support.executor_contract import ListSink, assignment, settled
+from support.offline.loopback_only import python_path
 
 STUBBORN = """
 trap '' TERM
@@ -277,7 +278,7 @@ async def test_the_child_dies_with_a_killed_node(marker):
     node = subprocess.Popen(
         [sys.executable, "-c", NODE, marker],
         stdout=subprocess.PIPE,
-        env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, path))},
+        env=os.environ | {"PYTHONPATH": python_path(*path)},
     )
     try:
         assert await asyncio.to_thread(node.stdout.readline) == b"ready\n"

@@ -19,6 +19,7 @@ from everbell.services.context import Services
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from support.asgi import AsgiClient
+from support.offline.loopback_only import python_path
 
 HERE = Path(__file__).parent / "fuzz"
 EXAMPLES = os.environ.get("FUZZ_EXAMPLES", "10")
@@ -91,7 +92,7 @@ def test_the_api_keeps_to_its_description(server, tmp_path):
         *(("--max-time", str(SECONDS)) if SECONDS else ("--phases", "fuzzing")),
         *("--workers", "1", "--warnings", "off", "--no-color"),
     ]
-    env = {**os.environ, "PYTHONPATH": str(HERE), "SCHEMATHESIS_HOOKS": "hooks"}
+    env = {**os.environ, "PYTHONPATH": python_path(HERE), "SCHEMATHESIS_HOOKS": "hooks"}
     done = subprocess.run(
         command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False,
         timeout=SECONDS + 1200,
