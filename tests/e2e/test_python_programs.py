@@ -111,7 +111,10 @@ def test_many_processes_run_each_slot_once_also_when_one_is_killed(name: str, tm
     server = subprocess.Popen(
         [sys.executable, *(word.format(port=port) for word in words)],
         cwd=tmp_path, stdout=log, stderr=log, start_new_session=True,
-        env={**os.environ, **PATIENT_SERVERS, "PYTHONPATH": python_path(tmp_path), "HOME": str(tmp_path)},
+        env={
+            **os.environ, **PATIENT_SERVERS,
+            "PYTHONPATH": python_path(tmp_path), "HOME": str(tmp_path),
+        },
     )  # fmt: skip
     log.close()
     try:
