@@ -25,6 +25,9 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
         if other.version != node.version:
             text = f"this node runs {node.version}, node {other.name} runs {other.version}"
             warnings.setdefault("version", f"{text}: finish the upgrade")
+        elif other.format < node.format:
+            text = f"node {other.name} runs an older version than this node"
+            warnings.setdefault("version", f"{text}: finish the upgrade")
         if node.tzdata and other.tzdata and other.tzdata != node.tzdata:
             text = f"time zone rules are {node.tzdata} here and {other.tzdata} on {other.name}"
             warnings.setdefault("tzdata", f"{text}: install the same tzdata on both")

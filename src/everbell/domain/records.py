@@ -122,7 +122,7 @@ class Node(Record, frozen=True):
     its time zone rules; ``schema``: the schema version that it needs.
     ``clock_offset_s``: the store's clock minus its own, None = unknown. ``certain_us``: earliest
     possible time at the last heartbeat, 0 = its clock was never confirmed. ``labels`` bind jobs to
-    its machine.
+    its machine. ``format``: what it can read, see ``domain.formats``.
     """
 
     id: str
@@ -152,3 +152,4 @@ class Node(Record, frozen=True):
     clock_offset_s: float | None = None
     certain_us: int = 0
     labels: tuple[str, ...] = ()
+    format: int = 0

@@ -7,6 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
+from everbell.domain.formats import stored_form
 from everbell.domain.job import CommandAction, Definition
 
 T = TypeVar("T")
@@ -15,8 +16,8 @@ _encode = msgspec.json.Encoder().encode
 
 
 def encode(definition: Definition) -> str:
-    """Return the stored form of a definition."""
-    return _encode(definition).decode()
+    """Return the stored form of a definition, which older nodes read if it uses nothing new."""
+    return _encode(stored_form(definition)).decode()
 
 
 def outline(definition: Definition) -> Definition:

@@ -8,6 +8,7 @@ from typing import Literal
 
 from everbell.config.schema import NodeSettings
 from everbell.domain.errors import StoreError
+from everbell.domain.formats import FORMAT
 from everbell.domain.job import US, Record
 from everbell.domain.records import LIVING, Node
 from everbell.domain.rewind import LEASE_MAX_US
@@ -279,6 +280,7 @@ class Heartbeat(Service):
             memory_free_bytes=free,
             tzdata=self._identity.tzdata,
             labels=self._identity.labels,
+            format=FORMAT,
             schema=self._schema or 0,
             clock_offset_s=None if offset_s is None else round(offset_s, 3),
             certain_us=certain_us and certain_us + lag_us,

@@ -32,6 +32,7 @@ from everbell.services import projects, quotas
 from everbell.services.audit import audited_store
 from everbell.services.chains import refuse_cycles, require_followers
 from everbell.services.context import MACHINES, Actor, Services, VersionMismatch, as_key, missing
+from everbell.services.formats import refuse_new_parts
 from everbell.services.ids import uuid7
 from everbell.services.secrets import refuse_unknown
 from everbell.services.validate import job_problems
@@ -98,6 +99,7 @@ async def create(
                 enabled=draft.enabled,
             )
         )
+    await refuse_new_parts(services, actor, [(it.definition, None) for it in new])
     most = await quotas.check_count(services, new)
     quotas.check_bytes(services, actor)
     for owner in {one.project_id for one in new}:
@@ -209,6 +211,7 @@ async def change(
         await refuse_cycles(services, job.project_id, [draft], job.id)
     await require_followers(services, actor, job.project_id, [(draft, job.definition)])
     await refuse_unknown(services, job.project_id, [(draft, job.definition)])
+    await refuse_new_parts(services, actor, [(draft.definition, job.definition)])
     is_counted = isinstance(job.definition.action, NotifyAction)
     new = [] if is_counted else [(job.project_id, draft.definition)]
     async with quotas.room_for_alerts(services, new):

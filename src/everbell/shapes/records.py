@@ -226,7 +226,7 @@ class DrainIn(In, frozen=True, kw_only=True):
     reason: Reason = ""
 
 
-@shows(Node, "certain_us")
+@shows(Node, "certain_us", "format")
 class NodeOut(Out, frozen=True, kw_only=True):
     """A process of the cluster.
 

@@ -6,6 +6,7 @@ and lists of words as text.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -20,6 +21,7 @@ from everbell.domain.stored import decode
 from everbell.ports.store import Finish, JobFilter, OutputChunk
 
 MAX_ID = 2**63 - 1
+_FORMAT_LABEL = re.compile(r"everbell\.format=([0-9]{1,9})")
 
 # SQL lists. SQLite uses a partial index only if a query lists the states in the index's order.
 ACTIVE_STATES = repr(ACTIVE)
@@ -246,8 +248,18 @@ def limit(row: Any) -> Limit:
 def node(row: Any) -> Node:
     """Build a node from the columns of NODE, and why it is drained."""
     values = named(f"{NODE}, drained", row)
-    values |= {"roles": words(values["roles"]), "labels": words(values["labels"])}
-    return Node(**values)
+    labels = words(values["labels"])
+    if labels and (found := _FORMAT_LABEL.fullmatch(labels[-1])):
+        labels, values["format"] = labels[:-1], int(found[1])
+    return Node(**values | {"roles": words(values["roles"]), "labels": labels})
+
+
+def node_labels(it: Node) -> tuple[str, ...]:
+    """Return the column ``labels``, which ends with the node's format.
+
+    The format has no column, because older nodes don't start on a newer schema.
+    """
+    return (*it.labels, f"everbell.format={it.format}") if it.format else it.labels
 
 
 def secret(row: Any) -> Secret:

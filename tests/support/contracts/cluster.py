@@ -65,6 +65,7 @@ class ClusterContract:
         sent = node(
             roles=("worker",),
             labels=("host=web1", "role=web"),
+            format=7,
             cores=8,
             machine_cpu=12.5,
             memory_total_bytes=1 << 40,

@@ -83,6 +83,7 @@ async def heartbeat(
     it. Waits for half a lease at most.
     """
     values: list[Any] = [getattr(node, name) for name in _NAMES]
+    values[_NAMES.index("labels")] = rows.node_labels(node)
     patience_s = max((node.lease_until_us - node.heartbeat_us) / 2 / US, MIN_TIMEOUT_S)
     row = await session.execute_with_deadline(patience_s, _BEAT, *values, presence)
     stored, spared, drained, store_us, schema, epoch, elsewhere = row

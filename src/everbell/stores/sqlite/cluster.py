@@ -26,8 +26,8 @@ _encode = msgspec.json.encode
 def node_values(node: Node) -> list[Any]:
     """Return the columns of a node, in the order of ``rows.NODE``."""
     values: list[Any] = [getattr(node, name) for name in _NAMES]
-    for name in ("roles", "labels"):
-        values[_NAMES.index(name)] = " ".join(getattr(node, name))
+    values[_NAMES.index("roles")] = " ".join(node.roles)
+    values[_NAMES.index("labels")] = " ".join(rows.node_labels(node))
     return values
 
 

@@ -1,0 +1,90 @@
+"""What is new in a job is stored only if it is used, and refused while an older node is alive."""
+
+import json
+
+import msgspec
+import pytest
+
+from everbell.domain import formats
+from everbell.domain.errors import ConflictError
+from everbell.domain.job import Definition, HttpAction, Retry, Then
+from everbell.domain.stored import decode, encode
+from everbell.services import jobs
+from everbell.services.context import LOCAL, Actor
+from everbell.services.formats import require_format
+from everbell.shapes.job import Draft
+from support.contracts.making import node
+
+PLAIN = Definition(name="a", action=HttpAction(url="http://example.com"), retry=Retry())
+
+
+@pytest.fixture
+def newer(monkeypatch):
+    """Make a field, a nested field, a value and a kind newer than format 0."""
+    known = dict(formats._FORMAT_0)
+    known[Definition] = known[Definition].replace(" tags", "").replace("|replace", "")
+    known[Then] = known[Then].replace(" delay_s", "")
+    del known[formats.job.QueueAction]
+    monkeypatch.setattr(formats, "_FORMAT_0", known)
+    formats._fields.cache_clear()
+    yield
+    formats._fields.cache_clear()
+
+
+def changed(**fields):
+    return msgspec.structs.replace(PLAIN, **fields)
+
+
+async def join(services, name, number):
+    lease = services.clock.now_us() + 10_000_000
+    await services.store.heartbeat(node(name, lease=lease, format=number))
+
+
+def test_new_fields_are_stored_only_if_they_are_used(newer):
+    plain = changed(then=(Then(job="b"),))
+    stored = json.loads(encode(plain))
+    assert not {"tags", "run_on"} & stored.keys()
+    assert stored["then"] == [{"job": "b", "on": "success"}]
+    assert stored["misfire"]["window_s"] == 604_800, "old defaults differ between releases"
+    for definition in (plain, changed(tags=("x",), then=(Then(job="b", delay_s=1),), data=0)):
+        assert decode(encode(definition), "a") == (definition, "")
+
+
+@pytest.mark.parametrize(
+    ("fields", "part"),
+    [
+        ({"tags": ("x",)}, "the field `tags`"),
+        ({"then": (Then(job="b", delay_s=1),)}, "the field `then.delay_s`"),
+        ({"overlap": "replace"}, "the value `replace` of `overlap`"),
+        ({"check": formats.job.QueueAction(driver="q")}, "the kind `queue`"),
+    ],
+)
+def test_each_new_part_is_named(newer, fields, part):
+    assert list(formats.new_parts(PLAIN)) == []
+    assert list(formats.new_parts(changed(**fields))) == [part]
+
+
+async def test_a_new_field_is_refused_until_the_older_node_is_gone(services, newer):
+    await join(services, "current", formats.FORMAT)
+    tagged = Draft(definition=changed(name="tagged", tags=("x",)))
+    [early] = await jobs.create(services, LOCAL, [tagged])
+    await join(services, "old", 0)
+    [job] = await jobs.create(services, LOCAL, [Draft(definition=PLAIN)])
+    wanted = Draft(definition=changed(tags=("x",)))
+    message = "job 'a': the field `tags` can't be used yet: node old runs an older version"
+    with pytest.raises(ConflictError, match=message):
+        await jobs.change(services, LOCAL, job.id, lambda _: wanted)
+    with pytest.raises(ConflictError, match="the field `tags`"):
+        await jobs.create(services, LOCAL, [Draft(definition=changed(name="b", tags=("x",)))])
+    retagged = Draft(definition=changed(name="tagged", tags=("y",)))
+    await jobs.change(services, LOCAL, early.id, lambda _: retagged)
+    await services.clock.sleep(11)
+    assert (await jobs.change(services, LOCAL, job.id, lambda _: wanted)).definition.tags == ("x",)
+
+
+async def test_a_key_of_one_project_does_not_learn_the_name_of_the_node(services):
+    lease = services.clock.now_us() + 1
+    await services.store.heartbeat(msgspec.structs.replace(node("n1", lease=lease), name="db1:80"))
+    tenant = Actor(name="tenant", scopes=("write",), project_id=1)
+    with pytest.raises(ConflictError, match="node n1 runs"):
+        await require_format(services, tenant, "this option")
