@@ -42,6 +42,7 @@ class AlertEvent(Record, frozen=True):
     """What happened to a job. ``run`` is the id of the run that caused it.
 
     ``failures``: failed runs in a row, including this one or before this one; or missed runs.
+    A ``missed`` event without missed runs is a stall, and ``run`` its first slot.
     """
 
     on: AlertOn
@@ -50,6 +51,11 @@ class AlertEvent(Record, frozen=True):
     job: str
     at_us: int
     failures: int
+
+    @property
+    def is_stall(self) -> bool:
+        """Whether the event says that the job is stalled."""
+        return self.on == "missed" and not self.failures
 
 
 class Period(NamedTuple):
@@ -74,6 +80,8 @@ def reports(alert: Job, job: Job) -> bool:
         return False
     if not action.jobs and not action.tags:
         return True
+    if action.tags and job.quarantined and not job.definition.tags:
+        return True  # the tags of a job that can't be read are unknown
     original = job.name.rpartition("@")[0] if job.copy_of else job.name
     is_named = job.name in action.jobs or original in action.jobs
     return is_named or not set(action.tags).isdisjoint(job.definition.tags)
@@ -163,7 +171,7 @@ def name_of(event: AlertEvent) -> str:
     return f"{event.run} {event.on}"
 
 
-def reported_scope(alert: Job, on: AlertOn, run: Run) -> str:
+def reported_scope(alert: Job, on: AlertOn, run: Run | RunKey) -> str:
     """Return the name under which the store remembers that a run was reported."""
     return f"{on} {alert.id} {run.id}"
 

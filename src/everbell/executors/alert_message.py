@@ -25,6 +25,7 @@ _PLURAL_VERBS = {
     "parked": "were parked",
     "recovered": "work again",
     "missed": "missed runs",
+    "stalled": "are stalled",
     "late": "are late",
     "skipped": "skipped runs",
     "long": "take much longer than usual",
@@ -35,6 +36,7 @@ _SINGULAR_VERBS = {
     "parked": "was parked",
     "recovered": "works again",
     "missed": "missed a run",
+    "stalled": "is stalled",
     "late": "is late",
     "skipped": "skipped a run",
     "long": "takes much longer than usual",
@@ -126,9 +128,14 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     facts = [("Project", project)]
     if run is not None and report.definition is not None:
         facts.append(("Result", _result(run, report.definition)))
-    elif event.on == "late":
+    elif event.on == "late" or event.is_stall:
         facts.append(("Result", "not started yet"))
-    facts.append(("Time", _local(RunKey.parse(event.run).slot_us, zone)))
+    facts.append(
+        (
+            "No run since" if event.is_stall else "Time",
+            _local(RunKey.parse(event.run).slot_us, zone),
+        )
+    )
     if run is not None and run.started_us:
         took_s = ((run.finished_us or event.at_us) - run.started_us) // US
         if took_s > 0:
@@ -145,7 +152,7 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
         commands.append(("Run it again", f"everbell job resolve {job}{where}"))
     elif event.on == "long":
         commands.append(("Stop it", f"everbell run cancel {event.run}"))
-    elif event.on in {"failure", "missed"}:
+    elif event.on in {"failure", "missed"} and not event.is_stall:
         commands.append(("Run it now", f"everbell job run {job}{where}"))
     commands.append(("More", f"everbell why {job}{where}"))
     output = "" if event.on == "recovered" else _readable(report.output)
@@ -158,6 +165,10 @@ def _readable(output: str) -> str:
     return _CONTROL.sub("", "\n".join(lines))
 
 
+def _kind(event: AlertEvent) -> str:
+    return "stalled" if event.is_stall else event.on
+
+
 def _title(event: AlertEvent, run: Run | None) -> str:
     count = event.failures
     if event.on == "failure" and count > 1:
@@ -168,14 +179,14 @@ def _title(event: AlertEvent, run: Run | None) -> str:
         return f"{event.job} missed {count} runs"
     if event.on == "late" and run is not None and run.started_us:
         return f"{event.job} started late"
-    return f"{event.job} {_SINGULAR_VERBS[event.on]}"
+    return f"{event.job} {_SINGULAR_VERBS[_kind(event)]}"
 
 
 def several_events(
     reports: Sequence[Report], events: Sequence[AlertEvent], project: str, zone: ZoneInfo
 ) -> Message:
     """Return a summary of ``events``; ``reports`` are about the first of them."""
-    jobs = dict.fromkeys((event.on, event.job_id) for event in events)
+    jobs = dict.fromkeys((_kind(event), event.job_id) for event in events)
     title = ", ".join(
         f"{count} jobs {_PLURAL_VERBS[on]}" if count > 1 else f"1 job {_SINGULAR_VERBS[on]}"
         for on, count in Counter(on for on, _ in jobs).items()
@@ -184,7 +195,7 @@ def several_events(
     for event, run, _, output, _ in reports:
         error = f": {_readable(run.error):.100}" if run is not None and run.error else ""
         facts.append(
-            (event.job, f"{_SINGULAR_VERBS[event.on]}, {_local(event.at_us, zone)}{error}")
+            (event.job, f"{_SINGULAR_VERBS[_kind(event)]}, {_local(event.at_us, zone)}{error}")
         )
         if event.on == "output":
             outputs.append(f"{event.job}:\n{_readable(output)}")
@@ -211,6 +222,8 @@ def _data(report: Report) -> dict[str, Any]:
     event, run = report.event, report.run
     data = {"event": event.on, "job": event.job, "run": event.run, "at": iso(event.at_us)}
     more = {"failures": event.failures, "output": report.output}
+    if event.is_stall:
+        more["stalled"] = True
     if run is not None:
         more |= {"state": run.state, "code": run.code, "error": run.error}
     return data | more

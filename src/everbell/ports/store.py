@@ -367,6 +367,10 @@ class RunStore(Protocol):
     - ``still_claimed`` returns those of the (key, token) pairs that are active with that token.
     - ``cancel_flags`` returns the node's active runs with a requested cancellation.
     - ``list_runs``: newest slot first; ``before`` is the last key of the previous page.
+    - ``unstarted`` finds enabled jobs without a hold, with an id above ``after``, for which
+      ``domain.stall.unstarted_since_us`` is at most ``before_us``. Unless it is asked for one job,
+      it may miss jobs that have no overdue cursor, no unfinished run, and no unstarted slot among
+      the ``RECENT_ROWS`` rows before ``before_us``.
     - ``purge`` removes ended runs (with output and attempts) whose slot is before ``before_us``,
       oldest first, and returns how many. It also deletes answers from before then, and releases,
       unless a job that can be planned still has slots for them to decide.
@@ -472,6 +476,19 @@ class RunStore(Protocol):
 
     async def last_runs(self, job_ids: Sequence[int]) -> dict[int, tuple[Run | None, Run | None]]:
         """Return for each job its newest started or ended run, and its newest skipped one."""
+        ...
+
+    async def unstarted(
+        self,
+        now_us: int,
+        before_us: int,
+        limit: int,
+        *,
+        after: int = 0,
+        project_ids: tuple[int, ...] | None = None,
+        job_id: int | None = None,
+    ) -> dict[int, int]:
+        """Return jobs whose latest slots didn't start, by id, with the first of these slots."""
         ...
 
     async def ahead_jobs(self, now_us: int, limit: int) -> list[AheadJob]:

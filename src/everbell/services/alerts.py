@@ -1,4 +1,4 @@
-"""Reports runs that are late, long or skipped, and tells an outside monitor that jobs start."""
+"""Reports runs that are late, long or skipped, and stalled jobs; calls an outside monitor."""
 
 from __future__ import annotations
 
@@ -19,12 +19,14 @@ from everbell.domain.alerts import (
 from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
 from everbell.domain.job import US, AlertOn, Definition, Job, NotifyAction
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
+from everbell.domain.stall import Stall
 from everbell.ports.alerts import enqueue, is_first_late, messages, read_alerts, runs_before
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.services import jobs, projects
 from everbell.services.context import MACHINES, Services
 from everbell.services.explain_run import last_error
 from everbell.services.long_runs import long_runs
+from everbell.services.stalls import stall_of, stalls_after
 from everbell.shapes.job import Draft
 
 log = logging.getLogger(__name__)
@@ -40,6 +42,8 @@ ON_TIME = 10
 """After this many runs without a skip, the next skipped run is reported again."""
 CHECKED = 1000
 """Maximum runs that are checked at once."""
+CONFIRM_S = 15.0
+"""A new stall is checked again after this time: after a release or a start, nodes catch up."""
 
 Search = Callable[[Store, int, Sequence[Job]], Awaitable[list[Run]]]
 
@@ -52,11 +56,13 @@ async def watch(
         await sync_configured_alert(services)
     except (StoreError, UserError) as error:
         log.warning("can't create the alert for notifications.to: %s", error)
+    after = 0
     while True:
         try:
             if ping is not None and is_ready() and await starts_on_time(services):
                 await ping()
             await report_runs(services)
+            after = await report_stalls(services, after)
         except StoreError as error:
             log.debug("can't check the runs for alerts, retrying: %s", error)
         await services.clock.sleep(PERIOD_S)
@@ -143,16 +149,61 @@ async def report_runs(services: Services) -> None:
                 if job is None or scope in known or not reports(alert, job):
                     continue
                 if on != "late" or await is_first_late(store, alert, job, run, now_us):
-                    await _report(services, alert, job, (run, on))
+                    await _report(services, alert, job, (run.key, on), job.failures)
                 await store.remember(scope, "", b"", now_us)
 
 
-async def _report(services: Services, alert: Job, job: Job, what: tuple[Run, AlertOn]) -> None:
-    (run, on), clock = what, services.clock
+async def report_stalls(services: Services, after: int = 0) -> int:
+    """Queue messages about stalled jobs, once for each stall and alert. Raises StoreError.
+
+    One call checks a limited number of jobs with an id above ``after``, and returns the next one.
+    """
+    store, clock = services.store, services.clock
+    alerts = await read_alerts(store, None, "missed")
+    if not alerts:
+        return 0
+    owners = tuple({alert.project_id for alert in alerts})
+    found, after = await stalls_after(store, clock.now_us(), after, project_ids=owners)
+    new = await _unreported(store, alerts, found)
+    if new:
+        await clock.sleep(CONFIRM_S)
+        jobs_now = await store.get_jobs([stall.job.id for _, stall in new.values()])
+        lasting = [it for job in jobs_now if (it := await stall_of(store, job, clock.now_us()))]
+        for scope, (alert, stall) in (await _unreported(store, alerts, lasting)).items():
+            await _report(services, alert, stall.job, (stall.first, "missed"), 0)
+            await store.remember(scope, "", b"", clock.now_us())
+    return after
+
+
+async def _unreported(
+    store: Store, alerts: Sequence[Job], found: Sequence[Stall]
+) -> dict[str, tuple[Job, Stall]]:
+    """Return the stalls that alerts have yet to report, by the name that marks them as reported.
+
+    Slots that are recorded as missed were reported at that time.
+    """
+    new: dict[str, tuple[Job, Stall]] = {}
+    for alert in alerts:
+        scopes = {
+            reported_scope(alert, "missed", stall.first): (alert, stall)
+            for stall in found
+            if not stall.is_missed and reports(alert, stall.job)
+        }
+        for scope, _, _ in await store.recall(scopes) if scopes else ():
+            del scopes[scope]
+        new |= scopes
+    return new
+
+
+async def _report(
+    services: Services, alert: Job, job: Job, what: tuple[RunKey, AlertOn], failures: int
+) -> None:
+    (key, on), clock = what, services.clock
     event = AlertEvent(
-        on=on, run=run.id, job_id=job.id, job=job.name, at_us=clock.now_us(), failures=job.failures
+        on=on, run=key.id, job_id=job.id, job=job.name, at_us=clock.now_us(), failures=failures
     )
-    queued = await messages(services.store, clock, alert, event, f"{run.id} is {on}")
+    reason = f"job {job.id} is stalled" if event.is_stall else f"{key.id} is {on}"
+    queued = await messages(services.store, clock, alert, event, reason)
     await enqueue(services.store, clock, queued)
 
 

@@ -25,7 +25,7 @@ async def long_runs(
     """
     found = []
     for run in await _active(store, now_us, project_ids, node):
-        durations = await _durations(store, run)
+        durations = await recent_durations(store, run)
         running_s = (now_us - (run.started_us or now_us)) / US
         if is_long(running_s, durations):
             blocked = await _blocked(store, run)
@@ -60,7 +60,7 @@ async def _active(
     return sorted(runs, key=lambda run: run.started_us or 0)[:JUDGED]
 
 
-async def _durations(store: Store, run: Run) -> list[float]:
+async def recent_durations(store: Store, run: Run) -> list[float]:
     """Return the durations of the job's last successful runs in seconds."""
     where = RunFilter(project_ids=(run.project_id,), job_id=run.key.job_id, states=("succeeded",))
     return [

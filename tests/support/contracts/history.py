@@ -17,6 +17,7 @@ from support.contracts.making import (
     claimed,
     decision,
     end,
+    hold,
     mark,
     new_job,
     new_run,
@@ -33,6 +34,48 @@ def chunk(key: RunKey, offset: int, data: bytes, attempt: int = 1) -> OutputChun
 
 class HistoryContract:
     """``append_output``, ``read_output``, ``list_runs``, ``last_runs``, ``purge``."""
+
+    @pytest.mark.parametrize(
+        ("marks", "first"),
+        [
+            ([("skipped", "overlap"), ("queued", "worker")], 1),
+            ([("missed", "misfire"), ("skipped", "a reason of a later version")], 1),
+            ([("skipped", "overlap"), ("skipped", "by_hand: no"), ("skipped", "backlog")], 3),
+            ([("missed", "misfire"), ("skipped", "held")], None),
+            ([("skipped", "overlap"), ("skipped", "nothing_to_do")], None),
+            ([], None),
+        ],
+    )
+    async def test_unstarted_slots_count_from_the_last_start_or_intended_skip(
+        self, store: Store, marks: list[Any], first: int | None
+    ) -> None:
+        job, later = await add_job(store), NOW + 30 * SEC
+        await store.finish([end(await claimed(store, job))], NOW)
+        made = tuple(mark(NOW + at * SEC, *one) for at, one in enumerate(marks, 1))
+        await store.decide("n1", [decision(await store.get_job(job.id), marks=made)], later)
+        wanted = {} if first is None else {job.id: NOW + first * SEC}
+        assert await store.unstarted(later, later, 10) == wanted
+        assert await store.unstarted(later, later, 10, job_id=job.id) == wanted
+        assert await store.unstarted(later, NOW, 10) == {}
+
+    async def test_unstarted_lists_overdue_cursors_in_pages_except_held_jobs(
+        self, store: Store
+    ) -> None:
+        a, b, held = [await add_job(store, name) for name in ("a", "b", "held")]
+        await store.add_hold(hold("job", held.id))
+        assert await store.unstarted(NOW, NOW, 10) == {a.id: NOW, b.id: NOW}
+        assert await store.unstarted(NOW, NOW, 1, project_ids=(1,)) == {a.id: NOW}
+        assert await store.unstarted(NOW, NOW, 10, after=a.id) == {b.id: NOW}
+        assert await store.unstarted(NOW, NOW, 10, project_ids=()) == {}
+
+    async def test_a_slot_that_the_next_one_cancelled_stays_unstarted(self, store: Store) -> None:
+        job, later = await add_job(store), NOW + 2 * SEC
+        marks = (mark(NOW, "queued"), mark(NOW + SEC, "queued"))
+        await store.decide("n1", [decision(job, marks=marks)], later)
+        await store.request_cancel(RunKey(NOW, job.id), later)
+        assert await store.unstarted(later, later, 10) == {job.id: NOW}
+        await store.request_cancel(RunKey(NOW + SEC, job.id), later)
+        assert await store.unstarted(later, later, 10) == {}
 
     async def test_output_comes_back_by_offset_of_the_attempt_given(self, store: Store) -> None:
         key = (await claimed(store, await add_job(store))).key

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
+from everbell.domain.stall import unstarted_since_us
 from everbell.ports.store import OutputChunk, RunFilter
 from support.memory_store.cluster import MemoryCluster
 from support.memory_store.ledger import MemoryLedger
@@ -66,6 +67,28 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
             if _matches(run, where) and (before is None or run.key < before)
         ]
         return sorted(found, key=lambda run: run.key, reverse=True)[:limit]
+
+    async def unstarted(
+        self,
+        now_us: int,
+        before_us: int,
+        limit: int,
+        *,
+        after: int = 0,
+        project_ids: tuple[int, ...] | None = None,
+        job_id: int | None = None,
+    ) -> dict[int, int]:
+        """See RunStore."""
+        data, found = self._data, {}
+        for job in data.jobs.values():
+            is_wanted = job.id > after and job_id in {None, job.id}
+            is_seen = project_ids is None or job.project_id in project_ids
+            if is_wanted and is_seen and job.enabled and not data.held(job):
+                runs = list(data.of_job(job.id).values())
+                since_us = unstarted_since_us(job.next_slot_us, runs, now_us)
+                if since_us is not None and since_us <= before_us:
+                    found[job.id] = since_us
+        return dict(sorted(found.items())[:limit])
 
     async def last_runs(self, job_ids: Sequence[int]) -> dict[int, tuple[Run | None, Run | None]]:
         """See RunStore."""

@@ -180,6 +180,7 @@ class PostgresStore(Connected):
     attempts = reads(history.attempts)
     list_runs = reads(history.list_runs)
     last_runs = reads(history.last_runs)
+    unstarted = reads(history.unstarted_jobs)
     ahead_jobs = reads(rewind.ahead_jobs)
     rewind = writes(rewind.rewind)
     append_output = calls(output.append_output)

@@ -82,6 +82,7 @@ class SqlStore(Connected):
     get_run = reads(ledger.get_run)
     attempts = reads(history.attempts)
     last_runs = reads(history.last_runs)
+    unstarted = reads(history.unstarted_jobs)
     purge = writes(history.purge)
     ahead_jobs = reads(rewind.ahead_jobs)
     rewind = writes(rewind.rewind)

@@ -1,0 +1,144 @@
+"""Whole nodes on virtual time: which jobs are stalled, and how often alerts say so."""
+
+from __future__ import annotations
+
+import asyncio
+from zoneinfo import ZoneInfo
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.domain.alerts import AlertEvent, decode_event, scope_of
+from everbell.domain.job import US, Definition, ExternalAction, Misfire, NotifyAction
+from everbell.executors.alert_message import Report, one_event
+from everbell.services import holds, jobs
+from everbell.services.alerts import report_stalls
+from everbell.services.context import LOCAL
+from everbell.services.stalls import stall_of, stalls
+from everbell.shapes.job import Draft
+from support.engine_bench import passes
+from support.small_cluster import CHECK, DONE, FAILED, story
+
+HOUR = 3600
+
+
+async def create(small, name, action, **given):
+    small.services.checks.update(notify=lambda _: None, external=lambda _: None)
+    draft = Draft(definition=Definition(name=name, action=action, **given))
+    return (await jobs.create(small.services, LOCAL, [draft]))[0]
+
+
+async def make_alert(small, **given):
+    for life in small.cluster.lives.values():
+        life.engine.dependencies.executors["notify"] = life.executor
+    action = NotifyAction(to=("ops@example.com",), on=("missed",), **given)
+    return await create(small, "ops", action)
+
+
+async def reported(small, alert):
+    scopes = {scope_of(run.key) for run in await small.rows(alert)}
+    events = [decode_event(value) for _, _, value in await small.store.recall(scopes)]
+    return [(event.job, event.is_stall) for event in events]
+
+
+async def stalled(small):
+    return [one.job.name for one in await stalls(small.store, small.clock.now_us())]
+
+
+def test_a_first_run_that_hangs_is_reported_once_and_a_later_stall_again():
+    async def tell(small):
+        alert = await make_alert(small)
+        small.script["a", "work"] = [(HOUR, DONE)]
+        job = await small.job("a", schedule="@every 30s")
+        await passes(650)
+        assert await stalled(small) == []
+        await passes(20)
+        hanging, first = (await small.rows(job))[:2]
+        job = await small.store.get_job(job.id)
+        stall = await stall_of(small.store, job, small.clock.now_us())
+        assert (stall.first, stall.hint) == (first.key, f"everbell run cancel {hanging.id}")
+        for _ in range(2):
+            await asyncio.gather(report_stalls(small.services), report_stalls(small.services))
+            await passes(130)
+        assert await reported(small, alert) == [("a", True)]
+        await small.store.request_cancel(hanging.key, small.clock.now_us())
+        small.cluster.lives[0].engine.watcher.verify_soon()
+        await passes(35)
+        assert await stalled(small) == []
+        await passes(640)
+        await report_stalls(small.services)
+        assert await reported(small, alert) == [("a", True)] * 2
+
+    story(tell)
+
+
+@pytest.mark.parametrize(("usual_s", "wanted"), [(700, []), (5, ["a", "waits"])])
+def test_a_run_within_its_usual_duration_stalls_neither_its_job_nor_others(usual_s, wanted):
+    async def tell(small):
+        small.script["a", "work"] = [(usual_s, DONE), (HOUR, DONE)]
+        await small.job("a", schedule="@every 30s", limits=("db",))
+        await passes(usual_s + 65)
+        await small.job("waits", schedule="@every 30s", limits=("db",))
+        await passes(700)
+        return await stalled(small)
+
+    assert story(tell) == wanted
+
+
+def test_holds_checks_and_external_jobs_are_no_stalls_and_nor_is_a_release():
+    async def tell(small):
+        alert = await make_alert(small)
+        small.script["checked", "check"] = [(0, FAILED)]
+        await small.job("checked", schedule="@every 1m", check=CHECK)
+        await create(small, "outside", ExternalAction(), schedule="@every 1m", run_on="host=off")
+        await small.job("held", schedule="@every 1m")
+        hold = await holds.add(small.services, LOCAL, "job", "held")
+        await passes(700)
+        assert await stalled(small) == []
+        await holds.release(small.services, LOCAL, hold.id, "each")
+        await report_stalls(small.services)
+        assert await reported(small, alert) == []
+
+    story(tell)
+
+
+def test_a_job_that_no_node_takes_is_reported_with_its_cause():
+    async def tell(small):
+        alert = await make_alert(small)
+        await small.job("bound", schedule="@every 1m", run_on="host=off")
+        job = await small.job("broken", schedule="@every 1m")
+        await small.store.change_job(replace(job, quarantined="unknown zone"), 1, job.created_us)
+        await passes(700)
+        await report_stalls(small.services)
+        assert sorted(await reported(small, alert)) == [("bound", True), ("broken", True)]
+        bound, broken = await stalls(small.store, small.clock.now_us())
+        assert "off" in bound.cause
+        assert "unknown zone" in broken.cause
+
+    story(tell)
+
+
+def test_a_missed_slot_is_reported_once_and_a_manual_run_ends_its_stall():
+    async def tell(small):
+        alert = await make_alert(small)
+        job = await small.job("a", schedule="@every 1h", misfire=Misfire(policy="skip"))
+        past_us = small.clock.now_us() - 700 * US
+        await small.store.change_job(replace(job, next_slot_us=past_us), 1, job.created_us)
+        await passes(10)
+        assert await stalled(small) == ["a"]
+        await report_stalls(small.services)
+        assert await reported(small, alert) == [("a", False)]
+        await small.start(job)
+        await passes(5)
+        assert await stalled(small) == []
+
+    story(tell)
+
+
+def test_the_message_about_a_stall_says_since_when_and_where_to_look():
+    event = AlertEvent(on="missed", run=f"7-{60 * US}", job_id=7, job="a", at_us=1, failures=0)
+    message = one_event(Report(event), "default", ZoneInfo("UTC"))
+    assert message.title == "a is stalled"
+    assert ("No run since", "1970-01-01 00:01:00 UTC") in message.facts
+    assert [line for _, line in message.commands] == ["everbell why a"]
+    assert message.events[0]["stalled"] is True
