@@ -6,11 +6,10 @@ import asyncio
 
 from starlette.responses import Response
 
-from everbell.api import views
 from everbell.api.call import LIMIT, Call, Endpoint, Param, answer, no_content
 from everbell.api.problems import NotReady
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.services import audit, holds, nodes
+from everbell.services import audit, holds, nodes, views
 from everbell.services.context import as_key, missing
 from everbell.services.long_runs import long_runs
 from everbell.services.preview import PreviewRequest, preview

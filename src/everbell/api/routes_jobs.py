@@ -8,7 +8,6 @@ from typing import Any
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from everbell.api import views
 from everbell.api.bodies import decode, read_jobs
 from everbell.api.call import (
     NAMED,
@@ -34,7 +33,7 @@ from everbell.domain.job import Job
 from everbell.domain.run import RunKey
 from everbell.domain.run_input import RunInput
 from everbell.ports.store import PAGE_BYTES, JobFilter
-from everbell.services import holds, idempotency, jobs, machines, projects, runs
+from everbell.services import holds, idempotency, jobs, machines, projects, runs, views
 from everbell.services.chains import missing_followers
 from everbell.services.preview import job_slots
 from everbell.shapes.job import Draft, JobIn, JobOut, to_change, to_draft
@@ -144,7 +143,7 @@ async def list_jobs(call: Call) -> Response:
     owner = call.typed("project") or call.typed("projectId")
     ids = None
     if owner is not None:
-        ids = ((await projects.get(call.services, call.actor, owner)).id,)
+        ids = ((await projects.find(call.services, call.actor, owner)).id,)
     tag = call.typed("tag") or ""
     where = JobFilter(
         project_ids=ids,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.api import views
 from everbell.api.call import (
     LIMIT,
     NAMED,
@@ -27,6 +26,7 @@ from everbell.services import (
     simulate,
     skipping,
     verify,
+    views,
 )
 from everbell.services.skipping import SkipRequest
 from everbell.shapes.ledger import (
@@ -67,7 +67,7 @@ async def verify_ledger(call: Call) -> Response:
     Large ledgers take several requests; ``next`` of the response is the next cursor.
     """
     owner, wanted, cursor = call.typed("project"), call.typed("job"), call.typed("cursor")
-    project = await projects.get(call.services, call.actor, owner) if owner is not None else None
+    project = await projects.find(call.services, call.actor, owner) if owner is not None else None
     job = None
     if wanted is not None:
         job = await jobs.find(call.services, call.actor, wanted, owner)
@@ -133,7 +133,7 @@ async def why_job(call: Call) -> Response:
 async def simulate_outage(call: Call) -> Response:
     """Simulate what an outage would do to jobs."""
     owner, wanted = call.typed("project"), call.typed("job")
-    project = await projects.get(call.services, call.actor, owner) if owner is not None else None
+    project = await projects.find(call.services, call.actor, owner) if owner is not None else None
     job = None
     if wanted is not None:
         job = await jobs.find(call.services, call.actor, wanted, owner)

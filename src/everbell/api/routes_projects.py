@@ -8,7 +8,6 @@ import msgspec
 from starlette.responses import Response
 
 from everbell import compat
-from everbell.api import views
 from everbell.api.bodies import decode
 from everbell.api.call import (
     PAGED,
@@ -25,7 +24,7 @@ from everbell.domain.errors import ConflictError, FieldProblem, NotFoundError, V
 from everbell.domain.fields import YEAR_S
 from everbell.domain.job import US
 from everbell.domain.records import Credential, Project
-from everbell.services import credentials, idempotency, projects
+from everbell.services import credentials, idempotency, projects, views
 from everbell.services.context import VersionMismatch
 from everbell.shapes.reading import convert
 from everbell.shapes.records import (
@@ -79,7 +78,7 @@ async def _make(call: Call, given: ProjectIn, plan: idempotency.Plan) -> tuple[P
         if not plan.key:
             raise
         try:
-            return await projects.get(call.services, call.actor, plan.uuids[0]), True
+            return await projects.find(call.services, call.actor, plan.uuids[0]), True
         except NotFoundError:
             pass
         raise
@@ -160,7 +159,7 @@ async def _expected(call: Call) -> int | None:
     tag = tag_of(call.request)
     if tag is None:
         return None
-    it = await projects.get(call.services, call.actor, call.key)
+    it = await projects.find(call.services, call.actor, call.key)
     if f'"{tag}"' != _tag(it):
         raise VersionMismatch(
             f"project {it.id} has changed since you read it",

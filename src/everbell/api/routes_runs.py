@@ -8,7 +8,6 @@ from typing import Any, get_args
 from msgspec.structs import replace
 from starlette.responses import Response, StreamingResponse
 
-from everbell.api import views
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.api.problems import ParameterError
 from everbell.api.stream import follow, plain
@@ -17,7 +16,7 @@ from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey, State, Trigger
 from everbell.domain.run_input import decode_input
 from everbell.ports.store import RunFilter
-from everbell.services import jobs, projects, runs
+from everbell.services import jobs, projects, runs, views
 from everbell.services.explain_run import why_run
 from everbell.shapes.reading import closest
 from everbell.shapes.records import PageOut, RunOut
@@ -161,7 +160,7 @@ async def _filter(call: Call) -> RunFilter | None:
     owner = call.typed("project")
     ids = None
     if owner is not None:
-        ids = ((await projects.get(call.services, call.actor, owner)).id,)
+        ids = ((await projects.find(call.services, call.actor, owner)).id,)
     job_id = None
     wanted = call.typed("job")
     if wanted is not None:

@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
-from everbell.api import views
 from everbell.api.call import Call
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import Job
 from everbell.domain.run import FINAL, Run
 from everbell.ports.store import OutputChunk
+from everbell.services import views
 from everbell.services.context import Services
 from everbell.services.credentials import check_still_valid
 from everbell.services.runs import output

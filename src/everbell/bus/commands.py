@@ -12,11 +12,11 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.api.bodies import decode
+from everbell.api.call import encode
 from everbell.api.limits import RateLimiter
 from everbell.api.problems import answer_error
 from everbell.api.refusals import Refusals
 from everbell.bus.connections import Connection
-from everbell.bus.events import RunEvents, Subscriber
 from everbell.bus.requests import Caller, ProblemAnswer, call_api
 from everbell.compat import keiji
 from everbell.domain.errors import AuthenticationError, EverbellError, NotFoundError, UserError
@@ -25,6 +25,7 @@ from everbell.domain.job_rules import UUID
 from everbell.domain.run import RunKey
 from everbell.services.context import LOCAL, Actor, Services
 from everbell.services.credentials import authenticate, check_still_valid
+from everbell.services.events import RunEvents, Subscriber
 from everbell.services.stopping import stop_runs
 
 if TYPE_CHECKING:
@@ -172,7 +173,7 @@ class Commands:
         """Send the states of runs until the client leaves. The API has checked its credential."""
         alive = {"data": None, "success": True}
         actor = await self._actor(client)
-        subscriber = Subscriber(actor, job_id, client.write)
+        subscriber = Subscriber(actor, job_id, lambda run: client.write(encode(run) + b"\n"))
         self._events.add(subscriber)
         try:
             while not client.ended.is_set():

@@ -126,6 +126,7 @@ async def plan(services: Services, actor: Actor, wanted: ApplyRequest) -> Planne
     Raises LimitError, NotFoundError (project), ForbiddenError, ValidationError, ScheduleError, and
     ConflictError for jobs that belong to another owner.
     """
+    actor.require("write")
     limit = services.settings.api.max_batch
     if len(wanted.drafts) > limit:
         hint = (
@@ -154,7 +155,7 @@ async def _projects(services: Services, actor: Actor, wanted: ApplyRequest) -> l
     known: dict[int | str | None, Project] = {}
     whole = None
     if wanted.project is not None:
-        whole = await projects.get(services, actor, wanted.project)
+        whole = await projects.find(services, actor, wanted.project)
     found = []
     for draft in wanted.drafts:
         key = draft.project
@@ -171,7 +172,7 @@ async def _project(
         return whole or await _default(services, actor)
     if whole is None or draft.project in (whole.id, whole.uuid, whole.name):
         try:
-            return await projects.get(services, actor, draft.project)
+            return await projects.find(services, actor, draft.project)
         except NotFoundError as error:
             hint = f"create it with `everbell project create {draft.project}`"
             problem = draft.at(FieldProblem("/project", error.message, hint=hint))
@@ -184,7 +185,7 @@ async def _project(
 async def _default(services: Services, actor: Actor) -> Project:
     """Return the default project; if it doesn't exist yet, a record that is not stored."""
     if actor.project_id is not None:
-        return await projects.get(services, actor, actor.project_id)
+        return await projects.find(services, actor, actor.project_id)
     try:
         return await services.store.get_project(projects.DEFAULT_PROJECT)
     except NotFoundError:
@@ -202,7 +203,7 @@ async def _stored(
     """Return the jobs of all affected projects, by project and name."""
     ids: tuple[int, ...] | None = tuple({project.id for project in owners})
     if wanted.project is not None:
-        ids = ((await projects.get(services, actor, wanted.project)).id,)
+        ids = ((await projects.find(services, actor, wanted.project)).id,)
     elif wanted.prune:
         ids = None
     found: dict[_Key, Job] = {}

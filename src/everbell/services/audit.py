@@ -42,4 +42,5 @@ async def list_all(
     services: Services, actor: Actor, limit: int, before: int | None = None
 ) -> list[AuditEntry]:
     """Return the entries that the actor may see, newest first."""
+    actor.require("admin")
     return await services.store.list_audit(actor.project_ids, limit, before)

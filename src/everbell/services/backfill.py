@@ -64,6 +64,7 @@ async def backfill(services: Services, actor: Actor, job: Job, request: Backfill
     The runs start oldest first, as the overlap policy allows, and get their slot as their planned
     time. Raises ValidationError for an invalid range, LimitError, ConflictError (job can't run).
     """
+    actor.require("run")
     _check_range(services, request)
     slots = await services.offload.run(_slots, job, request)
     rows = await _rows(services, job, request)

@@ -132,7 +132,7 @@ class Actor(Record, frozen=True, kw_only=True):
 
 
 LOCAL = Actor(name="local", scopes=SCOPES)
-"""The process itself: the command line and the dashboard, which have their own login."""
+"""The process itself: the command line and Django's admin, which have their own login."""
 
 MACHINES = Actor(name="everbell", scopes=SCOPES)
 """Everbell itself, when it updates the copies of jobs that run on each machine."""

@@ -53,6 +53,7 @@ async def create(
     ``exec``. An actor of one project creates credentials of that project. Raises ValidationError,
     NotFoundError (project), ForbiddenError and ConflictError as ``_check_exec`` does.
     """
+    actor.require("admin")
     problems = name_problems(name) if name else ()
     if scopes is not None:
         problems += _scope_problems(scopes)
@@ -63,7 +64,7 @@ async def create(
         raise ValidationError("the credential can't be stored", problems=problems)
     project_id = actor.project_id
     if project is not None:
-        project_id = (await projects.get(services, actor, project)).id
+        project_id = (await projects.find(services, actor, project)).id
     if scopes is None:
         scopes = ORDINARY if project_id is not None else (*ORDINARY, "exec")
     await _check_exec(services, actor, scopes, project_id)
@@ -90,6 +91,7 @@ async def set_scopes(
 
     Raises NotFoundError, ValidationError, ConflictError (revoked), and as ``_check_exec`` does.
     """
+    actor.require("admin")
     if problems := _scope_problems(scopes):
         raise ValidationError("the credential can't be changed", problems=problems)
 
@@ -192,6 +194,7 @@ async def check_still_valid(services: Services, actor: Actor) -> None:
 
 async def get(services: Services, actor: Actor, key: int | str) -> Credential:
     """Return a credential by id, uuid or api key. Raises NotFoundError."""
+    actor.require("admin")
     try:
         credential = await services.store.get_credential(as_key(key))
     except NotFoundError:
@@ -203,6 +206,7 @@ async def get(services: Services, actor: Actor, key: int | str) -> Credential:
 
 async def list_all(services: Services, actor: Actor, page: Page) -> tuple[list[Credential], int]:
     """Return a page of the credentials that the actor can see, and their total number."""
+    actor.require("admin")
     if actor.project_id is None:
         return await services.store.list_credentials(page)
     own = [one for one in await _every(services.store) if one.project_id == actor.project_id]
@@ -217,6 +221,7 @@ async def rotate(
     Raises ForbiddenError if the credential may run commands and the actor may not: with the new
     secret the actor could do so too.
     """
+    actor.require("admin")
     secret = api_secret(services.entropy)
 
     def edit(it: Credential) -> Credential:
@@ -236,6 +241,7 @@ async def rotate(
 
 async def revoke(services: Services, actor: Actor, key: int | str) -> Credential:
     """Archive the credential: its secrets are no longer valid."""
+    actor.require("admin")
 
     def edit(it: Credential) -> Credential:
         return msgspec.structs.replace(it, archived=True, old_hash="", old_until_us=0)

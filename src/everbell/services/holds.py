@@ -38,6 +38,7 @@ async def add(
     ``project`` is the project of a job given by name. Raises ForbiddenError, ValidationError,
     NotFoundError, and ConflictError if this scope is held already.
     """
+    actor.require("write")
     now_us = services.clock.now_us()
     if end is not None and not now_us < end.until_us <= now_us + LATEST_US:
         message = "is in the past" if end.until_us <= now_us else "is more than ten years ahead"
@@ -64,12 +65,18 @@ async def add(
 
 async def list_all(services: Services, actor: Actor) -> list[Hold]:
     """Return the holds that affect projects of the actor."""
+    actor.require("read")
+    return await _visible(services, actor)
+
+
+async def _visible(services: Services, actor: Actor) -> list[Hold]:
     return [one for one in await services.store.list_holds() if await _sees(services, actor, one)]
 
 
 async def release(services: Services, actor: Actor, hold_id: int, choice: ReleaseChoice) -> Hold:
     """Release a hold; ``choice`` decides on the runs missed during it. Raises NotFoundError."""
-    holds = {one.id: one for one in await list_all(services, actor)}
+    actor.require("write")
+    holds = {one.id: one for one in await _visible(services, actor)}
     if hold_id not in holds:
         raise missing("hold", hold_id)
     if holds[hold_id].scope == "all":
@@ -106,7 +113,7 @@ async def _target(
         hint = f"id, uuid or name of the {scope}"
         raise ValidationError.of(FieldProblem("/target", "is missing", hint=hint))
     if scope == "project":
-        return (await projects.get(services, actor, target)).id
+        return (await projects.find(services, actor, target)).id
     return (await jobs.find(services, actor, target, project)).id
 
 

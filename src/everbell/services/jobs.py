@@ -77,6 +77,7 @@ async def create(
     LimitError, ForbiddenError, ScheduleError, ValidationError, NotFoundError (project),
     ConflictError (name).
     """
+    actor.require("write")
     limit = services.settings.api.max_batch
     if len(drafts) > limit:
         raise LimitError(
@@ -126,10 +127,18 @@ def _checked(
     return settled, _check(services, settled, uuids, now_us), now_us
 
 
+async def get(
+    services: Services, actor: Actor, key: int | str, project: int | str | None = None
+) -> Job:
+    """Return a job as ``find`` does, to an actor that may read. Raises ForbiddenError too."""
+    actor.require("read")
+    return await find(services, actor, key, project)
+
+
 async def find(
     services: Services, actor: Actor, key: int | str, project: int | str | None = None
 ) -> Job:
-    """Return a job by id, uuid or name.
+    """Look up a job by id, uuid or name, for a use case that checks its own scope.
 
     With ``project``, the key is first tried as a name in that project. Without it, a number is
     always an id: a request that is repeated after the job was deleted must not reach another job
@@ -139,7 +148,7 @@ async def find(
     """
     owner: int | None = actor.project_id
     if project is not None:
-        owner = (await projects.get(services, actor, project)).id
+        owner = (await projects.find(services, actor, project)).id
     if project is not None and isinstance(key, str):
         searches = [_with_name, _with_id]
     elif isinstance(as_key(key), int):
@@ -175,6 +184,7 @@ async def list_all(
     services: Services, actor: Actor, where: JobFilter, page: Page
 ) -> tuple[list[Job], int]:
     """Return the actor's jobs that match, and how many there are in all."""
+    actor.require("read")
     if actor.project_id is not None:
         where = msgspec.structs.replace(where, project_ids=(actor.project_id,))
     return await services.store.list_jobs(where, page)
@@ -190,6 +200,7 @@ async def change(
     Raises NotFoundError, ForbiddenError, VersionMismatch, ValidationError, ScheduleError,
     ConflictError, LimitError.
     """
+    actor.require("write")
 
     def apply(job: Job, now_us: int) -> Job:
         draft = _settled(edit(job), job)
@@ -225,6 +236,7 @@ async def set_enabled(
     services: Services, actor: Actor, key: int | str, enabled: bool, expected: int | None = None
 ) -> Job:
     """Enable a job from now on, or disable it."""
+    actor.require("write")
     job = await find(services, actor, key)
     _refuse_copy(actor, job)
     changed = await _switch(services, actor, job, enabled=enabled, expected=expected)
@@ -274,6 +286,7 @@ async def resolve(
 
     A parked job keeps its cursor: its misfire policy decides on the slots that passed.
     """
+    actor.require("write")
 
     def apply(job: Job, now_us: int) -> Job:
         if not (job.parked or job.quarantined or job.failures):
@@ -293,6 +306,7 @@ async def delete(
     services: Services, actor: Actor, key: int | str, expected: int | None = None
 ) -> None:
     """Delete a job with its runs. Raises NotFoundError, VersionMismatch."""
+    actor.require("write")
     job = await find(services, actor, key)
     _refuse_copy(actor, job)
     _check_version(job, expected)
@@ -314,7 +328,7 @@ async def _project(services: Services, actor: Actor, draft: Draft) -> Project:
     if draft.project is None:
         return await projects.default(services, actor)
     try:
-        return await projects.get(services, actor, draft.project)
+        return await projects.find(services, actor, draft.project)
     except NotFoundError as error:
         problem = FieldProblem("/project", error.message, hint="create it: POST /projects")
         raise NotFoundError(error.message, hint=error.hint, problems=(draft.at(problem),)) from None

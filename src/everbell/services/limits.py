@@ -20,6 +20,7 @@ async def list_all(
 
     Raises NotFoundError (project).
     """
+    actor.require("read")
     ids = await projects.visible_project_ids(services, actor, project)
     found = await services.store.list_limits(ids)
     return found[page.offset : page.offset + page.limit], len(found)
@@ -29,6 +30,7 @@ async def get(
     services: Services, actor: Actor, name: str, project: int | str | None = None
 ) -> Limit:
     """Return a limit that was set or that jobs refer to. Raises NotFoundError."""
+    actor.require("read")
     return await _find(services, await _project(services, actor, name, project), name)
 
 
@@ -39,6 +41,7 @@ async def put(
 
     Raises ValidationError, NotFoundError (project).
     """
+    actor.require("write")
     _check(name, most)
     owner = await projects.named_or_default(services, actor, project)
     before = {one.name: one for one in await services.store.list_limits((owner.id,))}.get(name)
@@ -52,6 +55,7 @@ async def delete(
     services: Services, actor: Actor, name: str, project: int | str | None = None
 ) -> None:
     """Delete a limit. Jobs that name it then run one at a time. Raises NotFoundError."""
+    actor.require("write")
     owner = await _project(services, actor, name, project)
     before = await _find(services, owner, name)
     store = audited_store(services, actor, "limit.delete", before, target=name, project_id=owner.id)
@@ -67,10 +71,10 @@ async def _project(services: Services, actor: Actor, name: str, key: int | str |
     if key is None:
         key = projects.DEFAULT_PROJECT if actor.project_id is None else actor.project_id
         try:
-            return await projects.get(services, actor, key)
+            return await projects.find(services, actor, key)
         except NotFoundError:
             raise missing("limit", name) from None
-    return await projects.get(services, actor, key)
+    return await projects.find(services, actor, key)
 
 
 async def _find(services: Services, owner: Project, name: str) -> Limit:

@@ -59,6 +59,7 @@ async def list_nodes(services: Services) -> list[Node]:
 
 async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
     """Return the state of the cluster; an actor of one project gets only the nodes' states."""
+    actor.require("read")
     nodes = await list_nodes(services)
     assignment = await services.store.get_assignment()
     loads = await services.store.shard_loads()
@@ -103,6 +104,7 @@ async def drain(services: Services, actor: Actor, key: str, reason: str = "") ->
 
     Raises ForbiddenError, ValidationError, NotFoundError.
     """
+    actor.require("admin")
     actor.require_all_projects("drain a node")
     name = (await _find(services, key)).name
     store = audited_store(services, actor, "node.drain", target=name)
@@ -113,6 +115,7 @@ async def drain(services: Services, actor: Actor, key: str, reason: str = "") ->
 
 async def resume(services: Services, actor: Actor, key: str) -> NodeStatus:
     """Let a drained node take new runs again. Raises ForbiddenError, NotFoundError."""
+    actor.require("admin")
     actor.require_all_projects("resume a node")
     name = (await _find(services, key)).name
     await audited_store(services, actor, "node.resume", target=name).resume(name)
@@ -125,6 +128,7 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
 
     Raises ForbiddenError, NotFoundError, and ConflictError if one of them is alive.
     """
+    actor.require("admin")
     actor.require_all_projects("remove a node")
     found = await list_nodes(services)
     chosen = [it for it in found if it.id == key] or [it for it in found if it.name == key]

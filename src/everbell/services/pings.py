@@ -26,7 +26,7 @@ from everbell.services.ids import short_id
 
 LATEST = 20
 """How many runs of the job are compared with a ping."""
-PINGS = Actor(name="ping", scopes=())
+PINGS = Actor(name="ping", scopes=("run",))
 
 
 async def find_job(services: Services, token: str) -> Job:

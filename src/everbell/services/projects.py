@@ -32,6 +32,7 @@ async def create(
     services: Services, actor: Actor, name: str, description: str = "", uuid: str = ""
 ) -> Project:
     """Store a new project. Raises ForbiddenError, ValidationError, ConflictError."""
+    actor.require("write")
     actor.require_all_projects("create projects")
     _check(name, description, new_name_problems(name))
     now_us = services.clock.now_us()
@@ -48,7 +49,13 @@ async def create(
 
 
 async def get(services: Services, actor: Actor, key: int | str) -> Project:
-    """Return a project by id, uuid or name. Raises NotFoundError."""
+    """Return a project by id, uuid or name. Raises ForbiddenError, NotFoundError."""
+    actor.require("read")
+    return await find(services, actor, key)
+
+
+async def find(services: Services, actor: Actor, key: int | str) -> Project:
+    """Look up a project for a use case that checks its own scope. Raises NotFoundError."""
     try:
         project = await services.store.get_project(as_key(key))
     except NotFoundError:
@@ -66,6 +73,7 @@ async def get(services: Services, actor: Actor, key: int | str) -> Project:
 
 async def list_all(services: Services, actor: Actor, page: Page) -> tuple[list[Project], int]:
     """Return a page of the actor's projects, and their total number."""
+    actor.require("read")
     return await services.store.list_projects(actor.project_ids, page)
 
 
@@ -82,8 +90,9 @@ async def change(
 
     Raises NotFoundError, ForbiddenError, ValidationError, ConflictError, VersionMismatch.
     """
+    actor.require("write")
     for _ in range(TRIES):
-        project = await get(services, actor, key)
+        project = await find(services, actor, key)
         changed = msgspec.structs.replace(
             project,
             name=project.name if name is None else name,
@@ -115,7 +124,8 @@ async def delete(
 
     Raises NotFoundError, ForbiddenError, ConflictError, VersionMismatch.
     """
-    project = await get(services, actor, key)
+    actor.require("write")
+    project = await find(services, actor, key)
     actor.require_all_projects("delete it")
     store = audited_store(
         services, actor, "project.delete", project, target=project.id, project_id=project.id
@@ -129,7 +139,7 @@ async def delete(
 async def default(services: Services, actor: Actor) -> Project:
     """Return the default project. It is created on first use."""
     if actor.project_id is not None:
-        return await get(services, actor, actor.project_id)
+        return await find(services, actor, actor.project_id)
     try:
         return await services.store.get_project(DEFAULT_PROJECT)
     except NotFoundError:
@@ -163,7 +173,7 @@ async def make_default(store: Store, clock: Clock, entropy: Entropy) -> None:
 
 async def named_or_default(services: Services, actor: Actor, key: int | str | None) -> Project:
     """Return the given project, or the default one. Raises NotFoundError."""
-    return await (default(services, actor) if key is None else get(services, actor, key))
+    return await (default(services, actor) if key is None else find(services, actor, key))
 
 
 async def visible_project_ids(
@@ -173,7 +183,7 @@ async def visible_project_ids(
 
     Raises NotFoundError.
     """
-    return actor.project_ids if key is None else ((await get(services, actor, key)).id,)
+    return actor.project_ids if key is None else ((await find(services, actor, key)).id,)
 
 
 async def by_ids(services: Services, ids: set[int]) -> dict[int, Project]:

@@ -30,6 +30,7 @@ async def trigger(
     ``given`` are parameters for this run. Raises ConflictError for a quarantined job, and for
     parameters ForbiddenError, ValidationError and LimitError.
     """
+    actor.require("run")
     if given != NO_INPUT:
         actor.require_for("run", job.definition)
     if problems := run_problems(job.definition, given):
@@ -52,7 +53,8 @@ async def retry(services: Services, actor: Actor, run_id: str) -> Run:
 
     Raises NotFoundError, ConflictError.
     """
-    run = await get(services, actor, run_id)
+    actor.require("run")
+    run = await find(services, actor, run_id)
     if run.state not in FINAL:
         raise ConflictError(
             f"run {run.id} is {run.state}, not final",
@@ -97,7 +99,8 @@ async def _queue(services: Services, job: Job, new: NewRun, store: Store) -> Run
 
 async def cancel(services: Services, actor: Actor, run_id: str) -> Run:
     """Cancel a run. Raises NotFoundError, and ConflictError if it has ended."""
-    run = await get(services, actor, run_id)
+    actor.require("run")
+    run = await find(services, actor, run_id)
     if run.state == "cancelled":
         return run
     if run.state not in FINAL:
@@ -110,7 +113,13 @@ async def cancel(services: Services, actor: Actor, run_id: str) -> Run:
 
 
 async def get(services: Services, actor: Actor, run_id: str) -> Run:
-    """Return a run by its public id. Raises NotFoundError."""
+    """Return a run by its public id. Raises ForbiddenError, NotFoundError."""
+    actor.require("read")
+    return await find(services, actor, run_id)
+
+
+async def find(services: Services, actor: Actor, run_id: str) -> Run:
+    """Look up a run for a use case that checks its own scope. Raises NotFoundError."""
     try:
         run = await services.store.get_run(RunKey.parse(run_id))
     except NotFoundError:
@@ -129,6 +138,7 @@ async def list_all(
     services: Services, actor: Actor, where: RunFilter, limit: int, before: RunKey | None = None
 ) -> list[Run]:
     """Return the actor's runs that match, newest slot first."""
+    actor.require("read")
     if actor.project_id is not None:
         where = msgspec.structs.replace(where, project_ids=(actor.project_id,))
     return await services.store.list_runs(where, limit, before)

@@ -40,6 +40,7 @@ async def list_all(
 
     Raises NotFoundError (project).
     """
+    actor.require("read")
     ids = await projects.visible_project_ids(services, actor, project)
     found = await services.store.list_secrets(ids)
     return found[page.offset : page.offset + page.limit], len(found)
@@ -49,6 +50,7 @@ async def get(
     services: Services, actor: Actor, name: str, project: int | str | None = None
 ) -> Secret:
     """Return a secret without its value. Raises NotFoundError."""
+    actor.require("read")
     return (await _find(services, actor, name, project))[1]
 
 
@@ -66,6 +68,7 @@ async def put(
     ``hosts`` None keeps the hosts of an existing secret. Raises ValidationError, LimitError,
     NotFoundError (project).
     """
+    actor.require("write")
     owner = await projects.named_or_default(services, actor, project)
     hosts = None if hosts is None else tuple(dict.fromkeys(host.lower() for host in hosts))
     _check(name, value, hosts or ())
@@ -78,6 +81,7 @@ async def rotate(
     services: Services, actor: Actor, name: str, value: str, project: int | str | None = None
 ) -> Secret:
     """Replace the value of a secret that exists. Raises NotFoundError, ValidationError."""
+    actor.require("write")
     found = await _find(services, actor, name, project)
     _check(name, value, ())
     return await _store(services, actor, found, (name, value, None), "secret.rotate")
@@ -92,6 +96,7 @@ async def delete(
     force: bool = False,
 ) -> None:
     """Delete a secret. Raises NotFoundError, ConflictError if jobs use it and not ``force``."""
+    actor.require("write")
     owner, before = await _find(services, actor, name, project)
     users = [] if force else await _users(services, owner, name)
     if users:
@@ -166,7 +171,7 @@ async def _find(
     """Return a secret and its project; without a key the actor's own, or the default one."""
     if key is None:
         key = projects.DEFAULT_PROJECT if actor.project_id is None else actor.project_id
-    owner = await projects.get(services, actor, key)
+    owner = await projects.find(services, actor, key)
     known = {one.name: one for one in await services.store.list_secrets((owner.id,))}
     if name in known:
         return owner, known[name]

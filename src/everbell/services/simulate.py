@@ -73,6 +73,7 @@ class Simulated(Record, frozen=True):
 
 async def simulate(services: Services, actor: Actor, request: SimulateRequest) -> Simulated:
     """Return what would happen to planned runs if no node is running. Raises ValidationError."""
+    actor.require("read")
     outages = _outages_of(request, services.clock.now_us())
     engine = services.settings.engine
     limits = PlannerOptions(

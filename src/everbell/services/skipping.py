@@ -53,6 +53,7 @@ async def skip(services: Services, actor: Actor, job: Job, request: SkipRequest)
     Raises ValidationError for an invalid slot or time, ConflictError if there is nothing to skip or
     the run has been claimed, and VersionMismatch.
     """
+    actor.require("write")
     now_us = services.clock.now_us()
     if request.at_us is not None and not now_us - US <= request.at_us <= now_us + LATEST_US:
         message = "is in the past" if request.at_us < now_us else "is more than a year ahead"

@@ -89,6 +89,7 @@ class Verified(Record, frozen=True):
 
 async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Verified:
     """Compare the stored runs with the slots of the schedules, up to the limits of one request."""
+    actor.require("read")
     engine, now_us = services.settings.engine, services.clock.now_us()
     look_ahead_us, history_us = int(engine.look_ahead * US), int(engine.history_days * 86_400 * US)
     to_us = min(request.to_us or now_us, now_us - look_ahead_us - SETTLE_US)
@@ -153,7 +154,10 @@ async def _next_jobs(
     if cursor is not None:
         after = cursor.job_id if cursor.from_us is None else cursor.job_id - 1
     if request.job_id is not None:
-        return await services.store.get_jobs([request.job_id]) if after < request.job_id else []
+        found = await services.store.get_jobs([request.job_id]) if after < request.job_id else []
+        return [job for job in found if actor.sees(job.project_id)]
+    if request.project_id is not None and not actor.sees(request.project_id):
+        return []
     ids = actor.project_ids if request.project_id is None else (request.project_id,)
     page = Page(limit=100, max_bytes=PAGE_BYTES)
     return (await services.store.list_jobs(JobFilter(project_ids=ids, after=after), page))[0]

@@ -1,10 +1,8 @@
 """Which states of runs the subscribers of the control bus receive."""
 
-import json
-
-from everbell.bus import events
-from everbell.bus.events import RunEvents, Subscriber
+from everbell.services import events
 from everbell.services.context import LOCAL, Actor
+from everbell.services.events import RunEvents, Subscriber
 
 
 async def followed(world, subscribers, *steps):
@@ -22,7 +20,7 @@ async def followed(world, subscribers, *steps):
 
 
 def shown(lines):
-    return [(run["job"], run["state"]) for run in (json.loads(line)["data"] for line in lines)]
+    return [(run.job, run.state) for run in lines]
 
 
 async def test_each_state_is_sent_once_to_clients_with_access(memory_world):

@@ -5,13 +5,12 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.api import views
 from everbell.domain.chain import LINKS_MAX
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import US, Definition, HttpAction, OnFailure, Retry, Then
 from everbell.domain.run import ACTIVE, FINAL, Outcome
 from everbell.ports.store import JobFilter, Page
-from everbell.services import holds, jobs, limits, projects, runs
+from everbell.services import holds, jobs, limits, projects, runs, views
 from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
 from support.engine_bench import (

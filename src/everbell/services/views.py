@@ -1,4 +1,4 @@
-"""Converts records to their public form in the API."""
+"""Converts records to their public form, for every interface."""
 
 from __future__ import annotations
 

@@ -8,13 +8,13 @@ import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
-from everbell.api import views
-from everbell.api.call import encode
 from everbell.domain.errors import LimitError, NotFoundError, StoreError
 from everbell.domain.job import US
 from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
 from everbell.ports.store import RunFilter
+from everbell.services import views
 from everbell.services.context import Actor, Services
+from everbell.shapes.records import RunOut
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class Subscriber(NamedTuple):
 
     actor: Actor
     job_id: int | None
-    send: Callable[[bytes], None]
+    send: Callable[[RunOut], None]
 
 
 class RunEvents:
@@ -55,8 +55,9 @@ class RunEvents:
     def add(self, subscriber: Subscriber) -> None:
         """Send the active runs, and from now on each run whose state changes.
 
-        Raises LimitError.
+        Raises ForbiddenError, LimitError.
         """
+        subscriber.actor.require("read")
         if len(self._subscribers) >= MAX_SUBSCRIBERS:
             raise LimitError(f"this node already has {MAX_SUBSCRIBERS} subscribers")
         if self._polling is None or self._polling.done():
@@ -83,7 +84,7 @@ class RunEvents:
                 for run, out in zip(changed, shown, strict=True):
                     self._remember(run)
                     if run.finished_us is None or run.finished_us >= self._since_us:
-                        self._send(run, encode(out) + b"\n")
+                        self._send(run, out)
             await clock.sleep(max(POLL_S, PAUSES * (clock.monotonic() - began_s)))
 
     async def _current(self) -> list[Run]:
@@ -114,7 +115,7 @@ class RunEvents:
         if len(self._states) > REMEMBERED:
             del self._states[next(iter(self._states))]
 
-    def _send(self, run: Run, line: bytes) -> None:
+    def _send(self, run: Run, shown: RunOut) -> None:
         for one in self._subscribers:
             if one.actor.sees(run.project_id) and one.job_id in {None, run.key.job_id}:
-                one.send(line)
+                one.send(shown)

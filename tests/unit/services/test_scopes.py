@@ -1,0 +1,57 @@
+"""Each use case checks its own scope, so that no interface can forget it."""
+
+import inspect
+import pkgutil
+from importlib import import_module
+
+import pytest
+
+import everbell.services
+from everbell.domain.errors import ForbiddenError
+from everbell.domain.records import SCOPES
+from everbell.services.context import Actor
+
+NEEDS = {
+    "read": """holds.list_all jobs.get jobs.list_all limits.get limits.list_all nodes.survey
+        projects.get projects.list_all runs.get runs.list_all secrets.get secrets.list_all
+        simulate.simulate verify.verify""",
+    "run": "backfill.backfill runs.cancel runs.retry runs.trigger stopping.stop_runs",
+    "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
+        jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
+        projects.delete secrets.delete secrets.put secrets.rotate skipping.skip""",
+    "admin": """audit.list_all credentials.create credentials.get credentials.list_all
+        credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
+        nodes.resume""",
+}
+STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
+    projects.default projects.find projects.named_or_default projects.visible_project_ids
+    quotas.count_bytes runs.find views.jobs formats.require_format formats.refuse_new_parts"""
+"""Parts of use cases. They take the actor for its project, after a use case has checked it."""
+CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
+
+
+def with_actor():
+    modules = pkgutil.iter_modules(everbell.services.__path__)
+    return {
+        f"{module.__name__.rpartition('.')[2]}.{name}": function
+        for module in (import_module(f"everbell.services.{one.name}") for one in modules)
+        for name, function in inspect.getmembers(module, inspect.iscoroutinefunction)
+        if function.__module__ == module.__name__ and not name.startswith("_")
+        if "actor" in inspect.signature(function).parameters
+    }
+
+
+def test_every_function_with_an_actor_is_listed():
+    assert sorted(with_actor()) == sorted([*dict(CASES), *STEPS.split()])
+
+
+@pytest.mark.parametrize(("name", "scope"), CASES)
+async def test_a_use_case_refuses_an_actor_with_all_other_scopes(services, name, scope):
+    function = with_actor()[name]
+    others = tuple(one for one in SCOPES if one not in {scope, "admin"})
+    parameters = inspect.signature(function).parameters.values()
+    # None for everything else: the check comes before any argument is used.
+    given = {one.name: None for one in parameters if one.default is one.empty}
+    given |= {"services": services, "actor": Actor(name="ops", scopes=others)}
+    with pytest.raises(ForbiddenError, match=f"lacks the scope '{scope}'"):
+        await function(**given)
