@@ -315,8 +315,8 @@ def _nodes(found: Checkup, now_us: int) -> Iterable[Finding]:
 
 def _jobs(found: Checkup, *, up: bool) -> Iterable[Finding]:
     rows = (
-        (found.quarantined, BAD, "quarantined: the definition is invalid",
-         "`everbell job get NAME` shows why; fix it with `everbell job edit`"),
+        (found.quarantined, BAD, "quarantined: no live node can read the definition",
+         "`everbell job get NAME` shows why; upgrade Everbell or tzdata, or edit the job"),
         (found.overdue, BAD if up else WARN, "more than a minute overdue",
          "check the node's log" if up else "no node is up; start one"),
         (found.ahead, BAD if up else WARN, "planned too far ahead, by a clock that was wrong",

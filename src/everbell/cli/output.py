@@ -11,12 +11,12 @@ import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
-from zoneinfo import ZoneInfo
 
 import click
 
 from everbell.cli.base import state
 from everbell.cli.messages import plain, plain_json
+from everbell.shapes.times import zone_or_utc
 from everbell.telemetry.clock import SystemClock
 
 Column = tuple[str, str]
@@ -213,7 +213,7 @@ def local_time(text: str, zone: str | None) -> str:
     """Return an ISO time as people write it, in a time zone (UTC); other texts stay."""
     if not _ISO.fullmatch(text):
         return text
-    at = datetime.fromisoformat(text).astimezone(ZoneInfo(zone or "UTC"))
+    at = datetime.fromisoformat(text).astimezone(zone_or_utc(zone))
     return f"{at:%Y-%m-%d %H:%M:%S} {at.tzname()}"
 
 
@@ -223,7 +223,7 @@ def short_time(text: str, zone: str) -> str:
 
 
 def _now(zone: str) -> datetime:
-    return datetime.fromtimestamp(SystemClock().now_us() / 1e6, ZoneInfo(zone))
+    return datetime.fromtimestamp(SystemClock().now_us() / 1e6, zone_or_utc(zone))
 
 
 def _shorten_times(headings: list[str], grid: list[list[str]], zones: list[str]) -> None:
@@ -235,7 +235,7 @@ def _shorten_times(headings: list[str], grid: list[list[str]], zones: list[str])
     for column, heading in enumerate(headings):
         zone_of = zones if heading != "UTC" else ["UTC"] * len(zones)
         found = {
-            row: datetime.fromisoformat(line[column]).astimezone(ZoneInfo(zone_of[row]))
+            row: datetime.fromisoformat(line[column]).astimezone(zone_or_utc(zone_of[row]))
             for row, line in enumerate(grid)
             if _ISO.fullmatch(line[column])
         }

@@ -22,6 +22,8 @@ SINGLE_ROWS_MAX = 10
 """If more slots than this in a row are skipped or missed, they share one row."""
 QUEUE_MAX = 1000
 """Maximum queued runs of one job; further slots are skipped."""
+PLANNING_ERRORS = (ValueError, OverflowError, ArithmeticError)
+"""What ``plan`` may raise for a job with extreme values; this must not stop a node."""
 
 
 class PlannerOptions(Record, frozen=True):

@@ -39,10 +39,10 @@ class Capacity:
     project gets more only while it has fewer than ``SHARE`` times as many runs as there is free
     capacity. So it gets nine tenths at most, and a project without runs can always start some, even
     if others have endless runs. ``project_most``: maximum simultaneous runs of one project, 0 = no
-    other limit.
+    other limit. ``without_jobs``: ids of jobs that the node can't run at all.
     """
 
-    __slots__ = ("_taken", "free", "is_contested", "project_most", "size")
+    __slots__ = ("_taken", "free", "is_contested", "project_most", "size", "without_jobs")
 
     def __init__(
         self,
@@ -55,6 +55,7 @@ class Capacity:
         self.free = [connections, workers]
         self.project_most = project_most
         self.is_contested = is_contested
+        self.without_jobs: frozenset[int] = frozenset()
         self._taken: dict[Lane, int] = {}
 
     def refusal(self, lane: Lane) -> Literal["", "worker", "project_limit"]:
@@ -92,6 +93,13 @@ class Capacity:
         copied = Capacity(self.size[1], self.size[0], self.project_most, self.is_contested)
         copied.free = [free + extra for free, extra in zip(self.free, more, strict=True)]
         copied._taken = dict(self._taken)
+        copied.without_jobs = self.without_jobs
+        return copied
+
+    def without(self, job_ids: Iterable[int]) -> Capacity:
+        """Return a copy that has no room for runs of these jobs."""
+        copied = self.copy()
+        copied.without_jobs = frozenset(job_ids)
         return copied
 
 

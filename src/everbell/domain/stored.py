@@ -8,7 +8,7 @@ from typing import TypeVar
 import msgspec
 
 from everbell.domain.formats import stored_form
-from everbell.domain.job import CommandAction, Definition
+from everbell.domain.job import CommandAction, Definition, Job
 
 T = TypeVar("T")
 _decode = msgspec.json.Decoder(Definition).decode
@@ -33,10 +33,15 @@ def placeholder(name: str) -> Definition:
     return Definition(name=name, action=CommandAction(argv=()))
 
 
+def is_readable(job: Job) -> bool:
+    """Return whether this process could read the job's definition; other nodes may differ."""
+    return not job.quarantined or job.definition != placeholder(job.name)
+
+
 def decode(text: str | None, name: str) -> tuple[Definition, str]:
     """Return a definition and ""; or a placeholder and the reason if it can't be read.
 
-    So one bad row never breaks a list. The engine quarantines the job when it is due.
+    So one bad row never breaks a list. The engine leaves the job to nodes that can read it.
     """
     try:
         return _decode(text or ""), ""

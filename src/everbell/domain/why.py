@@ -145,8 +145,9 @@ def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> st
 
     ``planned`` False: for a manual run, which starts even if the job is disabled or parked.
     """
-    stopped = job.quarantined or (planned and job.enabled and job.parked)
-    if stopped:
+    if job.quarantined:
+        return f"the job waits for a node that can read it: {job.quarantined}"
+    if stopped := planned and job.enabled and job.parked:
         command = f"everbell job resolve {quote(job.name)}"
         return f"the job is parked until `{command}`: {stopped}"
     if planned and not job.enabled:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from msgspec.structs import replace
+
 from everbell.domain.errors import NotFoundError, ScheduleError
 from everbell.domain.job import Job, Record, compile_schedule
 from everbell.domain.records import Project
@@ -11,6 +13,7 @@ from everbell.domain.references import has_references
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
 from everbell.domain.sharing import Lane, needs_worker
+from everbell.domain.stored import is_readable
 from everbell.ports.store import Store
 
 ENTRIES_MAX = 200_000
@@ -27,12 +30,16 @@ class Entry(Record, frozen=True):
 
 
 class Catalog:
-    """Reads jobs when they are first due, and keeps them until their version changes."""
+    """Reads jobs when they are first due, and keeps them until their version changes.
+
+    ``unusable``: the entries with a problem, by job id.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._entries: dict[int, Entry] = {}
         self._projects: dict[int, Project] = {}
+        self.unusable: dict[int, Entry] = {}
         self.has_several_projects = False
 
     async def start(self) -> None:
@@ -52,6 +59,17 @@ class Catalog:
         """Drop entries of jobs that have changed."""
         for job_id in job_ids:
             self._entries.pop(job_id, None)
+            self.unusable.pop(job_id, None)
+
+    def reject(self, entry: Entry, problem: str) -> Entry:
+        """Remember that a job can't be planned; return its new entry."""
+        entry = replace(entry, problem=problem)
+        self._entries[entry.job.id] = self.unusable[entry.job.id] = entry
+        return entry
+
+    def unreadable(self) -> list[int]:
+        """Return the ids of the jobs whose runs this node can't execute."""
+        return [job_id for job_id, entry in self.unusable.items() if not is_readable(entry.job)]
 
     async def load(self, wanted: Sequence[tuple[int, int]]) -> None:
         """Read those (job, version) pairs that are not cached yet."""
@@ -62,7 +80,10 @@ class Catalog:
             self._entries.clear()
         jobs = await self._store.get_jobs(missing)
         for job in jobs:
-            self._entries[job.id] = _entry(job)
+            entry = self._entries[job.id] = _entry(job)
+            self.unusable.pop(job.id, None)
+            if entry.problem:
+                self.unusable[job.id] = entry
         # Read projects now: otherwise each of thousands of due runs would read its own.
         for project_id in {job.project_id for job in jobs}:
             await self.project(project_id)

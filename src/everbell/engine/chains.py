@@ -41,9 +41,9 @@ async def followers(
     new: list[NewRun] = []
     for then in found:
         follower = await find_job(store, job.project_id, then.job)
-        if follower is None or follower.quarantined:
+        if follower is None:
             log.error(
-                "run %s: job %r can't follow %s: it does not exist, or is in quarantine",
+                "run %s: job %r can't follow %s: it does not exist",
                 run.id,
                 then.job,
                 job.name,

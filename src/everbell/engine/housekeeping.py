@@ -12,6 +12,7 @@ from everbell.domain.job import US, Job
 from everbell.domain.records import LIVING, Node
 from everbell.domain.run import Run, RunKey
 from everbell.domain.settle import Defaults, Settlement, recover
+from everbell.domain.stored import is_readable
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.run_loop import RunLoop
@@ -25,6 +26,8 @@ log = logging.getLogger(__name__)
 ORPHANS_MAX = 500
 DEAD_POLL_S = 0.25
 """Polling interval for dead nodes, if the database notices a death at once."""
+UNREADABLE_S = 30.0
+"""How long a node leaves the orphaned run of a job that it can't read to other nodes."""
 LONG_RUN_US = US
 """A run that takes longer than this is marked as running; shorter ones cost no extra write."""
 IDLE_STEPS = 10
@@ -73,6 +76,7 @@ class Recovery(Service):
         self._is_alone = False
         self._cancelled: set[RunKey] = set()
         self._forgotten: list[Run] = []
+        self._left_at_s: dict[RunKey, float] = {}
         self.is_waiting = False
 
     async def catch_up(self) -> None:
@@ -119,13 +123,13 @@ class Recovery(Service):
             return pause_s  # after a pause, the others may run by an earlier time than the query's
         now_us, forgotten = self.clock.now_us(), self._forgotten[:]
         orphans = list({run.key: run for run in (*forgotten, *orphans)}.values())
-        if orphans:
-            ids = sorted({run.key.job_id for run in orphans})
-            jobs: dict[int, Job] = {job.id: job for job in await self._store.get_jobs(ids)}
+        ids = sorted({run.key.job_id for run in orphans})
+        jobs = {job.id: job for job in await self._store.get_jobs(ids)} if ids else {}
+        if orphans := self._not_left_to_others(orphans, jobs, forgotten):
             verdicts = []
             for run in orphans:
                 job = jobs.get(run.key.job_id)
-                known = job.definition if job is not None and not job.quarantined else None
+                known = job.definition if job is not None and is_readable(job) else None
                 state, reason = recover(run, known, self._defaults, now_us)
                 then: tuple[NewRun, ...] = ()
                 if state == "lost" and job is not None and known is not None:
@@ -148,6 +152,20 @@ class Recovery(Service):
             return 0.0
         self._check_orphans_at_s = self.clock.monotonic() + self.period_s - DEAD_POLL_S / 2
         return pause_s
+
+    def _not_left_to_others(
+        self, orphans: list[Run], jobs: dict[int, Job], own: list[Run]
+    ) -> list[Run]:
+        """Return the orphans to decide now. Without its job's policies, a run can only be lost."""
+        now_s = self.clock.monotonic()
+        unreadable = {job.id for job in jobs.values() if not is_readable(job)}
+        self._left_at_s = {
+            run.key: self._left_at_s.get(run.key, now_s)
+            for run in orphans
+            if run.key.job_id in unreadable and run not in own and not self._is_alone
+        }
+        since_s = self._left_at_s.get
+        return [run for run in orphans if now_s - since_s(run.key, -math.inf) >= UNREADABLE_S]
 
 
 class Reporter(Service):

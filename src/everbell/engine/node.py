@@ -134,6 +134,7 @@ class NodeEngine:
                 self.recovery,
                 self.watcher,
                 self.run_loop,
+                self.run_loop.quarantine,
                 self.holds,
                 self.retention,
             )
@@ -310,6 +311,7 @@ class NodeEngine:
         """Log once if the live nodes disagree on something."""
         self.heartbeat.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
+        self.run_loop.quarantine.on_nodes_seen(nodes)
         me = next((node for node in nodes if node.id == self.node_id), None)
         if me is None:
             return

@@ -23,9 +23,11 @@ from everbell.config.schema import Settings
 from everbell.domain.decision import Decision, DueJob
 from everbell.domain.errors import StoreError, StoreUnknownOutcome
 from everbell.domain.job import US, ExternalAction, Job
-from everbell.domain.planner import Plan, PlannerOptions, plan, quarantine
+from everbell.domain.pauses import BLOCKED_S, pause_s
+from everbell.domain.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
 from everbell.domain.run import PLANNED, NewRun, Outcome, Run, RunKey
 from everbell.domain.sharing import Capacity
+from everbell.domain.stored import is_readable
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.catalog import Catalog
 from everbell.engine.chains import receive
@@ -35,6 +37,7 @@ from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight, LocalRun
 from everbell.engine.loads import Loads
 from everbell.engine.peer_notifier import PeerNotifier
+from everbell.engine.quarantine import Quarantine
 from everbell.engine.service import Service, until_available
 from everbell.engine.successors import Successors
 from everbell.ports.clock import Clock
@@ -45,16 +48,12 @@ log = logging.getLogger(__name__)
 
 SLOTS_PER_PASS = 20_000
 """How many slots to decide before other services get their turn; an outage leaves many."""
-PASSES_PER_LOOK_AHEAD = 5
-"""Maximum passes per look-ahead while slots follow one another closely."""
 FAIR_SHARE_DIVISOR = 10
 """A project with more than a tenth of the due jobs must not delay the others."""
 OFFERS_MAX = 100
 """Offers taken at once while no worker is free: callbacks don't need one."""
 EARLY_OFFER_US = US // 2
 """Clocks differ, so an offered run may be claimed this long before its time by the local clock."""
-BLOCKED_S = 0.05
-"""Shortest pause while due slots can't be decided."""
 CALLBACKS_PER_GROUP = 50
 TURNS_PER_GROUP = 4
 """After a group of callbacks, turns of the event loop pass, so the next reuses its connections."""
@@ -103,6 +102,9 @@ class RunLoop(Service):
         )
         self.is_scheduler = "scheduler" in settings.node.roles
         self.is_worker = "worker" in settings.node.roles
+        self.quarantine = Quarantine(
+            clock, store, self.catalog, events, is_scheduler=self.is_scheduler, on_ended=self.wake
+        )
         # Leave jobs that are bound to other machines to those; None = decide all of them.
         self._labels = labels if self.is_worker else None
         self._planning = PlannerOptions(
@@ -228,7 +230,7 @@ class RunLoop(Service):
     async def _due_jobs(self) -> list[DueJob]:
         """Return jobs whose next slot comes soon, those of this node's share first."""
         until_us = self.clock.now_us() + (0 if self._is_starting else self._planning.look_ahead_us)
-        size, share = self._batch_size, self._share
+        size, share = self._batch_size + len(self.catalog.unusable), self._share
         read = partial(self._store.due, until_us, size, labels=self._labels)
         # In a burst, help others only after this share, or all nodes would plan the same jobs.
         own = share and share.own_from(self._burst_slot_us, until_us)
@@ -276,12 +278,13 @@ class RunLoop(Service):
         return plans
 
     def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan:
-        """Plan a job's slots. If that fails, quarantine the job."""
+        """Plan a job's slots. If that fails, leave the job to other nodes."""
         entry = self.catalog.get(job.id, job.version)
         if entry is None:
             return Plan(None)
         if entry.problem:
-            return quarantine(job, entry.problem)
+            self.quarantine.leave_to_others(job, entry)
+            return Plan(None)
         try:
             options = self._planning
             if self._is_starting:
@@ -293,9 +296,11 @@ class RunLoop(Service):
                 self._plan_singly.discard(job.id)
                 options = replace(options, ranges=False)
             return plan(job, entry.job.definition, entry.schedule, now_us, options)
-        except (ValueError, OverflowError, ArithmeticError) as error:
+        except PLANNING_ERRORS as error:
             log.exception("job %s can't be planned", job.id, extra={"job_id": job.id})
-            return quarantine(job, f"can't be planned: {error}")
+            entry = self.catalog.reject(entry, f"can't be planned: {error}")
+            self.quarantine.leave_to_others(job, entry)
+            return Plan(None)
 
     # 3. Claim --------------------------------------------------------------------------------
 
@@ -327,7 +332,7 @@ class RunLoop(Service):
 
     async def _take_queued(self, node_id: str) -> list[Run]:
         """Claim queued runs: all if a poll was requested, else those whose offer seems lost."""
-        most, room = min(self._queue_space(), self._batch_size), self.inflight.ready.room()
+        most, room = min(self._queue_space(), self._batch_size), self._room()
         if most <= 0 or max(room.free) <= 0:
             return []
         now_us = self.clock.now_us()
@@ -361,7 +366,7 @@ class RunLoop(Service):
             latest_us = max((key.slot_us for key in keys), default=now_us)
             at_us = max(now_us, min(latest_us, now_us + EARLY_OFFER_US))
             try:
-                room = self.inflight.ready.room()
+                room = self._room()
                 runs = await self._store.take_queued(
                     node_id, at_us, len(keys), keys, room=room, labels=self._labels
                 )
@@ -449,6 +454,10 @@ class RunLoop(Service):
                 outcome = Outcome(state="cancelled", reason="job_deleted")
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
+            elif not is_readable(job):
+                self.inflight.drop([run.key], "returning")  # another node may be able to read it
+                self._events.on_unverified()
+                return
             else:
                 if isinstance(job.definition.action, ExternalAction):
                     self.inflight.free_worker(attempt)
@@ -540,6 +549,10 @@ class RunLoop(Service):
         """Return how many more runs may wait on this node."""
         return self._max_queue - self.inflight.unstarted()
 
+    def _room(self) -> Capacity:
+        """Return the capacity for queued runs."""
+        return self.inflight.ready.room().without(self.catalog.unreadable())
+
     def room(self) -> int:
         """Return how many offers of queued runs to take; 0 while this node may not claim."""
         if not self.is_worker or not self._may_claim():
@@ -558,20 +571,8 @@ class RunLoop(Service):
             return self._poll_s
         if next_us > now_us:
             self._expected_us = next_us
-        # Slots that follow one another closely are claimed together, still well ahead.
-        read_us = min(self._read_until_us, now_us + ahead_us)
-        at_us = max(next_us, read_us + ahead_us // PASSES_PER_LOOK_AHEAD) - ahead_us
-        if next_us > read_us and at_us > now_us:
-            return min((at_us - now_us) / US, self._poll_s)
-        if progress:
-            return 0.0
-        if wait_us is not None and wait_us > now_us:
-            return min((wait_us - now_us) / US, self._poll_s)
-        # Blocked by active runs, whose end wakes this loop, or by a process that has locked the
-        # jobs. New slots must not wait for that.
-        seconds = max(ahead_us / US / 2, BLOCKED_S)
-        if next_us > now_us:  # a queued run can't be claimed before it is due
-            seconds = min(seconds, (next_us - now_us) / US)
+        times = {"ahead_us": ahead_us, "read_us": self._read_until_us}
+        seconds = pause_s(now_us, next_us, **times, wait_us=wait_us, progress=progress)
         return min(seconds, self._poll_s)
 
     # Shutdown -----------------------------------------------------------------------------------

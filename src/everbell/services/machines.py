@@ -24,6 +24,7 @@ from everbell.domain.job import CommandAction, Definition, Job
 from everbell.domain.job_rules import schedule_problem
 from everbell.domain.machines import host_in, is_isolated, label_wanted, matches
 from everbell.domain.records import LIVING, Node
+from everbell.domain.stored import is_readable
 from everbell.ports.lookup import all_jobs
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Store
@@ -57,6 +58,9 @@ async def update_copies(services: Services) -> list[tuple[Job, str, UserError]]:
     The copy for a machine that was removed, or has lost its label, is disabled; its runs are kept.
     """
     bound = [job async for job in all_jobs(services.store, JobFilter(bound=True))]
+    # Leave a job and its copies to other nodes if this one can't read one of them.
+    unreadable = {job.copy_of or job.id for job in bound if not is_readable(job)}
+    bound = [job for job in bound if (job.copy_of or job.id) not in unreadable]
     templates = {job.id: job for job in bound if job.definition.on_each}
     left = {(job.copy_of, job.definition.run_on): job for job in bound if job.copy_of}
     refused: list[tuple[Job, str, UserError]] = []

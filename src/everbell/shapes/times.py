@@ -38,7 +38,12 @@ def _minute_text(minute: int) -> str:
 
 def iso_in(at_us: int, zone: str) -> str:
     """Return the instant as local time with its offset."""
-    return (_EPOCH + timedelta(microseconds=at_us)).astimezone(ZoneInfo(zone)).isoformat()
+    return (_EPOCH + timedelta(microseconds=at_us)).astimezone(zone_or_utc(zone)).isoformat()
+
+
+def zone_or_utc(name: str | None) -> ZoneInfo:
+    """Return the time zone for showing a job's times; UTC if this machine doesn't have it."""
+    return zone_of(name) or ZoneInfo("UTC")
 
 
 def zone_of(name: str | None) -> ZoneInfo | None:

@@ -119,6 +119,15 @@ class QueueContract:
         [taken] = await store.take_queued("n1", NOW, 1, room=room)
         assert taken.project_id == 2
 
+    async def test_runs_of_jobs_that_the_node_leaves_out_are_not_taken(self, store: Store) -> None:
+        a, b = await add_jobs(store, new_job("a", overlap="allow"), new_job("b"))
+        first = await store.enqueue(new_run(a, due=NOW - 1), NOW)
+        await store.enqueue(new_run(b), NOW)
+        room = Capacity(workers=9, connections=9).without([a.id])
+        assert await store.take_queued("n1", NOW, 1, [first.key], room=room) == []
+        [taken] = await store.take_queued("n1", NOW, 9, room=room)
+        assert taken.key.job_id == b.id
+
     async def test_only_runs_are_taken_for_which_the_node_has_room(self, store: Store) -> None:
         call, command = HttpAction(url="http://x/"), CommandAction(argv=("true",))
         a, b, c = await add_jobs(

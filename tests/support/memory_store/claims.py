@@ -119,7 +119,7 @@ class MemoryClaims(MemoryDefinitions):
         self, node: str, now_us: int, waiting: Iterable[tuple[Run, Job]], left: Capacity
     ) -> Iterator[Run]:
         """Claim the runs of a project that may start, one at a time."""
-        data, full = self._data, set[int]()
+        data, full = self._data, set(left.without_jobs)
         for run, job in waiting:
             if job.id in full:
                 continue

@@ -89,7 +89,10 @@ def test_what_keeps_a_job_from_running():
     parked = replace(job, parked="3 failures")
     until = f"the job is parked until `everbell job resolve {job.name}`: "
     assert blocked_text(parked, []) == until + "3 failures"
-    assert blocked_text(replace(job, quarantined="bug"), [], planned=False) == until + "bug"
+    assert (
+        blocked_text(replace(job, quarantined="bug"), [], planned=False)
+        == "the job waits for a node that can read it: bug"
+    )
     assert blocked_text(parked, [], planned=False) == ""
     assert blocked_text(replace(job, enabled=False), []) == (
         f"the job is disabled until `everbell job enable {job.name}`"

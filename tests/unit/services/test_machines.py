@@ -7,6 +7,7 @@ from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import Definition, HttpAction
 from everbell.domain.machines import label_wanted, labels_of, matches
 from everbell.domain.records import Hold
+from everbell.domain.stored import decode
 from everbell.ports.store import JobFilter, Page
 from everbell.services import jobs, runs
 from everbell.services.context import LOCAL
@@ -175,3 +176,17 @@ async def test_verify_explains_the_slots_of_a_job_without_a_machine(services):
     assert verified.unexplained == 0
     [found] = verified.findings
     assert found.finding.why == "no running node has the label `role=mail`"
+
+
+async def test_a_node_that_cannot_read_a_job_leaves_its_copies_alone(services, monkeypatch):
+    await made(services)
+    await update_copies(services)
+    before = await listed(services)
+    for unreadable in ("a", "a@db1"):
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                "everbell.stores.rows.decode",
+                lambda text, name, it=unreadable: decode("{}" if name == it else text, name),
+            )
+            assert await update_copies(services) == []
+        assert await listed(services) == before

@@ -127,11 +127,16 @@ class Zone:
 
 
 @lru_cache(maxsize=1024)
+def _read(name: str) -> Zone:
+    """Return a zone. A missing one isn't cached, because it may be installed later."""
+    return Zone(name, ZoneInfo(name))
+
+
 def _load(name: str) -> Zone | None:
     if len(name) > 64 or name in _NOT_PORTABLE or not _NAME.fullmatch(name):
         return None
     try:
-        return Zone(name, ZoneInfo(name))
+        return _read(name)
     except (KeyError, ValueError, OSError):
         return None
 
@@ -160,6 +165,7 @@ def get_zone(name: str, text: str, position: int) -> Zone:
     )
 
 
+@lru_cache(maxsize=64)
 def _zone_hint(name: str) -> str:
     offset = re.fullmatch(r"(?:UTC|GMT)([+-])0?([0-9]{1,2})(?::?00)?", name)
     if offset and int(offset[2]) <= 12:

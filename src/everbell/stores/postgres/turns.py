@@ -82,7 +82,7 @@ class QueueClaimer:
         self._capacity = Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
         self._labels = None if labels is None else list(labels)
         self._lanes: dict[RunKey, Lane] = {}
-        self._full: set[int] = set()
+        self._full = set(self._capacity.without_jobs)
 
     async def take(self, node: str, limit: int) -> list[Run]:
         """Claim up to ``limit`` runs."""

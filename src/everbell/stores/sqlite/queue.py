@@ -77,7 +77,7 @@ class RunSelector:
         self._room = Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
         self._parts = parts
         self._labels = labels
-        self._left: dict[int, int] = {}
+        self._left = dict.fromkeys(self._room.without_jobs, 0)
         self._limits = limits.SharedLimits(sql)
         self._skips: Counter[int] = Counter()
 

@@ -1,0 +1,177 @@
+"""Quarantines jobs that no node can read, and ends a quarantine when this node can read the job."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from everbell.domain.alerts import AlertEvent, reports
+from everbell.domain.decision import DueJob
+from everbell.domain.errors import NotFoundError, ScheduleError, StoreConflict
+from everbell.domain.formats import older_nodes
+from everbell.domain.job import Job, compile_schedule
+from everbell.domain.machines import matches
+from everbell.domain.planner import PLANNING_ERRORS, PlannerOptions, plan, quarantine
+from everbell.domain.records import LIVING, Node
+from everbell.domain.run import RunKey
+from everbell.domain.stored import is_readable
+from everbell.engine.catalog import Catalog, Entry
+from everbell.engine.dependencies import RunEvents
+from everbell.engine.service import Service
+from everbell.ports.alerts import enqueue, messages, read_alerts
+from everbell.ports.clock import Clock
+from everbell.ports.lookup import all_jobs
+from everbell.ports.store import JobFilter, Store
+
+log = logging.getLogger(__name__)
+
+RETRY_S = 10.0
+"""How often this node tries again to read jobs: a time zone may have been installed since."""
+SEARCHES = 2
+"""Searches for quarantined jobs after each reason for one. The second finds a quarantine that
+another node stored during the first. A search reads all jobs, so there is none without a reason."""
+
+
+class Quarantine(Service):
+    """Handles jobs that a node can't plan: it lacks their time zone, or they have a newer field.
+
+    The node leaves such a job to the others, and notes that in the database. When every live
+    scheduler has noted it, the job is quarantined and reported. A node that can read a quarantined
+    job ends the quarantine, and the misfire policy decides on the slots that passed.
+    ``on_ended`` is called then.
+    """
+
+    name = "quarantine"
+    period_s = 2.0
+
+    def __init__(
+        self,
+        clock: Clock,
+        store: Store,
+        catalog: Catalog,
+        events: RunEvents,
+        *,
+        is_scheduler: bool,
+        on_ended: Callable[[], None],
+    ) -> None:
+        super().__init__(clock)
+        self._store = store
+        self._catalog = catalog
+        self._events = events
+        self._on_ended = on_ended
+        self._is_scheduler = is_scheduler
+        self._due: dict[int, tuple[DueJob, Entry]] = {}
+        self._noted: dict[int, int] = {}
+        self._node_id = ""
+        self._searches_left = SEARCHES
+        self._retry_at_s = -math.inf
+
+    def leave_to_others(self, due: DueJob, entry: Entry) -> None:
+        """Note that this node can't plan a due job."""
+        self._due[due.id] = (due, entry)
+        if self._noted.get(due.id) != due.version:
+            self.wake()
+
+    def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
+        """Keep searching beside older nodes: they quarantine a job without asking the others."""
+        if older_nodes(nodes, self.clock.now_us(), 1):
+            self._searches_left = SEARCHES
+
+    async def step(self) -> float:
+        """Quarantine due jobs that no node can plan; from time to time, try to read jobs again."""
+        if self._node_id != self._events.node_id:  # it has started, or was declared dead
+            self._node_id, self._noted, self._searches_left = self._events.node_id, {}, SEARCHES
+        if self._due:
+            self._searches_left = SEARCHES
+            left, self._due = list(self._due.values()), {}
+            for due, entry in await self._refused_by_all(left):
+                await self._quarantine(due, entry)
+        if self.clock.monotonic() >= self._retry_at_s:
+            self._catalog.forget(list(self._catalog.unusable))
+            if self._is_scheduler and self._searches_left:
+                self._searches_left -= 1
+                await self._end_quarantines()
+            self._retry_at_s = self.clock.monotonic() + RETRY_S
+        return self.period_s if self._noted else self._retry_at_s - self.clock.monotonic()
+
+    async def _refused_by_all(self, left: list[tuple[DueJob, Entry]]) -> list[tuple[DueJob, Entry]]:
+        """Store that this node can't plan these jobs; return those that no live node can plan."""
+        now_us = self.clock.now_us()
+        for due, entry in left:
+            if self._noted.get(due.id) != due.version:
+                text = "this node leaves job %s to other nodes: %s"
+                log.warning(text, entry.job.name, entry.problem, extra={"job_id": due.id})
+                await self._store.remember(_scope(due), self._node_id, b"", now_us)
+                self._noted[due.id] = due.version
+        others = [
+            node
+            for node in await self._store.list_nodes()
+            if node.id != self._node_id and node.state in LIVING and "scheduler" in node.roles
+        ]
+        notes = await self._store.recall([_scope(due) for due, _ in left])
+        refused = {(scope, node_id) for scope, node_id, _ in notes}
+        return [
+            (due, entry)
+            for due, entry in left
+            if all(
+                (_scope(due), node.id) in refused
+                for node in others
+                if "worker" not in node.roles or matches(entry.job.definition.run_on, node.labels)
+            )
+        ]
+
+    async def _quarantine(self, due: DueJob, entry: Entry) -> None:
+        """Quarantine a job, unless it has changed or moved on, and report it as parked."""
+        job, now_us = entry.job, self.clock.now_us()
+        decision = quarantine(due, entry.problem).decision
+        assert decision is not None
+        [answer] = await self._store.decide(self._node_id, [decision], now_us)
+        if answer.outcome != "done":
+            return
+        log.error("quarantined job %s: %s", job.name, entry.problem, extra={"job_id": job.id})
+        run = RunKey(due.next_slot_us, job.id).id
+        event = AlertEvent(
+            on="parked", run=run, job_id=job.id, job=job.name, at_us=now_us, failures=0
+        )
+        for alert in await read_alerts(self._store, (job.project_id,), "parked"):
+            if reports(alert, job):
+                found = await messages(self._store, self.clock, alert, event, "quarantined")
+                await enqueue(self._store, self.clock, found)
+
+    async def _end_quarantines(self) -> None:
+        """Let the quarantined jobs that this node can plan continue from their cursor."""
+        async for job in all_jobs(self._store, JobFilter(parked=True)):
+            if not job.quarantined:
+                continue
+            now_us = self.clock.now_us()
+            if not _can_plan(job, now_us):
+                self._searches_left = SEARCHES
+                continue
+            with contextlib.suppress(StoreConflict, NotFoundError):  # another node was faster
+                await self._store.change_job(replace(job, quarantined=""), job.version, now_us)
+                log.warning("job %s continues: this node can read it", job.name)
+                self._on_ended()
+
+
+def _scope(due: DueJob) -> str:
+    """Return the name under which the store remembers the nodes that can't plan a job."""
+    return f"unreadable {due.id} {due.version}"
+
+
+def _can_plan(job: Job, now_us: int) -> bool:
+    if not is_readable(job):
+        return False
+    cursor_us = job.next_slot_us or now_us
+    due = DueJob(
+        id=job.id, version=job.version, project_id=job.project_id, next_slot_us=cursor_us, active=0
+    )
+    try:
+        schedule = compile_schedule(job.definition, job.uuid, job.created_us)
+        plan(due, job.definition, schedule, now_us, PlannerOptions(look_ahead_us=0, grace_us=0))
+    except (ScheduleError, *PLANNING_ERRORS):
+        return False
+    return True
