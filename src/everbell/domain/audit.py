@@ -31,6 +31,17 @@ class AuditEntry(Record, frozen=True, kw_only=True):
     after: str = ""
 
 
+class AuditFilter(Record, frozen=True, kw_only=True):
+    """The values that entries must have; None = any."""
+
+    who: str | None = None
+    kind: str | None = None
+    target: str | None = None
+
+
+ALL_ENTRIES = AuditFilter()
+
+
 def digest(thing: object) -> str:
     """Return a digest of the fields that users change, without those that the engine writes."""
     if isinstance(thing, Job):

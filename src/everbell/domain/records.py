@@ -27,11 +27,15 @@ class Project(Record, frozen=True):
     updated_us: int
 
 
+CredentialKind = Literal["key", "session", "link"]
+"""An API key; a person who is signed in to the dashboard; a link that signs in once."""
+
+
 class Credential(Record, frozen=True):
     """An API key. The secret is shown once; only its keyed hash is stored.
 
     ``project_id`` None = all projects. ``old_hash`` is valid until ``old_until_us`` after a
-    rotation. ``archived`` = revoked.
+    rotation. ``archived`` = revoked. ``origin``: how a session began, see ``services.sessions``.
     """
 
     id: int
@@ -46,6 +50,8 @@ class Credential(Record, frozen=True):
     archived: bool = False
     old_hash: str = ""
     old_until_us: int = 0
+    kind: CredentialKind = "key"
+    origin: str = ""
 
 
 class Limit(Record, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol, Self
 
-from everbell.domain.audit import AuditEntry
+from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
 
 
 class AuditStore(Protocol):
@@ -26,7 +26,11 @@ class AuditStore(Protocol):
         ...
 
     async def list_audit(
-        self, project_ids: Sequence[int] | None, limit: int, before: int | None = None
+        self,
+        project_ids: Sequence[int] | None,
+        limit: int,
+        before: int | None = None,
+        where: AuditFilter = ALL_ENTRIES,
     ) -> list[AuditEntry]:
         """Return entries, newest first."""
         ...

@@ -21,7 +21,8 @@ from msgspec.structs import asdict
 
 from everbell.domain.decision import Claim, Decision, DueJob, SlotDecision, UndecidedSlots
 from everbell.domain.job import Definition, Job, JobVersion, Record
-from everbell.domain.records import Credential, Hold, Project, ReleaseChoice
+from everbell.domain.marks import RunCount
+from everbell.domain.records import Credential, CredentialKind, Hold, Project, ReleaseChoice
 from everbell.domain.rewind import AheadJob, Rewind
 from everbell.domain.run import Attempt, NewRun, Run, RunKey, State, Trigger
 from everbell.domain.sharing import Capacity
@@ -91,13 +92,20 @@ class Page(Record, frozen=True):
     max_bytes: int | None = None
 
 
+JobOrder = Literal["id", "name", "next", "attention"]
+
+
 class JobFilter(Record, frozen=True):
     """``project_ids`` None = all projects, empty = none. ``search``: part of a name, ignoring case.
 
     ``after``: only jobs with a greater id. ``bound``: only jobs that are bound to machines.
     ``parked``: parked or quarantined. ``failing``: only jobs whose last run failed.
     ``tag``: only jobs that have it. ``without_tag``: only jobs that don't have it.
-    ``notifies``: only jobs that send messages to people.
+    ``notifies``: only jobs that send messages to people; ``without_alerts``: only the others.
+    ``running``: with a run in that state. ``held``: under a hold. ``last_state``: that of the run
+    with the newest slot. ``kind``: of the action. ``limit``: the name of a shared limit.
+    ``order``: ``next`` = by cursor, those without one last; ``attention`` = parked jobs, then those
+    with the most failures in a row, then by name.
     """
 
     project_ids: tuple[int, ...] | None = None
@@ -112,12 +120,23 @@ class JobFilter(Record, frozen=True):
     bound: bool = False
     copy_of: int = 0
     notifies: bool = False
+    without_alerts: bool = False
+    without_copies: bool = False
+    running: bool = False
+    held: bool = False
+    last_state: State | None = None
+    kind: str | None = None
+    run_on: str | None = None
+    owner: str | None = None
+    limit: str | None = None
+    order: JobOrder = "id"
 
 
 class RunFilter(Record, frozen=True):
     """Empty tuples and None don't filter, except ``project_ids``: an empty tuple matches nothing.
 
-    Slots are inclusive bounds.
+    Slots are inclusive bounds. ``late``: see ``domain.marks.is_late``. ``parent``: the id of the
+    run that they follow. ``without_alerts``: no messages to people.
     """
 
     project_ids: tuple[int, ...] | None = None
@@ -127,6 +146,9 @@ class RunFilter(Record, frozen=True):
     from_us: int | None = None
     to_us: int | None = None
     nodes: tuple[str, ...] = ()
+    late: bool = False
+    parent: str | None = None
+    without_alerts: bool = False
 
 
 class DefinitionStore(SecretStore, LimitStore, Protocol):
@@ -192,8 +214,14 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         """Return a credential by id, uuid or api key. Raises NotFoundError."""
         ...
 
-    async def list_credentials(self, page: Page) -> tuple[list[Credential], int]:
-        """Return credentials sorted by id, and their total number."""
+    async def list_credentials(
+        self, page: Page, kind: CredentialKind = "key"
+    ) -> tuple[list[Credential], int]:
+        """Return the credentials of a kind sorted by id, and their total number."""
+        ...
+
+    async def purge_credentials(self, before_us: int) -> int:
+        """Delete sessions and links that expired before a time, and return how many."""
         ...
 
     async def change_credential(self, credential: Credential, was: Credential) -> Credential:
@@ -215,7 +243,7 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         ...
 
     async def list_jobs(self, where: JobFilter, page: Page) -> tuple[list[Job], int]:
-        """Return jobs sorted by id, and the total number of matches."""
+        """Return jobs in the filter's order, and the total number of matches."""
         ...
 
     async def change_job(
@@ -472,6 +500,10 @@ class RunStore(Protocol):
         self, where: RunFilter, limit: int, before: RunKey | None = None
     ) -> list[Run]:
         """Return runs, newest slot first."""
+        ...
+
+    async def count_runs(self, where: RunFilter, step_us: int) -> list[RunCount]:
+        """Count the planned slots that have a row, in steps of time; in no particular order."""
         ...
 
     async def last_runs(self, job_ids: Sequence[int]) -> dict[int, tuple[Run | None, Run | None]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.audit import AuditEntry, digest
+from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter, digest
 from everbell.ports.store import Store
 from everbell.services.context import Actor, Services
 
@@ -39,8 +39,12 @@ def audited_store(
 
 
 async def list_all(
-    services: Services, actor: Actor, limit: int, before: int | None = None
+    services: Services,
+    actor: Actor,
+    limit: int,
+    before: int | None = None,
+    where: AuditFilter = ALL_ENTRIES,
 ) -> list[AuditEntry]:
     """Return the entries that the actor may see, newest first."""
     actor.require("admin")
-    return await services.store.list_audit(actor.project_ids, limit, before)
+    return await services.store.list_audit(actor.project_ids, limit, before, where)

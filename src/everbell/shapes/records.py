@@ -94,7 +94,7 @@ class RotateIn(In, frozen=True, kw_only=True):
     grace: Annotated[float, Meta(description="Seconds", ge=0, le=2_592_000)] = ROTATION_GRACE_S
 
 
-@shows(Credential, "secret_hash", "old_hash", "old_until_us")
+@shows(Credential, "secret_hash", "old_hash", "old_until_us", "kind", "origin")
 class CredentialOut(Out, frozen=True, kw_only=True):
     """A credential. ``api_secret`` is only in the response that creates or rotates it."""
 

@@ -15,10 +15,11 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import Job, JobVersion
+from everbell.domain.marks import LATE_US, RunCount
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
 from everbell.domain.stored import decode
-from everbell.ports.store import Finish, JobFilter, OutputChunk
+from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
 
 MAX_ID = 2**63 - 1
 _FORMAT_LABEL = re.compile(r"everbell\.format=([0-9]{1,9})")
@@ -31,7 +32,7 @@ FINAL_STATES = repr(tuple(sorted(FINAL)))
 PROJECT = "id, uuid, name, description, created_us, updated_us"
 CREDENTIAL = (
     "id, uuid, name, api_key, secret_hash, scopes, project_id, created_us, expires_us,"
-    " archived, old_hash, old_until_us"
+    " archived, old_hash, old_until_us, kind, origin"
 )
 JOB = (
     "id, uuid, project_id, name, version, enabled, parked, quarantined, failures, next_slot_us,"
@@ -60,10 +61,11 @@ IN_SCOPE = (
     " OR (scope = 'job' AND target_id IN (jobs.id, jobs.copy_of)))"
 )
 """Whether a hold, or its release, applies to the job."""
-NOTIFIES = (
-    "jobs.id IN (SELECT job_id FROM definitions"
+_ALERTS = (
+    "(SELECT job_id FROM definitions"
     """ WHERE substr(definition, instr(definition, '"action":') + 10, 15) = '"kind":"notify"')"""
 )
+NOTIFIES = f"jobs.id IN {_ALERTS}"
 """Whether a job sends messages to people. Both databases have an index with this condition."""
 NO_HOLD = "held = 0 AND NOT EXISTS (SELECT 1 FROM holds WHERE scope = 'all')"
 """Whether a job isn't held: ``held`` counts the holds of the job and of its project."""
@@ -84,6 +86,26 @@ SKIP_HELD = (
 They are queued, so the planner doesn't see them. A hold that overlapped the released one counts
 too: the last release decides. The ``+`` keeps SQLite from searching the whole ledger by its key.
 """
+_IS_LATE = (
+    "(cause = 'schedule' AND coalesce(started_us, 0)"
+    f" - CASE WHEN attempt > 1 AND due_us <> 0 THEN due_us ELSE slot_us END > {LATE_US})"
+)
+COUNTS = (
+    f"SELECT slot_us / {{step}}, project_id, state, cause, {_IS_LATE}, sum(slots), min(slot_us),"
+    " max(coalesce(until_us, slot_us)), max(error), max(reason) FROM {runs}"
+    " WHERE trigger_id = '' AND {where} GROUP BY 1, 2, 3, 4, 5"
+)
+LAST_STATE = (
+    "(SELECT state FROM {runs} r WHERE r.job_id = jobs.id"
+    " ORDER BY r.slot_us DESC, r.trigger_id DESC LIMIT 1)"
+)
+JOB_ORDER: dict[JobOrder, str] = {
+    "id": "id",
+    "name": "folded_name{binary}, id",
+    "next": "next_slot_us NULLS LAST, id",
+    "attention": "(parked = '' AND quarantined = ''), failures DESC, folded_name{binary}, id",
+}
+"""``binary``: the collation that sorts by code point."""
 
 
 def named(columns: str, row: Sequence[Any]) -> dict[str, Any]:
@@ -103,7 +125,22 @@ def json_list(values: Iterable[Any]) -> str:
 
 def indexed_terms(where: JobFilter) -> list[str]:
     """Return the conditions that have a partial index, which a parameter would make unusable."""
-    terms = {"failures > 0": where.failing, NOTIFIES: where.notifies, "run_on <> ''": where.bound}
+    running = f"SELECT job_id FROM runs WHERE state IN {ACTIVE_STATES} AND state || '' = 'running'"
+    terms = {
+        "failures > 0": where.failing,
+        NOTIFIES: where.notifies,
+        f"NOT {NOTIFIES}": where.without_alerts,
+        "run_on <> ''": where.bound,
+        "copy_of = 0": where.without_copies,
+        f"jobs.id IN ({running})": where.running,
+        f"NOT ({MAY_START})": where.held,
+    }
+    return [term for term, is_wanted in terms.items() if is_wanted]
+
+
+def run_terms(where: RunFilter) -> list[str]:
+    """Return the conditions of a filter that have no parameter."""
+    terms = {_IS_LATE: where.late, f"job_id NOT IN {_ALERTS}": where.without_alerts}
     return [term for term, is_wanted in terms.items() if is_wanted]
 
 
@@ -215,6 +252,12 @@ def run_values(it: Run) -> tuple[Any, ...]:
         it.crashes,
         it.parent,
     )
+
+
+def run_count(row: Any) -> RunCount:
+    """Build a count from the columns of COUNTS."""
+    values = dict(zip(RunCount.__struct_fields__, row, strict=True))
+    return RunCount(**values | {"is_late": bool(values["is_late"]), "slots": int(values["slots"])})
 
 
 def attempt(row: Any) -> Attempt:

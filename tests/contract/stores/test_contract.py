@@ -35,6 +35,10 @@ class TestHistory(contracts.HistoryContract):
     """See the contract."""
 
 
+class TestFilters(contracts.FiltersContract):
+    """See the contract."""
+
+
 class TestCluster(contracts.ClusterContract):
     """See the contract."""
 

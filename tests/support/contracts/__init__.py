@@ -10,6 +10,7 @@ from support.contracts.changes import ChangesContract
 from support.contracts.claims import ClaimsContract
 from support.contracts.cluster import ClusterContract
 from support.contracts.definitions import DefinitionsContract
+from support.contracts.filters import FiltersContract
 from support.contracts.history import HistoryContract
 from support.contracts.jobs import JobsContract
 from support.contracts.ledger import LedgerContract
@@ -27,6 +28,7 @@ __all__ = [
     "ClaimsContract",
     "ClusterContract",
     "DefinitionsContract",
+    "FiltersContract",
     "HistoryContract",
     "JobsContract",
     "LedgerContract",

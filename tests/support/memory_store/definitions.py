@@ -131,10 +131,18 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             raise no_such("credential", key)
         return found or named[0]
 
-    async def list_credentials(self, page: Page) -> tuple[list[Credential], int]:
+    async def list_credentials(self, page: Page, kind="key") -> tuple[list[Credential], int]:
         """See DefinitionStore."""
-        found = list(self._data.credentials.values())
+        found = [it for it in self._data.credentials.values() if it.kind == kind]
         return found[page.offset :][: page.limit], len(found)
+
+    async def purge_credentials(self, before_us: int) -> int:
+        """See DefinitionStore."""
+        found = self._data.credentials
+        old = [it.id for it in found.values() if it.kind != "key" and it.expires_us < before_us]
+        for key in old:
+            del found[key]
+        return len(old)
 
     @noted
     async def change_credential(self, credential: Credential, was: Credential) -> Credential:
@@ -228,9 +236,20 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
     async def list_jobs(self, where: JobFilter, page: Page) -> tuple[list[Job], int]:
         """See DefinitionStore."""
         found = [job for job in self._data.jobs.values() if _matches(job, where)]
+        holds = await self.list_holds()
+        found = [job for job in found if self._is_in_state(job, where, holds)]
+        found.sort(key=_ORDER[where.order])
         part = found[page.offset :][: page.limit]
         kept = fitting(part, lambda job: len(encode(job.definition).encode()), page.max_bytes)
         return kept, len(found)
+
+    def _is_in_state(self, job: Job, where: JobFilter, holds: list[Hold]) -> bool:
+        runs = self._data.runs.get(job.id, {})
+        return (
+            (not where.running or any(run.state == "running" for run in runs.values()))
+            and (not where.held or any(hold.covers(job) for hold in holds))
+            and (not where.last_state or (bool(runs) and runs[max(runs)].state == where.last_state))
+        )
 
     @noted
     async def change_job(
@@ -368,6 +387,18 @@ def _drop_holds(data: Data, scope: str, target_id: int) -> None:
             del data.holds[hold.id]
 
 
+_ORDER = {
+    "id": lambda job: job.id,
+    "name": lambda job: job.name.casefold(),
+    "next": lambda job: (job.next_slot_us is None, job.next_slot_us or 0),
+    "attention": lambda job: (
+        not (job.parked or job.quarantined),
+        -job.failures,
+        job.name.casefold(),
+    ),
+}
+
+
 def _matches(job: Job, where: JobFilter) -> bool:
     return (
         (where.project_ids is None or job.project_id in where.project_ids)
@@ -381,5 +412,11 @@ def _matches(job: Job, where: JobFilter) -> bool:
         and (where.without_tag is None or where.without_tag not in job.definition.tags)
         and (not where.bound or bool(job.definition.run_on))
         and (not where.copy_of or job.copy_of == where.copy_of)
+        and not (where.without_copies and job.copy_of)
+        and not (where.without_alerts and isinstance(job.definition.action, NotifyAction))
+        and where.kind in {None, job.definition.action.__struct_config__.tag}
+        and where.run_on in {None, job.definition.run_on}
+        and where.owner in {None, job.definition.owner}
+        and where.limit in {None, *job.definition.limits}
         and (not where.notifies or isinstance(job.definition.action, NotifyAction))
     )

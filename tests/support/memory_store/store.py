@@ -5,9 +5,11 @@ from __future__ import annotations
 import copy
 from collections.abc import Sequence
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from everbell.domain.audit import AuditEntry
+from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
+from everbell.domain.job import NotifyAction
+from everbell.domain.marks import RunCount, is_late
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.domain.stall import unstarted_since_us
 from everbell.ports.store import OutputChunk, RunFilter
@@ -65,8 +67,32 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
             run
             for run in self._data.all_runs()
             if _matches(run, where) and (before is None or run.key < before)
+            if not (where.without_alerts and self._is_message(run))
         ]
         return sorted(found, key=lambda run: run.key, reverse=True)[:limit]
+
+    def _is_message(self, run: Run) -> bool:
+        return isinstance(self._data.jobs[run.key.job_id].definition.action, NotifyAction)
+
+    async def count_runs(self, where: RunFilter, step_us: int) -> list[RunCount]:
+        """See RunStore."""
+        groups = {}
+        for run in await self.list_runs(where, 1 << 60):
+            if not run.key.trigger_id:
+                step = run.key.slot_us // step_us
+                key = (step, run.project_id, run.state, run.trigger, is_late(run))
+                groups.setdefault(key, []).append(run)
+        return [
+            RunCount(
+                **dict(zip(RunCount.__struct_fields__, key, strict=False)),
+                slots=sum(run.count for run in runs),
+                first_us=min(run.key.slot_us for run in runs),
+                last_us=max(run.until_us or run.key.slot_us for run in runs),
+                error=max(run.error for run in runs),
+                reason=max(run.reason for run in runs),
+            )
+            for key, runs in groups.items()
+        ]
 
     async def unstarted(
         self,
@@ -124,7 +150,11 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
         return same
 
     async def list_audit(
-        self, project_ids: Sequence[int] | None, limit: int, before: int | None = None
+        self,
+        project_ids: Sequence[int] | None,
+        limit: int,
+        before: int | None = None,
+        where: AuditFilter = ALL_ENTRIES,
     ) -> list[AuditEntry]:
         """See AuditStore."""
         found = [
@@ -132,6 +162,7 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
             for it in reversed(self._data.audit)
             if (project_ids is None or it.project_id in project_ids)
             and (before is None or it.id < before)
+            and all(value in {None, getattr(it, name)} for name, value in asdict(where).items())
         ]
         return found[:limit]
 
@@ -155,4 +186,6 @@ def _matches(run: Run, where: RunFilter) -> bool:
         and (where.from_us is None or run.key.slot_us >= where.from_us)
         and (where.to_us is None or run.key.slot_us <= where.to_us)
         and (not where.nodes or run.node in where.nodes)
+        and (not where.late or is_late(run))
+        and where.parent in {None, run.parent}
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar
 
-from everbell.domain.audit import AuditEntry, targets_of
+from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter, targets_of
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import Operation, Sql
@@ -30,16 +30,25 @@ def with_entry(entry: AuditEntry | None, operation: Operation[T]) -> Operation[T
 
 
 async def list_audit(
-    sql: Sql, project_ids: Sequence[int] | None, limit: int, before: int | None = None
+    sql: Sql,
+    project_ids: Sequence[int] | None,
+    limit: int,
+    before: int | None = None,
+    where: AuditFilter = ALL_ENTRIES,
 ) -> list[AuditEntry]:
     """See AuditStore.list_audit."""
     found = await sql.rows(
         f"SELECT id, {rows.AUDIT} FROM audit"
         " WHERE ($1::bigint[] IS NULL OR project_id = ANY ($1::bigint[]))"
+        " AND who = coalesce($4, who) AND kind = coalesce($5, kind)"
+        " AND target = coalesce($6, target)"
         " AND ($2::bigint IS NULL OR id < $2) ORDER BY id DESC LIMIT $3",
         project_ids,
         before,
         limit,
+        where.who,
+        where.kind,
+        where.target,
     )
     return [rows.audit_entry(row) for row in found]
 

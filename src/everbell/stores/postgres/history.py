@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from everbell.domain.marks import RunCount
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores import rows, unstarted
@@ -45,15 +46,13 @@ async def attempts(sql: Sql, key: RunKey) -> list[Attempt]:
     return [rows.attempt(row) for row in found]
 
 
-async def list_runs(
-    sql: Sql, where: RunFilter, limit: int, before: RunKey | None = None
-) -> list[Run]:
-    """See RunStore.list_runs."""
-    terms: list[str] = ["true"]
-    values: list[Any] = [limit]
+def _condition(where: RunFilter, before: RunKey | None = None) -> tuple[str, list[Any]]:
+    """Return a filter as SQL, with its parameters from ``$2`` on."""
+    terms: list[str] = ["true", *rows.run_terms(where)]
+    values: list[Any] = []
 
     def add(term: str, *given: Any) -> None:
-        first = len(values) + 1
+        first = len(values) + 2
         terms.append(term.format(*(f"${first + number}" for number in range(len(given)))))
         values.extend(given)
 
@@ -67,6 +66,7 @@ async def list_runs(
         ("job_id = {}", where.job_id),
         ("slot_us >= {}", where.from_us),
         ("slot_us <= {}", where.to_us),
+        ("parent = {}", where.parent),
         ("node = ANY ({}::text[])", where.nodes or None),
     ):
         if value is not None:
@@ -74,10 +74,26 @@ async def list_runs(
     if before is not None:
         add(f"({rows.KEY}) < ({{}}, {{}}, {{}})", *_key_columns(before))
         add("slot_us <= {}", before.slot_us)  # selects the partitions, which the row above can't
+    return " AND ".join(terms), values
+
+
+async def count_runs(sql: Sql, where: RunFilter, step_us: int) -> list[RunCount]:
+    """See RunStore.count_runs."""
+    condition, values = _condition(where)
+    query = rows.COUNTS.format(step="$1::bigint", runs="ledger", where=condition)
+    return [rows.run_count(row) for row in await sql.rows(query, step_us, *values)]
+
+
+async def list_runs(
+    sql: Sql, where: RunFilter, limit: int, before: RunKey | None = None
+) -> list[Run]:
+    """See RunStore.list_runs."""
+    condition, values = _condition(where, before)
     unfinished = where.states and not FINAL.intersection(where.states)
     found = await sql.rows(
-        f"SELECT {rows.RUN} FROM {'runs' if unfinished else 'ledger'} WHERE {' AND '.join(terms)}"
+        f"SELECT {rows.RUN} FROM {'runs' if unfinished else 'ledger'} WHERE {condition}"
         " ORDER BY slot_us DESC, job_id DESC, trigger_id DESC LIMIT $1",
+        limit,
         *values,
     )
     return [rows.run(row) for row in found]

@@ -159,6 +159,11 @@ _TAGGED = (
     "CASE WHEN strpos(definition, to_json({0}::text)::text) > 0"
     " THEN replace(definition, '\\u0000', '\\u0020')::jsonb -> 'tags' ? {0} ELSE false END"
 )
+# As above, only definitions that contain the text somewhere are parsed.
+_WITH_FIELD = (
+    "CASE WHEN strpos(definition, to_json({0}::text)::text) > 0"
+    " THEN replace(definition, '\\u0000', '\\u0020')::jsonb %s = {0} ELSE false END"
+)
 
 
 async def list_jobs(sql: Sql, where: JobFilter, page: Page) -> tuple[list[Job], int]:
@@ -175,12 +180,18 @@ async def list_jobs(sql: Sql, where: JobFilter, page: Page) -> tuple[list[Job], 
         (_TAGGED, where.tag),
         (f"NOT ({_TAGGED})", where.without_tag),
         ("copy_of = {} AND copy_of <> 0", where.copy_of or None),
+        ("run_on = {}", where.run_on),
+        ("id IN (SELECT l.job_id FROM job_limits l WHERE l.name = {})", where.limit),
+        (rows.LAST_STATE.format(runs="ledger") + " = {}", where.last_state),
+        (_WITH_FIELD % "-> 'action' ->> 'kind'", where.kind),
+        (_WITH_FIELD % "->> 'owner'", where.owner),
     ):
         if value is not None:
             values.append(value)
             terms.append(term.format(f"${len(values)}"))
     condition = " AND ".join(terms + rows.indexed_terms(where))
-    part = f"WHERE {condition} ORDER BY id LIMIT ${len(values) + 1} OFFSET ${len(values) + 2}"
+    order = rows.JOB_ORDER[where.order].format(binary=' COLLATE "C"')
+    part = f"WHERE {condition} ORDER BY {order} LIMIT ${len(values) + 1} OFFSET ${len(values) + 2}"
     limit = page.limit
     if page.max_bytes is not None:
         sizes = await sql.rows(

@@ -123,7 +123,7 @@ async def add_credential(sql: Sql, credential: Credential) -> Credential:
     try:
         [row] = await sql.returning(
             f"INSERT INTO credentials ({rows.CREDENTIAL}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8,"
-            f" $9, $10, $11, $12) RETURNING {rows.CREDENTIAL}",
+            f" $9, $10, $11, $12, $13, $14) RETURNING {rows.CREDENTIAL}",
             new_id,
             credential.uuid,
             credential.name,
@@ -136,6 +136,8 @@ async def add_credential(sql: Sql, credential: Credential) -> Credential:
             credential.archived,
             credential.old_hash,
             credential.old_until_us,
+            credential.kind,
+            credential.origin,
         )
     except asyncpg.UniqueViolationError as error:
         raise credential_taken() from error
@@ -163,15 +165,22 @@ async def get_credential(sql: Sql, key: int | str) -> Credential:
     return rows.credential(row)
 
 
-async def list_credentials(sql: Sql, page: Page) -> tuple[list[Credential], int]:
+async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[list[Credential], int]:
     """See DefinitionStore.list_credentials."""
     found = await sql.rows(
-        f"SELECT {rows.CREDENTIAL} FROM credentials ORDER BY id LIMIT $1 OFFSET $2",
+        f"SELECT {rows.CREDENTIAL} FROM credentials WHERE kind = $3 ORDER BY id LIMIT $1 OFFSET $2",
         page.limit,
         page.offset,
+        kind,
     )
-    total = await sql.value("SELECT count(*) FROM credentials")
+    total = await sql.value("SELECT count(*) FROM credentials WHERE kind = $1", kind)
     return [rows.credential(row) for row in found], total
+
+
+async def purge_credentials(sql: Sql, before_us: int) -> int:
+    """See DefinitionStore.purge_credentials."""
+    query = "DELETE FROM credentials WHERE kind <> 'key' AND expires_us < $1"
+    return await sql.change(query, before_us)
 
 
 async def change_credential(sql: Sql, credential: Credential, was: Credential) -> Credential:

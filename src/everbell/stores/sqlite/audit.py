@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import apsw
 
-from everbell.domain.audit import AuditEntry, targets_of
+from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter, targets_of
 from everbell.stores import rows
 
 T = TypeVar("T")
@@ -40,16 +40,26 @@ def _append(sql: apsw.Cursor, it: AuditEntry) -> None:
 
 
 def list_audit(
-    sql: apsw.Cursor, project_ids: Sequence[int] | None, limit: int, before: int | None = None
+    sql: apsw.Cursor,
+    project_ids: Sequence[int] | None,
+    limit: int,
+    before: int | None = None,
+    where: AuditFilter = ALL_ENTRIES,
 ) -> list[AuditEntry]:
     """See AuditStore.list_audit."""
     terms, values = ["1"], list[Any]()
     if project_ids is not None:
         terms.append(f"project_id IN ({rows.question_marks(len(project_ids))})")
         values.extend(project_ids)
-    if before is not None:
-        terms.append("id < ?")
-        values.append(before)
+    for term, value in (
+        ("id < ?", before),
+        ("who = ?", where.who),
+        ("kind = ?", where.kind),
+        ("target = ?", where.target),
+    ):
+        if value is not None:
+            terms.append(term)
+            values.append(value)
     found = sql.execute(
         f"SELECT id, {rows.AUDIT} FROM audit WHERE {' AND '.join(terms)} ORDER BY id DESC LIMIT ?",
         (*values, limit),

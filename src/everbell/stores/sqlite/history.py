@@ -7,6 +7,7 @@ from typing import Any
 
 import apsw
 
+from everbell.domain.marks import RunCount
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores import rows, unstarted
@@ -28,11 +29,9 @@ def attempts(sql: apsw.Cursor, key: RunKey) -> list[Attempt]:
     return [rows.attempt(row) for row in found]
 
 
-def list_runs(
-    sql: apsw.Cursor, where: RunFilter, limit: int, before: RunKey | None = None
-) -> list[Run]:
-    """See RunStore.list_runs."""
-    terms: list[str] = ["1"]
+def _condition(where: RunFilter, before: RunKey | None = None) -> tuple[str, list[Any]]:
+    """Return a filter as SQL, with its parameters."""
+    terms: list[str] = ["1", *rows.run_terms(where)]
     values: list[Any] = []
     words = (("state", where.states), ("cause", where.triggers), ("node", where.nodes))
     for column, wanted in words:
@@ -46,6 +45,7 @@ def list_runs(
         ("job_id = ?", where.job_id),
         ("slot_us >= ?", where.from_us),
         ("slot_us <= ?", where.to_us),
+        ("parent = ?", where.parent),
     ):
         if value is not None:
             terms.append(term)
@@ -53,7 +53,21 @@ def list_runs(
     if before is not None:
         terms.append("(slot_us, job_id, trigger_id) < (?, ?, ?)")
         values.extend((before.slot_us, before.job_id, before.trigger_id))
-    condition = " AND ".join(terms)
+    return " AND ".join(terms), values
+
+
+def count_runs(sql: apsw.Cursor, where: RunFilter, step_us: int) -> list[RunCount]:
+    """See RunStore.count_runs."""
+    condition, values = _condition(where)
+    query = rows.COUNTS.format(step="?", runs="runs", where=condition)
+    return [rows.run_count(row) for row in sql.execute(query, (step_us, *values))]
+
+
+def list_runs(
+    sql: apsw.Cursor, where: RunFilter, limit: int, before: RunKey | None = None
+) -> list[Run]:
+    """See RunStore.list_runs."""
+    condition, values = _condition(where, before)
     query = f"SELECT {rows.RUN} FROM runs WHERE {condition}"
     if where.states and FINAL.isdisjoint(where.states):
         # In the order of the key, SQLite would read all runs to find these few.

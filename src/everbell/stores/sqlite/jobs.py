@@ -116,6 +116,10 @@ _TAGGED = (
     " WHERE CASE WHEN instr(definition, json_quote(tag)) THEN"
     " EXISTS (SELECT 1 FROM json_each(definition, '$.tags') WHERE value = tag) ELSE 0 END"
 )
+_WITH_FIELD = (
+    "id IN (SELECT job_id FROM definitions"
+    " WHERE CASE WHEN json_valid(definition) THEN definition ->> '$.{}' END = ?)"
+)
 
 
 def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job], int]:
@@ -134,21 +138,28 @@ def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job]
         (f"id IN ({_TAGGED})", where.tag),
         (f"id NOT IN ({_TAGGED})", where.without_tag),
         ("copy_of = ? AND copy_of <> 0", where.copy_of or None),
+        ("run_on = ?", where.run_on),
+        ("id IN (SELECT job_id FROM job_limits WHERE name = ?)", where.limit),
+        (rows.LAST_STATE.format(runs="runs") + " = ?", where.last_state),
+        (_WITH_FIELD.format("action.kind"), where.kind),
+        (_WITH_FIELD.format("owner"), where.owner),
     ):
         if value is not None:
             terms.append(term)
             values.append(value)
     condition = " AND ".join(terms + rows.indexed_terms(where))
     size = "(SELECT octet_length(definition) FROM definitions WHERE job_id = id)"
+    order = rows.JOB_ORDER[where.order].format(binary="")
     listed: list[Any] = sql.execute(
-        f"SELECT id, {size} FROM jobs WHERE {condition} ORDER BY id LIMIT ? OFFSET ?",
+        f"SELECT id, {size} FROM jobs WHERE {condition} ORDER BY {order} LIMIT ? OFFSET ?",
         (*values, page.limit, page.offset),
     ).fetchall()
     if page.limit and not listed and not page.offset:
         return [], 0
     found = fitting(listed, lambda row: int(row[1] or 0), page.max_bytes)
     total = sql.execute(f"SELECT count(*) FROM jobs WHERE {condition}", tuple(values)).get
-    return get_jobs(sql, [job_id for job_id, _ in found]), total
+    ids = rows.json_list(job_id for job_id, _ in found)
+    return [rows.job(row) for row in sql.execute(_BY_IDS, (ids,))], total
 
 
 def change_job(

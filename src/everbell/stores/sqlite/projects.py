@@ -135,11 +135,13 @@ def add_credential(sql: apsw.Cursor, credential: Credential) -> Credential:
         credential.archived,
         credential.old_hash,
         credential.old_until_us,
+        credential.kind,
+        credential.origin,
     )
     try:
         row = sql.execute(
             "INSERT INTO credentials (uuid, name, api_key, secret_hash, scopes, project_id,"
-            " created_us, expires_us, archived, old_hash, old_until_us)"
+            " created_us, expires_us, archived, old_hash, old_until_us, kind, origin)"
             f" VALUES ({rows.question_marks(len(values))}) RETURNING {rows.CREDENTIAL}",
             values,
         ).fetchone()
@@ -165,14 +167,22 @@ def get_credential(sql: apsw.Cursor, key: int | str) -> Credential:
     return found
 
 
-def list_credentials(sql: apsw.Cursor, page: Page) -> tuple[list[Credential], int]:
+def list_credentials(
+    sql: apsw.Cursor, page: Page, kind: str = "key"
+) -> tuple[list[Credential], int]:
     """See DefinitionStore.list_credentials."""
     found = sql.execute(
-        f"SELECT {rows.CREDENTIAL} FROM credentials ORDER BY id LIMIT ? OFFSET ?",
-        (page.limit, page.offset),
+        f"SELECT {rows.CREDENTIAL} FROM credentials WHERE kind = ? ORDER BY id LIMIT ? OFFSET ?",
+        (kind, page.limit, page.offset),
     ).fetchall()
-    total = sql.execute("SELECT count(*) FROM credentials").get
+    total = sql.execute("SELECT count(*) FROM credentials WHERE kind = ?", (kind,)).get
     return [rows.credential(row) for row in found], total
+
+
+def purge_credentials(sql: apsw.Cursor, before_us: int) -> int:
+    """See DefinitionStore.purge_credentials."""
+    sql.execute("DELETE FROM credentials WHERE kind <> 'key' AND expires_us < ?", (before_us,))
+    return sql.connection.changes()
 
 
 def change_credential(sql: apsw.Cursor, credential: Credential, was: Credential) -> Credential:

@@ -1,0 +1,85 @@
+"""What happened to a slot, in the one word that sums, filters and charts use. Pure."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from everbell.domain.job import US, Record
+from everbell.domain.run import Run, State, Trigger
+
+Mark = Literal[
+    "ran",
+    "late",
+    "caught_up",
+    "failed",
+    "missed",
+    "skipped",
+    "running",
+    "waiting",
+    "planned",
+    "held",
+    "unaccounted",
+]
+"""The last three are slots without a row: in the future, undecided, and findings of ``verify``."""
+
+LATE_US = US
+"""A run that starts more than this after its time is late."""
+
+STATES: dict[Mark, tuple[State, ...]] = {
+    "ran": ("succeeded",),
+    "failed": ("failed", "timed_out", "lost"),
+    "missed": ("missed",),
+    "skipped": ("skipped", "cancelled"),
+    "running": ("claimed", "running"),
+    "waiting": ("queued",),
+}
+_OF_STATE = {state: mark for mark, states in STATES.items() for state in states}
+
+
+class RunCount(Record, frozen=True, gc=False):
+    """The planned slots of a project that are alike and begin in one step of time.
+
+    ``step`` counts from the epoch. The slots are between ``first_us`` and ``last_us``; a row for a
+    range of slots counts in the step of its first one. ``error`` and ``reason`` are examples.
+    """
+
+    step: int
+    project_id: int
+    state: State
+    trigger: Trigger
+    is_late: bool
+    slots: int
+    first_us: int
+    last_us: int
+    error: str = ""
+    reason: str = ""
+
+    @property
+    def mark(self) -> Mark:
+        """The mark of these slots."""
+        return _mark(self.state, self.trigger, is_late=self.is_late)
+
+
+def lateness_us(run: Run) -> int | None:
+    """Return how long after its time a run started; None = it didn't start.
+
+    The time of a later attempt is the one at which it was due.
+    """
+    planned_us = run.due_us if run.attempt > 1 and run.due_us else run.key.slot_us
+    return None if run.started_us is None else run.started_us - planned_us
+
+
+def is_late(run: Run) -> bool:
+    """Return whether a run started late, although its slot was planned in time."""
+    return run.trigger == "schedule" and (lateness_us(run) or 0) > LATE_US
+
+
+def mark_of(run: Run) -> Mark:
+    """Return the mark of a run."""
+    return _mark(run.state, run.trigger, is_late=is_late(run))
+
+
+def _mark(state: State, trigger: Trigger, *, is_late: bool) -> Mark:
+    if state == "succeeded" and trigger == "catch_up":
+        return "caught_up"
+    return "late" if state == "succeeded" and is_late else _OF_STATE[state]

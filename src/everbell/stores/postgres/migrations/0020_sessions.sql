@@ -1,0 +1,3 @@
+-- Sessions of the dashboard, and links that start one, are credentials too.
+ALTER TABLE credentials ADD COLUMN kind text NOT NULL DEFAULT 'key';
+ALTER TABLE credentials ADD COLUMN origin text NOT NULL DEFAULT '';

@@ -1,0 +1,108 @@
+"""Filters, orders and counts for lists and charts."""
+
+from msgspec.structs import replace
+
+from everbell.domain.audit import AuditEntry, AuditFilter
+from everbell.domain.job import HttpAction, NotifyAction
+from everbell.ports.store import JobFilter, Page, RunFilter
+from support.contracts.making import (
+    NOW,
+    SEC,
+    add_job,
+    claimed,
+    credential,
+    decision,
+    end,
+    hold,
+    mark,
+    new_run,
+    project,
+)
+
+
+async def names(store, **where):
+    found, total = await store.list_jobs(JobFilter(**where), Page())
+    assert total == len(found)
+    return "".join(job.name for job in found)
+
+
+class FiltersContract:
+    """``list_jobs``, ``list_runs``, ``count_runs``, ``list_audit`` and ``list_credentials``."""
+
+    async def test_jobs_are_filtered_by_their_definition(self, store):
+        await add_job(store, "a", owner="shop", limits=("db",), data={"kind": "http"})
+        await add_job(store, "b", action=HttpAction(url="http://b.test"), data={"owner": "shop"})
+        await add_job(store, "c", action=NotifyAction(to=("ops@b.test",)), run_on="host=web1")
+        assert await names(store, kind="http") == "b"
+        assert await names(store, owner="shop") == "a"
+        assert await names(store, limit="db") == "a"
+        assert await names(store, run_on="host=web1") == "c"
+        assert await names(store, without_alerts=True, without_copies=True) == "ab"
+
+    async def test_jobs_are_filtered_and_sorted_by_their_state(self, store):
+        b = await add_job(store, "B")
+        c = await add_job(store, "c", cursor=NOW - SEC)
+        a = await add_job(store, "a", cursor=None)
+        await store.mark_running([(await claimed(store, b), NOW)], NOW)
+        await store.finish([end(await claimed(store, c), state="failed", failures="count")], NOW)
+        await store.add_hold(hold("job", a.id))
+        assert await names(store, running=True) == "B"
+        assert await names(store, last_state="failed") == "c"
+        assert await names(store, held=True) == "a"
+        assert await names(store, order="name") == "aBc"
+        assert await names(store, order="next") == "cBa"
+        assert await names(store, order="attention") == "caB"
+        await store.add_hold(hold())
+        assert await names(store, held=True) == "Bca"
+
+    async def test_planned_slots_are_counted_by_step_and_kind(self, store):
+        job = await add_job(store)
+        for late_us in (1, 2, 2 * SEC):
+            run = await claimed(store, job)
+            await store.finish([end(run, started_us=run.key.slot_us + late_us)], NOW)
+        gap = replace(mark(NOW + 180 * SEC, "missed"), until_us=NOW + 900 * SEC, count=13)
+        job = await store.get_job(job.id)
+        await store.decide("n1", [decision(job, marks=(gap,), next_us=NOW + 960 * SEC)], NOW)
+        await store.enqueue(new_run(job), NOW)
+        found = await store.count_runs(RunFilter(from_us=NOW), 120 * SEC)
+        first = NOW // (120 * SEC)
+        assert sorted((it.step - first, it.mark, it.slots, it.last_us - NOW) for it in found) == [
+            (0, "ran", 2, 60 * SEC),
+            (1, "late", 1, 120 * SEC),
+            (1, "missed", 13, 900 * SEC),
+        ]
+        assert await store.count_runs(RunFilter(job_id=job.id + 1), SEC) == []
+        [late] = await store.list_runs(RunFilter(late=True), 9)
+        assert late.key.slot_us == NOW + 120 * SEC
+
+    async def test_runs_are_filtered_by_parent_and_without_messages(self, store):
+        job = await add_job(store)
+        alert = await add_job(store, "alert", action=NotifyAction(to=("ops@b.test",)))
+        follower = await store.enqueue(replace(new_run(job), parent="7-1"), NOW)
+        await store.enqueue(new_run(alert), NOW)
+        assert await store.list_runs(RunFilter(parent="7-1"), 9) == [follower]
+        assert await store.list_runs(RunFilter(without_alerts=True), 9) == [follower]
+        where = RunFilter(without_alerts=True, states=("queued",))
+        assert await store.list_runs(where, 9) == [follower]
+
+    async def test_the_audit_log_is_filtered(self, store):
+        for who in ("ops", "ci"):
+            entry = AuditEntry(at_us=NOW, who=who, what="project.create", kind="project")
+            await store.audited(entry).add_project(project(who))
+
+        async def found(**where):
+            return [it.who for it in await store.list_audit(None, 9, None, AuditFilter(**where))]
+
+        assert await found(who="ops") == ["ops"]
+        assert await found(kind="project", target="2") == ["ci"]
+        assert await found(kind="job") == []
+
+    async def test_sessions_are_listed_and_purged_apart_from_keys(self, store):
+        key = await store.add_credential(credential("key", expires_us=NOW))
+        await store.add_credential(credential("old", kind="link", expires_us=NOW))
+        session = credential("new", kind="session", origin="{}", expires_us=NOW + SEC)
+        session = await store.add_credential(session)
+        assert await store.purge_credentials(NOW + 1) == 1
+        assert await store.list_credentials(Page()) == ([key], 1)
+        assert await store.list_credentials(Page(), "session") == ([session], 1)
+        assert (session.kind, session.origin) == ("session", "{}")
