@@ -24,7 +24,7 @@ def query(ledger: str, mark: str, project_ids: tuple[int, ...] | None, job_id: i
     now, before, after, limit = (f"{mark}{number}" for number in range(1, 5))
     # Checking every job would cost two searches for each. Only these can have unstarted slots.
     suspects = (
-        f"SELECT id FROM jobs WHERE next_slot_us <= {before}"
+        f"SELECT id AS job FROM jobs WHERE next_slot_us <= {before}"
         " UNION SELECT job_id FROM runs WHERE state = 'queued'"
         f" UNION SELECT job_id FROM runs WHERE state IN {rows.ACTIVE_STATES}"
         " UNION SELECT job_id FROM (SELECT job_id, state, reason, started_us, attempt"
@@ -32,7 +32,7 @@ def query(ledger: str, mark: str, project_ids: tuple[int, ...] | None, job_id: i
         f" WHERE state IN ('missed', 'skipped', 'cancelled') AND {_UNSTARTED} AND NOT {_INTENDED}"
     )
     if job_id is not None:
-        suspects = f"{job_id:d}"
+        suspects = f"SELECT CAST({job_id:d} AS bigint) AS job"
     of_projects = ""
     if project_ids is not None:
         of_projects = f" AND project_id IN ({', '.join(f'{it:d}' for it in (0, *project_ids))})"
@@ -47,21 +47,26 @@ def query(ledger: str, mark: str, project_ids: tuple[int, ...] | None, job_id: i
         f" WHEN state = 'cancelled' THEN NOT {replaced} ELSE true END"
     )
     last = (
-        f"SELECT slot_us FROM {ledger} r WHERE job_id = jobs.id AND slot_us <= {now}"
+        f"SELECT slot_us FROM {ledger} r WHERE job_id = job AND slot_us <= {now}"
         f" AND {ends_stall} ORDER BY job_id DESC, slot_us DESC LIMIT 1"
     )
     first = (
-        f"SELECT slot_us FROM {ledger} f WHERE job_id = jobs.id AND trigger_id = ''"
+        f"SELECT slot_us FROM {ledger} f WHERE job_id = job AND trigger_id = ''"
         f" AND slot_us > coalesce(({last}), -1) AND slot_us <= {before}"
         " ORDER BY job_id, slot_us LIMIT 1"
     )
-    return (
-        f"SELECT id, next_slot_us, ({first}) FROM jobs WHERE id IN ({suspects}) AND id > {after}"
+    cursor = (
+        f"SELECT coalesce(next_slot_us, {rows.MAX_ID}) FROM jobs WHERE id = job"
         f" AND enabled AND {rows.NO_HOLD}{of_projects}"
-        f" AND (next_slot_us <= {before} OR ({first}) IS NOT NULL) ORDER BY id LIMIT {limit}"
+    )
+    # No joins, and a limit in the inner query: PostgreSQL would check all jobs first otherwise.
+    ordered = f"SELECT job FROM ({suspects}) s WHERE job > {after} ORDER BY job LIMIT {rows.MAX_ID}"
+    return (
+        f"SELECT job, ({cursor}), ({first}) FROM ({ordered}) o WHERE ({cursor}) IS NOT NULL"
+        f" AND (({cursor}) <= {before} OR ({first}) IS NOT NULL) ORDER BY job LIMIT {limit}"
     )
 
 
-def since_us(cursor_us: int | None, first_us: int | None) -> int:
+def since_us(cursor_us: int, first_us: int | None) -> int:
     """Return the earlier of the two times in a row of the query."""
-    return min(at_us for at_us in (cursor_us, first_us) if at_us is not None)
+    return cursor_us if first_us is None else min(cursor_us, first_us)

@@ -107,13 +107,13 @@ def test_a_job_that_no_node_takes_is_reported_with_its_cause():
         alert = await make_alert(small)
         await small.job("bound", schedule="@every 1m", run_on="host=off")
         job = await small.job("broken", schedule="@every 1m")
-        await small.store.change_job(replace(job, quarantined="unknown zone"), 1, job.created_us)
+        await small.store.change_job(replace(job, parked="3 failed runs"), 1, job.created_us)
         await passes(700)
         await report_stalls(small.services)
         assert sorted(await reported(small, alert)) == [("bound", True), ("broken", True)]
         bound, broken = await stalls(small.store, small.clock.now_us())
         assert "off" in bound.cause
-        assert "unknown zone" in broken.cause
+        assert "3 failed runs" in broken.cause
 
     story(tell)
 
