@@ -34,7 +34,6 @@ class Machine(NodeProcess):
             "EVERBELL_SERVER_PORT": str(self.port),
             "EVERBELL_CLUSTER_PORT": str(free_port()),
             # Other tests keep this computer busy.
-            "EVERBELL_NODE_MAX_CPU": "0",
             "EVERBELL_DATABASE_BUSY_TIMEOUT": "60",
         }
 

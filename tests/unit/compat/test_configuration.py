@@ -63,12 +63,13 @@ def test_the_configuration_of_scheduler0(tmp_path):
     loaded = load(tmp_path, "config.yml", SCHEDULER0)
     s = loaded.settings
     assert (s.log.level, s.server.port, s.node.name) == ("DEBUG", 9191, "node-1")
-    assert (s.node.max_memory, s.node.max_cpu) == (5000, 50)
+    assert (s.node.max_memory, s.node.max_cpu) == (5000, 0)
     assert (s.execution.http_timeout, s.execution.process_timeout) == (30, 30)
     assert (s.execution.retry_delay, s.execution.retry_max) == (1, 10)
     assert (s.engine.max_workers, s.engine.max_queue, s.callbacks.payload_max_mb) == (1, 1, 2)
-    assert "config.yml:7: `Bootstrap` has no effect: the nodes form the cluster" in loaded.notes[0]
-    assert len(loaded.notes) == 7
+    assert "config.yml:7: `Bootstrap` has no effect: the nodes form the cluster" in loaded.notes[1]
+    assert "`MaxCPU` has no effect" in loaded.notes[0]
+    assert len(loaded.notes) == 8
     assert loaded.origins["server.port"] == "config.yml:4"
     assert s.database.url.startswith("sqlite:"), "one node alone needs no cluster"
 

@@ -19,7 +19,7 @@ def refused(tmp_path, text, env=None, name="config.yml"):
     [
         ("Protocol: https", "config.yml:1: `Protocol` must be one of http, not `https`"),
         ("Port: http", "config.yml:1: `Port` must be a whole number"),
-        ("MaxCPU: all", "config.yml:1: `MaxCPU` must be a number"),
+        ("MaxMemory: all", "config.yml:1: `MaxMemory` must be a number"),
     ],
 )
 def test_a_scheduler0_key_is_refused_under_its_own_name(tmp_path, text, message):

@@ -31,7 +31,7 @@ SETTINGS = {
     "Host": Setting(("server.host",)),
     "Port": Setting(("server.port",)),
     "MaxMemory": Setting(("node.max_memory",)),
-    "MaxCPU": Setting(("node.max_cpu",)),
+    "MaxCPU": Setting(note="has no effect: node.max_cpu stops a node on a busy machine"),
     "NodeId": Setting(("node.name",), read=lambda number: f"node-{number}"),
     "JobExecutionTimeout": Setting(("execution.http_timeout", "execution.process_timeout")),
     "JobExecutionRetryDelay": Setting(("execution.retry_delay",)),
