@@ -23,6 +23,7 @@ _FAST = ("fsync=off", "full_page_writes=off", "synchronous_commit=off")
 _ACCESS = """\
 host all password_role 127.0.0.1/32 scram-sha-256
 host all all 127.0.0.1/32 trust
+host replication all 127.0.0.1/32 trust
 """
 # Deleting a few rows is ten times faster than creating a database.
 _EMPTY = """
@@ -155,6 +156,18 @@ class PostgresServer:
                 one.kill()
         psutil.wait_procs(found, timeout=10)
         (self.data / "postmaster.pid").unlink(missing_ok=True)
+
+    def copy_data(self) -> Path:
+        """Return a copy of the data as it is now, like a standby that receives nothing more."""
+        copy = self.directory / "standby"
+        self._run("pg_basebackup", "-d", self.url(), "-D", str(copy), "-c", "fast", "--no-sync")
+        return copy
+
+    def fail_over(self, standby: Path) -> None:
+        """Crash, and continue at the same address with the data of ``copy_data``."""
+        self.stop()
+        self.data = standby
+        self.start()
 
     def terminate_all(self) -> None:
         """End all connections, as an administrator can."""

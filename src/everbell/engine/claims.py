@@ -225,8 +225,10 @@ class Claims:
         """Return whether it is time for ``find_lost``."""
         return self._search_at_s <= self._clock.monotonic()
 
-    async def find_lost(self) -> None:
-        """Recover claims whose acknowledgement was lost.
+    async def find_lost(self, *, is_routine: bool = False) -> None:
+        """Recover runs that the database shows as active here, but that this node doesn't have.
+
+        ``is_routine``: the search isn't one of those that follow a lost reply.
 
         The list is outdated when it arrives: runs known before the query may have started and ended
         meanwhile. So only claims that are unknown both before and after the query are lost. A run
@@ -235,9 +237,8 @@ class Claims:
         """
         async with self.claiming:
             node_id = self._events.node_id
-            where = RunFilter(states=ACTIVE, nodes=(node_id,))
             before = self._inflight.tokens()
-            runs = await self._store.list_runs(where, LISTED_MAX)
+            runs = await self._stored_claims(node_id)
             after = self._inflight.tokens()
             if node_id != self._events.node_id:
                 return
@@ -248,7 +249,13 @@ class Claims:
                     lost.append(run)
                 elif run.token not in {before.get(run.key), after.get(run.key)}:
                     is_certain = False
-            if is_certain:
+            if is_routine and self._search_at_s == math.inf:
+                # No reply was lost, so these runs may have started, and need a new attempt.
+                if lost:
+                    log.warning("recovering %d runs whose end the database has lost", len(lost))
+                    self._events.on_forgotten(lost)
+                return
+            if is_certain and not is_routine:
                 self._search_at_s = self._clock.monotonic() + next(self._search_pauses_s, math.inf)
             # Decisions by a clock that was ahead may have been committed after its correction.
             self._events.on_stored_time(self._unsure_us)
@@ -261,6 +268,14 @@ class Claims:
                 self._inflight.add(lost)
                 # The clock may have been corrected since, without knowing of these claims.
                 self._events.on_stored_time(max(run.claimed_us or 0 for run in lost))
+
+    async def _stored_claims(self, node_id: str) -> list[Run]:
+        where = RunFilter(states=ACTIVE, nodes=(node_id,))
+        runs = page = await self._store.list_runs(where, LISTED_MAX)
+        while len(page) == LISTED_MAX:
+            page = await self._store.list_runs(where, LISTED_MAX, page[-1].key)
+            runs = [*runs, *page]
+        return runs
 
 
 def _may_start(run: Run, job: Job, holds: Sequence[Hold]) -> bool:

@@ -21,6 +21,7 @@ from everbell.engine.intake import Intake
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.placement import Placement
+from everbell.engine.reconciler import Reconciler
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
 from everbell.ports.observer import Change
@@ -73,6 +74,7 @@ class NodeEngine:
             clock, store, self.run_loop, has_wakeups=bool(transports.wakeups)
         )
         self.reporter = Reporter(clock, store, self.run_loop)
+        self.reconciler = Reconciler(clock, self.run_loop)
         # Services that keep the node in its cluster.
         self.placement = Placement(
             clock,
@@ -135,6 +137,7 @@ class NodeEngine:
                 self.watcher,
                 self.run_loop,
                 self.run_loop.quarantine,
+                self.reconciler,
                 self.holds,
                 self.retention,
             )

@@ -171,7 +171,7 @@ def test_decisions_that_are_stored_after_the_clock_was_corrected_are_undone_too(
 
         small.store.decide = decide_slowly
         small.cluster.jump[0] += 3600 * US
-        await passes(4)
+        await passes(5)
         assert planned
         small.cluster.jump[0] -= 3600 * US
         await passes(20)

@@ -10,7 +10,9 @@ from typing import Any
 import apsw
 
 from everbell.domain.errors import DatabaseMissing
-from everbell.stores.rqlite.client import Client
+from everbell.domain.job import US
+from everbell.stores import rows
+from everbell.stores.rqlite.client import Client, Result
 from everbell.stores.rqlite.schema import OWN, OWN_TABLES
 from everbell.stores.sqlite.backup import Marks
 from everbell.stores.sqlite.connection import connect
@@ -26,6 +28,11 @@ LAST_BATCH = "SELECT coalesce(max(number), 0) FROM batches"
 """Increases with every change except heartbeats."""
 TOKENS = 1_000_000
 """This many fencing tokens may be used while the database is replaced."""
+UPLOAD_US = 15 * US
+"""Added to the leases of running nodes, because heartbeats during the upload are lost."""
+_LONGER_LEASES = (
+    "UPDATE nodes SET lease_until_us = lease_until_us + ? WHERE state NOT IN ('dead', 'left')"
+)
 _NEW_VERSIONS = (
     "INSERT INTO job_versions (job_id, version, since_us, enabled, definition)"
     " SELECT job_id, v.version + ?1, since_us, v.enabled, definition FROM job_versions v"
@@ -84,19 +91,26 @@ async def upload(client: Client, source: Path) -> None:
     """Replace the database by a file of the current schema, which is changed for that.
 
     Running nodes continue with it. So jobs get versions, and the assignment an epoch, that these
-    nodes don't know. Raises StoreUnavailable, StoreUnknownOutcome.
+    nodes don't know, and the nodes keep their rows. Raises StoreUnavailable, StoreUnknownOutcome.
     """
-    await client.upload(_prepare_upload(source, await _numbers(client)))
+    nodes = Result()
+    if not await is_empty(client):
+        [nodes] = await client.query([["SELECT * FROM nodes"]], level="strong")
+    await client.upload(_prepare_upload(source, await _numbers(client), nodes))
 
 
-def _prepare_upload(source: Path, numbers: list[int]) -> bytes:
+def _prepare_upload(source: Path, numbers: list[int], nodes: Result) -> bytes:
     _, _, version, epoch, changes = numbers
+    marks = rows.question_marks(len(nodes.columns))
+    keep_node = f"REPLACE INTO nodes ({', '.join(nodes.columns)}) VALUES ({marks})"
     values: list[tuple[str, tuple[Any, ...]]] = [
         (_NEW_VERSIONS, (version,)),
         ("UPDATE jobs SET version = version + ?", (version,)),
         ("UPDATE assignment SET epoch = ?, nodes = '[]', owners = '[]'", (epoch + 1,)),
         (OWN, ()),
         ("UPDATE changes SET number = ?", (changes + 1,)),
+        *((keep_node, row) for row in nodes.rows()),
+        (_LONGER_LEASES, (UPLOAD_US,)),
     ]
     with editing(source) as db:
         for sql, given in values:

@@ -33,6 +33,10 @@ _BEGUN = (
     "UPDATE runs SET state = 'running' WHERE state = 'claimed' AND job_id IN"
     " (SELECT job_id FROM definitions WHERE definition LIKE '%\"at_most_once\"%')"
 )
+_LEFT = (
+    "UPDATE nodes SET state = 'left', lease_until_us = heartbeat_us, running = 0, queued = 0"
+    " WHERE state <> 'dead'"
+)
 
 
 class Content(Record, frozen=True):
@@ -135,7 +139,8 @@ def stage(backup: Path, target: Path, given: Marks | None) -> Path:
     """Copy a backup next to its target, and continue its numbers after those already used.
 
     Claimed runs of ``at_most_once`` jobs count as started, because they may have run since the
-    backup. ``given`` None = the last used numbers are unknown.
+    backup. Its nodes count as shut down, not as crashed. ``given`` None = the last used numbers are
+    unknown.
     """
     staged = target.with_name(f".{target.name}.restoring")
     remove_database(staged)
@@ -148,6 +153,7 @@ def stage(backup: Path, target: Path, given: Marks | None) -> Path:
         last = max(own.job_id, given.job_id if given else 0)
         db.execute("UPDATE sqlite_sequence SET seq = ? WHERE name = 'jobs'", (last,))
         db.execute(_BEGUN)
+        db.execute(_LEFT)
     sync_file(staged)
     return staged
 

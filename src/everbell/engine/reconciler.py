@@ -1,0 +1,34 @@
+"""Makes sure that this node has every run that the database shows as active on it."""
+
+from __future__ import annotations
+
+from everbell.engine.run_loop import RunLoop
+from everbell.engine.service import Service
+from everbell.ports.clock import Clock
+
+
+class Reconciler(Service):
+    """Compares the node's runs with the database regularly, also while it takes no new work.
+
+    A failover or a restore can bring back a run without its end, and no error shows that. No other
+    node takes such a run over, and it would block its job for as long as this node lives.
+    """
+
+    name = "reconciler"
+    period_s = 10.0
+
+    def __init__(self, clock: Clock, run_loop: RunLoop) -> None:
+        super().__init__(clock)
+        self._run_loop = run_loop
+        self._is_first = True
+
+    async def step(self) -> float:
+        """Compare once. A node that has just started has nothing to compare."""
+        if not self._is_first:
+            claims = self._run_loop.claims
+            # Drops a waiting retry if the database has gone back to an earlier attempt.
+            await claims.verify()
+            async with self._run_loop.deciding:  # a claim whose reply is pending isn't lost
+                await claims.find_lost(is_routine=True)
+        self._is_first = False
+        return self.period_s
