@@ -194,9 +194,11 @@ def _invalid(field: Field, value: Any, *, text: bool) -> ConfigError:
         message = f"`{field.name}` must be {expectation(field)}"
         return ConfigError(message, hint="write it in quotes")
     shown = repr(value) if not isinstance(value, str) else f"`{value[:80]}`"
+    if field.base is str and isinstance(value, str) and expectation(field) == "a string":
+        return ConfigError(f"`{field.name}` can't be {shown}", hint=field.doc)
     message = f"`{field.name}` must be {expectation(field)}, not {shown[:100]}"
-    quoted = field.base is str and not isinstance(value, (dict, list))
-    hint = f'write it in quotes: "{value}"' if quoted and value != "" else field.doc
+    quoted = field.base is str and not isinstance(value, (dict, list, str))
+    hint = f'write it in quotes: "{value}"' if quoted else field.doc
     if not text and isinstance(value, str) and value.isdigit() and field.base in {int, float}:
         hint = f"write it without quotes: {value}" if len(value) < 10 else field.doc
     return ConfigError(message, hint=hint)

@@ -381,8 +381,11 @@ class Notifications(Record, frozen=True):
     to: tuple[Annotated[str, Meta(pattern=r"^[^@\s<>,;]+@[A-Za-z0-9.-]+$")], ...] = ()
     """Addresses that get mail about the jobs of the default project. The node creates the alert
     `mail-from-settings` for them."""
-    sender: Annotated[str, Meta(pattern=r"^([^@\s<>,;]+@[A-Za-z0-9.-]+)?$")] = ""
-    """Address that mail comes from; empty = `everbell@` and the name of this machine."""
+    sender: Annotated[
+        str, Meta(pattern=r"^([^@\s<>,;]+@[A-Za-z0-9.-]+|[^<>\r\n]*<[^@\s<>,;]+@[A-Za-z0-9.-]+>)?$")
+    ] = ""
+    """Address that mail comes from, such as `cron@example.com` or `Cron <cron@example.com>`;
+    empty = `everbell@` and the name of this machine."""
     recipients: tuple[Annotated[str, Meta(pattern=r"^[^\s@]+@[^\s@]+$")], ...] = ()
     """Addresses that alerts may send mail to, such as `*@example.com`; empty = all."""
     heartbeat_url: Annotated[str, Meta(pattern=r"^(https?://\S+)?$")] = ""

@@ -61,6 +61,8 @@ class JobForm(forms.ModelForm):
 
     def clean(self) -> dict[str, Any]:
         """Check an override as Everbell will."""
+        if self.errors:  # such as a NUL character; the field is then missing
+            return self.cleaned_data
         given = {one: self.cleaned_data[f"override_{one}"] for one in OVERRIDES}
         given = {kind: text for kind, text in given.items() if text}
         if len(given) > 1:

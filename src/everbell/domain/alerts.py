@@ -23,14 +23,15 @@ MARGIN_US = 2 * US
 """How long after the end of a period its other events are reported: clocks of nodes differ."""
 LATE_US = 300 * US
 """A planned run that starts later than this after its time is late."""
-MAIL = re.compile(r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9.-]{1,190}")
+MAIL = re.compile(r"(?!.*=\?)[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9.-]{1,190}")
+"""Without ``=?``: in a header, that begins an encoded word, which can hide other headers."""
 WEB = re.compile(r"https?://.+|\$\{secret\.[^}]+\}")
 CHAT = re.compile(
-    r"(slack|tgram|discord|pagerduty|pover)://[^\s?#]+|ntfy://[A-Za-z0-9_-]+"
-    r"|workflows://[a-z0-9.-]+\.(logic\.azure\.com|api\.powerplatform\.com)(:443)?/[^\s?#@]+"
+    r"(?![a-z]+://.*://)(?:(slack|tgram|discord|pagerduty|pover)://[^\s?#]+|ntfy://[A-Za-z0-9_-]+"
+    r"|workflows://[a-z0-9.-]+\.(logic\.azure\.com|api\.powerplatform\.com)(:443)?/[^\s?#@]+)"
 )
 """Addresses of chat and on-call services. Only those whose host the address can't choose: a user of
-one project must not reach internal servers."""
+one project must not reach internal servers, also not with a second address in the same text."""
 MAX_TARGETS = 20
 OUTPUT_TAG = "mail-output"
 """Jobs with this tag mail their output, as cron does. People set and remove it, not the code."""

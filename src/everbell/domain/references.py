@@ -30,7 +30,7 @@ MAX_REFERENCES = 30
 _NAME = rb"[A-Za-z0-9._-]{1,64}"
 _REFERENCE = re.compile(rb"\$\{secret\.(" + _NAME + rb")\}")
 _LIKE_REFERENCE = re.compile(rb"\$\{\s*secrets?\s*\.[^}\"\\]{0,80}\}?", re.IGNORECASE)
-_IN_PATH = "/:@!$&'()*+,;="
+IN_PATH = "/:@!$&'()*+,;="
 """Characters of a value that aren't encoded in the path of a URL."""
 
 _PARTS: dict[type, tuple[str, ...]] = {
@@ -165,7 +165,7 @@ def _fill_url(url: str, values: Mapping[str, str]) -> str:
 
         return _REFERENCE.sub(value, text.encode()).decode()
 
-    return replaced(path, _IN_PATH) + mark + replaced(query, "")
+    return replaced(path, IN_PATH) + mark + replaced(query, "")
 
 
 def _host_of(url: str) -> tuple[str, str]:

@@ -10,7 +10,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from everbell.domain.errors import Bug, RefusedError, UserError
-from everbell.domain.job import Action, Job
+from everbell.domain.job import Action, Job, NotifyAction
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome
 from everbell.domain.run_input import with_input
@@ -78,7 +78,7 @@ class AttemptRunner:
         #    who can run a job can't necessarily read its secrets.
         definition = job.definition
         secrets: tuple[str, ...] = ()
-        if self._catalog.has_secrets(job):
+        if self._catalog.has_secrets(job) or isinstance(definition.action, NotifyAction):
             filled = await self._fill_secrets(attempt, job, project)
             if not await self.may_continue(attempt):
                 return Outcome(state="cancelled")
@@ -202,7 +202,9 @@ class AttemptRunner:
             raise
         except Exception as error:  # executor boundary
             log.exception("executor %s raised", tag)
-            return Outcome(state="failed", error=f"executor failed: {error!r}")
+            # Not its repr: that of a UnicodeError has the whole text, which may be a password.
+            text = f"executor failed: {type(error).__name__}: {error}"
+            return Outcome(state="failed", error=text)
         finally:
             attempt.deadline_s = math.inf
         if self._observer is not None:

@@ -2,18 +2,29 @@
 
 from __future__ import annotations
 
+import html
 import json
+import re
 from collections.abc import Iterable
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import msgspec
+from yarl import URL
 
+from everbell.domain.alerts import CHAT
+from everbell.domain.references import IN_PATH
 from everbell.domain.run import Outcome
 from everbell.ports.executor import CaptureSink
 
 MASK = "***"
 LINE_MIN = 8
 """Shorter lines of a multi-line secret, such as a brace, are not hidden."""
+LINES_MAX = 256
+"""This many lines of a run's secrets are hidden wherever they are; each costs a pass over the
+output. Further lines are hidden where they are a whole line."""
+PATH_MIN = 6
+"""A shorter path of a secret URL, such as /api, is not hidden."""
+TOKENS_MAX = 16
 PART_MIN = 6
 PART_MAX = 1024
 """If a text was cut, the beginning of a secret at its end is hidden if it is this long, or half as
@@ -22,30 +33,81 @@ URL_MAX = 8192
 """Longer values are not searched for in URLs."""
 LINE_MAX = 64 * 1024
 """Longer lines of output are stored in parts."""
+_URL = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#\s]*)([^#\s]*)\S*")
+_TOKEN = re.compile(r".{16,}|(?=.*[0-9]).{8,}")
+"""A part of a URL that is unlikely to be an ordinary word."""
+
+
+def _secret_parts(url: str) -> set[str]:
+    """Return the parts of a URL that a target may repeat without the rest; none for other text."""
+    found = _URL.fullmatch(url) if len(url) <= URL_MAX else None
+    if found is None:
+        return set()
+    scheme, place, rest = found.groups()
+    parts = {place.rpartition("@")[0].partition(":")[2]}  # the password
+    if scheme in {"http", "https"}:
+        for text in (rest, unquote(rest), URL(f"http://host{rest}").raw_path_qs):
+            parts |= {text, *text.split("?", 1)}
+    elif CHAT.fullmatch(url):
+        rest = place + rest  # these have tokens in place of a host
+    words = re.split(r"[/?&=:@]", rest)
+    parts.update([word for word in words if _TOKEN.fullmatch(word)][-TOKENS_MAX:])
+    return {one for part in parts for one in (part, unquote(part)) if len(one.strip()) >= PATH_MIN}
+
+
+def _encoded_forms(value: str) -> set[str]:
+    """Return a value as JSON, Python, a shell, a URL and an HTML page write it."""
+    forms = {
+        json.dumps(value)[1:-1],
+        msgspec.json.encode(value)[1:-1].decode(),
+        repr(value)[1:-1],
+        " ".join(value.split()),  # echo $VALUE
+    }
+    if len(value) > URL_MAX:
+        return forms
+    encoded = quote(value, safe="")
+    # The HTTP client decodes some of the characters that were encoded for it.
+    sent = URL(f"http://host/-{quote(value, safe=IN_PATH)}-?{encoded}")
+    echoed = {
+        it for it in (value, sent.raw_path[2:-1], sent.raw_query_string) if len(it) >= len(value)
+    }
+    pages = {html.escape(text) for text in echoed}
+    return {
+        *forms,
+        *echoed,
+        *pages,
+        *(text.replace("&#x27;", "&#39;") for text in pages),
+        *(encoded, encoded.replace("%2F", "/"), encoded.replace("%20", "+")),
+        *(repr(value.encode())[2:-1], ascii(value)[1:-1], value.replace("'", "'\\''")),
+    } - {""}
 
 
 class Redaction:
-    """Hides values that appear unchanged, in JSON, or percent-encoded.
+    """Hides values in the forms in which the node sends them, and in which targets repeat them.
 
-    If a value has several lines, each is hidden where it is a whole line, even if indented.
+    Of a value that is a URL, the path, query and tokens are hidden too, and of a value with several
+    lines, each line. ``urls`` are addresses whose host is not secret.
     """
 
-    def __init__(self, values: Iterable[str]) -> None:
-        self._lines: set[bytes] = set()
+    def __init__(self, values: Iterable[str], urls: Iterable[str] = ()) -> None:
         self._starts: list[bytes] = []
+        texts = {value.strip() for value in values}
+        texts |= {part for url in (*texts, *urls) for part in _secret_parts(url)}
         forms: set[str] = set()
-        for value in {value.strip() for value in values}:
-            forms |= {json.dumps(value)[1:-1], msgspec.json.encode(value)[1:-1].decode()}
-            if len(value) <= URL_MAX:
-                encoded = quote(value, safe="")
-                forms |= {encoded, encoded.replace("%2F", "/"), encoded.replace("%20", "+")}
-            lines = value.splitlines()
+        ends: set[str] = set()
+        inner: set[str] = set()
+        for value in texts:
+            forms |= _encoded_forms(value)
+            lines = [line.strip() for line in value.splitlines()]
             if len(lines) > 1:
-                whole = {line.strip().encode() for line in lines}
-                self._lines |= {line for line in whole if len(line) >= LINE_MIN}
+                ends |= {line for line in (lines[0], lines[-1]) if len(line) >= LINE_MIN}
+                inner |= {line for line in lines[1:-1] if len(line) >= LINE_MIN}
             else:
                 forms.add(value)
                 self._starts.append(value.encode()[:PART_MAX])
+        ordered = sorted(inner, key=lambda line: (-len(line), line))
+        forms.update(ends, ordered[:LINES_MAX])
+        self._lines = {line.encode() for line in ordered[LINES_MAX:]}
         # The longest first: one secret may be part of another.
         self._forms = sorted((form.encode() for form in forms), key=len, reverse=True)
         self.longest = max((len(form) for form in self._forms), default=0)

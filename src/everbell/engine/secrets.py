@@ -8,7 +8,7 @@ from functools import partial
 from typing import NamedTuple
 
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import Definition
+from everbell.domain.job import Definition, NotifyAction
 from everbell.domain.records import Project, Secret
 from everbell.domain.references import fill, names_in, recipients, refusal
 from everbell.domain.secrets import unseal
@@ -30,6 +30,11 @@ class Filled(NamedTuple):
     redaction: Redaction | None = None
 
 
+def _addresses(definition: Definition) -> Sequence[str]:
+    """Return the addresses of an alert: its URLs have tokens, even if they aren't secrets."""
+    return definition.action.to if isinstance(definition.action, NotifyAction) else ()
+
+
 class SecretReader:
     """Reads secrets for runs. Runs that start together share one query for the same secrets."""
 
@@ -46,6 +51,8 @@ class SecretReader:
         allowed for the action.
         """
         names = names_in(definition)
+        if not names:
+            return Filled(definition, (), Redaction((), _addresses(definition)))
         found = {one.name: one for one in await self._read(project.id, names)}
         if missing := sorted(names - set(found)):
             raise RefusedError(
@@ -82,4 +89,5 @@ class SecretReader:
     ) -> Filled:
         values = {name: unseal(self._keys, secret, project.uuid) for name, secret in found.items()}
         hidden = tuple(sorted(values.values()))
-        return Filled(fill(definition, values), hidden, Redaction(hidden))
+        filled = fill(definition, values)
+        return Filled(filled, hidden, Redaction(hidden, _addresses(filled)))

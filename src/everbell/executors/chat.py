@@ -6,16 +6,31 @@ The library blocks, and needs 50 MB of memory; the process frees both.
 from __future__ import annotations
 
 import asyncio
+import html
 import importlib.util
 import logging
+import re
 import sys
 
 import msgspec
 
+from everbell.domain.alerts import CHAT
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import Deadline
 
 TIMEOUT_S = 60.0
+_CLASSES = {
+    "slack": "NotifySlack",
+    "tgram": "NotifyTelegram",
+    "discord": "NotifyDiscord",
+    "pagerduty": "NotifyPagerDuty",
+    "pover": "NotifyPushover",
+    "ntfy": "NotifyNtfy",
+    "workflows": "NotifyWorkflows",
+}
+"""The library's class for each scheme."""
+_MARKDOWN = re.compile(r"[\\*_~`|>#\[\]]")
+_ACTIVE = re.compile(r"[@<]|\](?=[(:\[])")
 
 
 class ChatMessage(msgspec.Struct, frozen=True):
@@ -61,9 +76,29 @@ def main() -> int:
 
     logging.basicConfig(format="%(message)s", level=logging.WARNING)
     message = msgspec.json.decode(sys.stdin.buffer.read(), type=ChatMessage)
+    scheme = message.url.partition(":")[0]
+    options = "overflow=truncate"  # services refuse messages that are too long
+    title, text, body_format = message.title, message.text, "text"
+    if scheme == "slack":
+        # Escaped here, because older versions of the library restore mentions and links.
+        options, text, body_format = f"{options}&format=text", html.escape(text, quote=False), ""
+    elif scheme == "discord":
+        title, text = (_inert(_MARKDOWN.sub(r"\\\g<0>", one)) for one in (title, text))
+    elif scheme == "workflows":
+        title, text = _inert(title), _inert(text)
+    # ``Apprise.add`` would split a text into several addresses, of any service that it knows.
+    service = apprise.Apprise.instantiate(f"{message.url}?{options}")
+    if not CHAT.fullmatch(message.url) or type(service).__name__ != _CLASSES.get(scheme):
+        logging.getLogger(__name__).error("the address is not valid for this service")
+        return 1
     services = apprise.Apprise()
-    url = f"{message.url}?overflow=truncate"  # services refuse messages that are too long
-    return 0 if services.add(url) and services.notify(message.text, message.title) else 1
+    services.add(service)
+    return 0 if services.notify(text, title, body_format=body_format or None) else 1
+
+
+def _inert(text: str) -> str:
+    """Break mentions, tags and disguised links with a space of zero width."""
+    return _ACTIVE.sub("\\g<0>\u200b", text)
 
 
 if __name__ == "__main__":

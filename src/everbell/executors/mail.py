@@ -6,7 +6,9 @@ import contextlib
 import hashlib
 import smtplib
 import ssl
+from base64 import b64encode
 from collections.abc import Sequence
+from email.headerregistry import Address
 from email.message import EmailMessage
 from email.policy import SMTP as LINES
 from email.utils import formatdate
@@ -31,8 +33,9 @@ def compose(
     # A hash, because anyone who knows the uuid of a job can delete it through the control bus.
     message_id = hashlib.blake2b(identity.encode(), digest_size=12).hexdigest()
     mail = EmailMessage(policy=LINES.clone(cte_type="7bit"))
-    mail["Subject"] = " ".join(subject.split())[:SUBJECT_MAX]
-    mail["From"] = f"Everbell <{sender}>"
+    name, sender = split_sender(sender)
+    mail["Subject"] = _header_text(subject)[:SUBJECT_MAX]
+    mail["From"] = Address(_header_text(name), *sender.rpartition("@")[::2])
     mail["To"] = ", ".join(to)
     mail["Date"] = formatdate(at_s)
     mail["Message-ID"] = f"<{message_id}@{sender.rpartition('@')[2]}>"
@@ -41,6 +44,17 @@ def compose(
     mail.set_content(text)
     mail.add_alternative(html, subtype="html")
     return mail
+
+
+def split_sender(sender: str) -> tuple[str, str]:
+    """Return the name and the address of ``Name <address>``, or of an address alone."""
+    name, _, address = sender.removesuffix(">").rpartition("<")
+    return name.strip().strip('"') or "Everbell", address
+
+
+def _header_text(text: str) -> str:
+    """Return one line without encoded words, which Python would decode into more headers."""
+    return " ".join(text.split()).replace("=?", "=\u200b?")
 
 
 def send(server: Smtp, mail: EmailMessage, sender: str, to: Sequence[str]) -> dict[str, str]:
@@ -58,7 +72,7 @@ def send(server: Smtp, mail: EmailMessage, sender: str, to: Sequence[str]) -> di
         if server.encryption == "starttls":
             connection.starttls(context=context)
         if server.username:
-            connection.login(server.username, server.password)
+            _log_in(connection, server.username, server.password)
         if connection.sock is not None:
             connection.sock.settimeout(ANSWER_S)
         refused = connection.send_message(mail, sender, list(to))
@@ -68,6 +82,30 @@ def send(server: Smtp, mail: EmailMessage, sender: str, to: Sequence[str]) -> di
     finally:
         connection.close()
     return {name: answer(code, text) for name, (code, text) in refused.items()}
+
+
+def _log_in(connection: smtplib.SMTP, user: str, password: str) -> None:
+    """Log in. smtplib only sends ASCII, and its error for other text contains the password."""
+    if (user + password).isascii():
+        connection.login(user, password)
+        return
+
+    def encoded(text: str) -> str:
+        return b64encode(text.encode("utf-8", "surrogateescape")).decode()
+
+    connection.ehlo_or_helo_if_needed()
+    offered = connection.esmtp_features.get("auth", "").upper().split()
+    if "PLAIN" in offered:
+        code, text = connection.docmd("AUTH PLAIN", encoded(f"\0{user}\0{password}"))
+    elif "LOGIN" in offered:
+        code, text = connection.docmd("AUTH LOGIN")
+        for part in (user, password):
+            if code == 334:
+                code, text = connection.docmd(encoded(part))
+    else:
+        raise smtplib.SMTPNotSupportedError("offers no login with characters outside ASCII")
+    if code != 235:
+        raise smtplib.SMTPAuthenticationError(code, text)
 
 
 def answer(code: int, text: bytes | str) -> str:

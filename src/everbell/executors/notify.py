@@ -45,6 +45,7 @@ THREADS = 4
 """Maximum concurrent emails. The threads are separate, so a slow mail server delays no job."""
 TAIL_BYTES, TAIL_LINES = 4096, 20
 STREAK_MAX = 200
+_WEB = ("http://", "https://")
 _SENT = Outcome(state="succeeded")
 
 
@@ -80,7 +81,7 @@ class NotifyExecutor:
         """Raise an error if there is no mail server, or an address is refused."""
         assert isinstance(action, NotifyAction)
         for target in action.to:
-            if target.startswith("http"):
+            if target.startswith(_WEB):
                 self._http.check(HttpAction(url=target))
             elif MAIL.fullmatch(target) and self._send_mail is None:
                 hint = "set notifications.smtp.host in the configuration of the nodes"
@@ -133,8 +134,10 @@ class NotifyExecutor:
                 text = message.text().partition("\n\n")[2]
                 note = chat.ChatMessage(target, message.title, text)
                 steps.append((name, partial(chat.send, note, cancel)))
-            else:
+            elif target.startswith(_WEB):
                 steps.append((name, partial(self._request, work, message, target, cancel, sink)))
+            else:
+                steps.append((name, partial(_refuse, work.action.to.index(target) + 1)))
         result = _SENT
         for name, send in steps:
             if name in sent:
@@ -155,7 +158,7 @@ class NotifyExecutor:
         run = f"{work.run.id}.{work.job_uuid}", self._clock.now_us() / US
         composed = mail.compose(self._sender, people, message.title, bodies, run)
         assert self._send_mail is not None, "checked before"
-        call = partial(self._send_mail, composed, self._sender, people)
+        call = partial(self._send_mail, composed, mail.split_sender(self._sender)[1], people)
         deadline = Deadline(cancel, work.timeout_s)
         place = self._place
         try:
@@ -200,6 +203,12 @@ class NotifyExecutor:
     async def close(self) -> None:
         """Send no more mail. May be called twice."""
         self._threads.shutdown(wait=False, cancel_futures=True)
+
+
+async def _refuse(number: int) -> Outcome:
+    """Fail for an address that can't be used. It may be a secret, so only its number is shown."""
+    error = f"address {number} of the alert is not one mail address, URL or chat service"
+    return Outcome(state="failed", error=error, reason="refused", retryable=False)
 
 
 def _sent_scope(run: Run) -> str:

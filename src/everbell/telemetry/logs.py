@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import logging.handlers
+import re
 import sys
 from pathlib import Path
 from typing import TextIO, cast
@@ -18,6 +19,7 @@ from everbell.ports.observer import LOG_HIDES, LOG_SUBJECT
 
 ROTATE_BYTES = 10_000_000
 ROTATE_FILES = 5
+_PING_TOKEN = re.compile(r"(/[0-9]{1,18}-)[0-9a-f]{32}")
 _LEVELS = {
     "ERROR": logging.ERROR,
     "WARN": logging.WARNING,
@@ -118,7 +120,8 @@ def _add_subject(
 
 
 def _hide_secrets(_logger: object, _method: str, line: str) -> str:
-    """Remove the secrets of the run that logs, also from its traceback."""
+    """Remove the secrets of the run that logs, also from its traceback, and ping tokens."""
+    line = _PING_TOKEN.sub(r"\1***", line)
     hide = LOG_HIDES.get()
     return line if hide is None else hide(line)
 

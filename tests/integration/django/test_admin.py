@@ -310,3 +310,8 @@ def test_the_data_of_the_project_can_be_dumped_although_jobs_have_no_table(words
 
 def test_the_models_have_their_migrations():
     call_command("makemigrations", "everbell", "--check", verbosity=0)
+
+
+def test_a_nul_character_in_the_preview_is_explained():
+    preview = visitor().get(f"{HOME}{job('report').id}/preview/", {"override_times": "\0"})
+    assert "Null characters are not allowed" in text(preview)

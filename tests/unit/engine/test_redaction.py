@@ -1,11 +1,16 @@
 """No value of a secret is kept in what a run wrote."""
 
+import html
 import json
 
 import pytest
 
+from everbell.domain.action_rules import read_url
+from everbell.domain.job import Definition, HttpAction, NotifyAction
+from everbell.domain.references import fill
 from everbell.domain.run import Outcome
 from everbell.engine.redaction import LINE_MAX, RedactedSink, Redaction
+from everbell.engine.secrets import SecretReader
 from everbell.executors.output import BoundedSink
 
 KEY = "-----BEGIN KEY-----\nMIIEpAIBAAKCAQEA\n{\n1234567890abcdef\n-----END KEY-----\n"
@@ -63,7 +68,7 @@ def test_lines_of_a_longer_value_are_hidden_each():
     shown = KEY.replace("\n", "\n  ")
     got = kept([KEY], f"key:\n  {shown}\nend 1234567890abcdef!\n".encode()).decode()
     assert "MIIE" not in got
-    assert got.count("***") == 4
+    assert got.count("***") == 5
     assert "{" in got, "a brace alone says nothing"
     assert json.dumps(KEY)[1:-1] not in kept([KEY], json.dumps({"a": KEY}).encode()).decode()
 
@@ -99,3 +104,35 @@ def test_what_a_tenant_can_choose_costs_little():
     values = [f"{'a' * 4000}{number}" for number in range(50)]
     pieces = [b"a" * 65_536] * 4
     assert len(kept(values, *pieces)) <= 4 * 65_536
+
+
+@pytest.mark.parametrize("value", ["s3cr@t#2026", "p@ss w:rd!", "a&b=c/d?e'ü+%41"])
+def test_the_form_that_a_callback_sends_is_hidden(value):
+    action = HttpAction(url="http://h/x/${secret.A}/y?key=${secret.A}")
+    url = fill(Definition(name="j", action=action), {"A": value}).action.url
+    sent = read_url(url).raw_path_qs
+    for page in (sent, html.escape(sent)):
+        assert kept([value], page.encode()) == b"/x/***/y?key=***"
+
+
+def test_parts_of_a_secret_url_are_hidden():
+    url = "https://hooks.example/services/T0KEN123?sig=a%2Fb"
+    echo = b"POST /services/T0KEN123?sig=a/b; no /services/T0KEN123; bad T0KEN123 in services\n"
+    assert kept([url], echo) == b"POST ***; no ***; bad *** in services\n"
+    database = "postgresql://shop:sw%40rdfish@db/production"
+    assert kept([database], b"sw@rdfish for production\n") == b"*** for production\n"
+
+
+async def test_the_urls_of_an_alert_are_hidden_although_they_are_not_secrets():
+    to = ("https://hooks.example/services/TOKEN", "tgram://123456789:abcdefg_hijklmnop/7")
+    alert = Definition(name="a", action=NotifyAction(to=to))
+    redaction = (await SecretReader(None, ()).fill(alert, None)).redaction
+    said = "hooks.example: Cannot POST /services/TOKEN, abcdefg_hijklmnop."
+    assert redaction.text(said) == "hooks.example: Cannot POST ***, ***."
+
+
+@pytest.mark.parametrize("lines", [3, 900])
+def test_a_value_with_several_lines_is_hidden_as_a_shell_prints_it(lines):
+    key = "\n".join(f"SECRET  line {number:04}" for number in range(lines))
+    for printed in (" ".join(key.split()), f"KEY={key}", f"+ echo '{key}'"):
+        assert b"SECRET" not in kept([key], f"{printed}\n".encode())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 from unittest.mock import Mock
 from urllib.parse import urlsplit
 
@@ -58,6 +59,8 @@ def test_the_service_decides_the_host(
         "workflows://127.0.0.1/x.logic.azure.com/y",
         "workflows://127.0.0.1#.logic.azure.com/abc/def",
         "slack://a/b/c?x=y",
+        "pover://u@t/!!!,json://127.0.0.1:1/x",
+        "slack://a/b/c;json://127.0.0.1:1/x",
     ],
 )
 def test_addresses_that_choose_a_host_are_refused(url: str) -> None:
@@ -70,10 +73,38 @@ async def test_an_address_that_the_library_refuses_is_a_failure() -> None:
     assert outcome.error.startswith("slack: ")
 
 
-def test_a_message_is_cut_to_the_limit_of_the_service(monkeypatch: pytest.MonkeyPatch) -> None:
+def requests_for(monkeypatch, url, title, text):
+    """Return the requests that the library builds for a message; none is sent."""
     request = Mock(side_effect=requests.ConnectionError)
     monkeypatch.setattr(requests.Session, "request", request)
-    message = msgspec.json.encode(ChatMessage("discord://1/token", "title", "x" * 5000))
+    message = msgspec.json.encode(ChatMessage(url, title, text))
     monkeypatch.setattr("sys.stdin", Mock(buffer=io.BytesIO(message)))
-    main()
-    assert 1000 < request.call_args.kwargs["data"].count("x") <= 2000
+    assert main() == 1
+    return [call.kwargs for call in request.call_args_list]
+
+
+def test_a_message_is_cut_to_the_limit_of_the_service(monkeypatch: pytest.MonkeyPatch) -> None:
+    (request,) = requests_for(monkeypatch, "discord://1/token", "title", "x" * 5000)
+    assert 1000 < request["data"].count("x") <= 2000
+
+
+@pytest.mark.parametrize("url", ["pover://u@t/!!!,json://127.0.0.1:1/x", "json://127.0.0.1:1/x"])
+def test_nothing_is_sent_to_a_second_address_or_another_service(monkeypatch, url):
+    assert requests_for(monkeypatch, url, "title", "text") == []
+
+
+@pytest.mark.parametrize("url", [url for url, host in HOSTS.items() if host])
+def test_names_and_output_arrive_as_text(monkeypatch, url):
+    text = "in <module> <!channel> <http://x|click> @everyone [click](http://x) <at>a</at> a&b"
+    (request,) = requests_for(monkeypatch, url, f"name {text}", f"output {text}")
+    data = request["data"]
+    sent = str(data) if isinstance(data, dict) else json.dumps(json.loads(data), ensure_ascii=False)
+    assert sent.count("module") >= 2
+    assert "&amp;amp;" not in sent
+    markup = {
+        "slack": ["<!channel", "<http", "<module"],
+        "tgram": ["<module", "<at>"],
+        "discord": ["@everyone", "[click]("],
+        "workflows": ["<at>", "[click]("],
+    }
+    assert [one for one in markup.get(url.partition(":")[0], []) if one in sent] == []

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+import smtplib
+from base64 import b64decode
 from collections.abc import Sequence
+from email import message_from_bytes, policy
 from typing import cast
 from unittest.mock import Mock
 from zoneinfo import ZoneInfo
@@ -18,7 +21,7 @@ from everbell.domain.job import AlertOn, NotifyAction
 from everbell.domain.run import Run, RunKey
 from everbell.executors.alert_message import Report, one_event, several_events
 from everbell.executors.http import HttpExecutor
-from everbell.executors.mail import compose
+from everbell.executors.mail import compose, send
 from everbell.executors.notify import NotifyExecutor
 from everbell.ports.executor import ProgramMail
 from everbell.telemetry.clock import SystemClock
@@ -99,3 +102,35 @@ async def test_a_recipient_that_is_refused_for_now_gets_the_mail_later() -> None
     await executor.close()
     assert (first.state, first.retryable, second.state) == ("failed", True, "succeeded")
     assert sent == [["a@x.example", "b@x.example"], ["b@x.example"]]
+
+
+def test_an_encoded_word_in_a_subject_stays_text():
+    name = "=?utf-8?q?x=0D=0AFrom:_boss@a.test=0D=0A=0D=0Ahello?= failed"
+    mail = compose("a@b.example", ["c@d.example"], name, ("", ""), ("1", 0))
+    received = message_from_bytes(mail.as_bytes(), policy=policy.default)
+    assert received["subject"].replace("\u200b", "") == name
+    assert received.get_all("from") == ["Everbell <a@b.example>"]
+
+
+def test_a_sender_can_have_a_name():
+    mail = compose("Cron, Köln <cron@b.example>", ["c@d.example"], "x", ("", ""), ("1", 0))
+    (sender,) = message_from_bytes(mail.as_bytes(), policy=policy.default)["from"].addresses
+    assert (sender.display_name, sender.addr_spec) == ("Cron, Köln", "cron@b.example")
+    assert mail["message-id"].endswith("@b.example>")
+
+
+@pytest.mark.parametrize(
+    ("method", "codes", "sent"),
+    [("PLAIN", [235], ["\0me\0geheim§ä"]), ("LOGIN", [334, 334, 235], ["me", "geheim§ä"])],
+)
+def test_a_password_is_sent_as_utf_8(monkeypatch, method, codes, sent):
+    server = Mock(esmtp_features={"auth": f" {method}"}, **{"send_message.return_value": {}})
+    server.docmd.side_effect = [(code, b"") for code in codes]
+    monkeypatch.setattr(smtplib, "SMTP", lambda *_, **__: server)
+    smtp = Smtp(host="localhost", username="me", password="geheim§ä")
+    assert send(smtp, Mock(), "a@b.example", ["c@d.example"]) == {}
+    words = [call.args[-1] for call in server.docmd.call_args_list][-len(sent) :]
+    assert [b64decode(word).decode() for word in words] == sent
+    server.docmd.side_effect = [(535, b"no")]
+    with pytest.raises(smtplib.SMTPAuthenticationError):
+        send(smtp, Mock(), "a@b.example", ["c@d.example"])

@@ -185,3 +185,10 @@ def test_lines_of_a_run_do_not_show_its_secrets(form):
     first, _, last = sink.getvalue().rpartition("another")
     assert first.count("***") == 4
     assert ("swordfish" in first, "swordfish" in last) == (False, True)
+
+
+def test_the_token_of_a_ping_url_is_not_logged():
+    sink = io.StringIO()
+    set_up(Log(format="json", level="DEBUG"), stream=sink)
+    get_logger("uvicorn.access").info('"GET %s HTTP/1.1" 200', f"/ping/7-{'a1' * 16}/start")
+    assert json.loads(sink.getvalue())["event"] == '"GET /ping/7-***/start HTTP/1.1" 200'
