@@ -11,6 +11,7 @@ from pathlib import Path
 from socket import socket
 
 from everbell.api.connections import BoundedConnection
+from everbell.config.limited_files import KEYS
 from everbell.config.schema import Server
 from everbell.domain.errors import ConfigError
 
@@ -88,7 +89,7 @@ def _read(cert: Path, key: Path) -> ssl.SSLContext:
 
 def _text(path: Path, name: str, mark: bytes, what: str) -> bytes:
     try:
-        text = path.read_bytes()
+        text = KEYS.read_bytes(path)
     except OSError as error:
         message = f"server.tls.{name}: can't read {path}: {error.strerror or error}"
         hint = "the user that runs the node must be able to read the file"

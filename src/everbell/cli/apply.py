@@ -5,7 +5,6 @@ from __future__ import annotations
 import difflib
 import json
 import re
-import sys
 from collections.abc import Sequence
 from datetime import date, datetime, time
 from pathlib import Path
@@ -17,14 +16,13 @@ from msgspec.structs import replace
 from everbell.cli.api import Api
 from everbell.cli.base import Command, project_option, state, yes_option
 from everbell.cli.connection import connect
+from everbell.cli.input_files import read_tree
 from everbell.cli.messages import EXIT_PENDING, UsageError, confirm, note, plain_json, say
-from everbell.cli.output import count, local_time, print_json
+from everbell.cli.output import count, local_time, print_json, print_yaml
 from everbell.cli.values import count_option
 from everbell.client.errors import ApiError
-from everbell.config.toml import syntax_hint
 from everbell.domain.fields import PLAN_DAYS
 
-MAX_BYTES = 32 * 1_048_576
 KEYS = ("project", "owner", "jobs")
 EXAMPLE = 'begin with owner = "shop", then add [[jobs]] with name, schedule and action'
 SHOWN_TIMES = 3
@@ -213,80 +211,6 @@ def _json_value(value: Any) -> Any:
     return value.isoformat() if isinstance(value, date | datetime | time) else value
 
 
-def read_tree(file: str) -> Any:
-    """Read TOML, YAML or JSON; return None if the file contains neither an object nor a list.
-
-    The suffix may not fit, as after `everbell export > jobs.yaml`, which writes TOML. Raises
-    UsageError with the line, for the format that the suffix names.
-    """
-    text = read_text(file)
-    suffix = Path(file).suffix.lower()
-    likely = {".toml": _toml, ".yaml": _yaml, ".yml": _yaml, ".json": _json}.get(suffix)
-    if likely is None:
-        likely = _json if text.lstrip()[:1] == "{" else _toml
-        if file != "-" and likely is _toml:
-            raise UsageError(f"unknown format: {file}", hint="name it .toml, .yaml or .json")
-    problem = None
-    for read in (likely, _toml, _yaml):
-        try:
-            tree = read(text, file)
-        except UsageError as error:
-            problem = error if read is likely else problem
-            continue
-        if isinstance(tree, dict | list):
-            return tree
-    if problem is not None:
-        raise problem
-    return None
-
-
-def read_text(file: str) -> str:
-    """Read a file or stdin (``-``) as UTF-8. Raises UsageError."""
-    try:
-        raw = sys.stdin.buffer.read(MAX_BYTES + 1) if file == "-" else Path(file).read_bytes()
-    except OSError as error:
-        message = f"can't read {file}: {error.strerror or error}"
-        raise UsageError(message, hint="name a file, or - for stdin") from error
-    if len(raw) > MAX_BYTES:
-        raise UsageError(f"{file} is larger than {MAX_BYTES} bytes")
-    try:
-        return raw.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        line = raw.count(b"\n", 0, error.start) + 1
-        raise UsageError(f"{file}, line {line}: not UTF-8 text", hint="save it as UTF-8") from None
-
-
-def _json(text: str, file: str) -> Any:
-    try:
-        return json.loads(text)
-    except (json.JSONDecodeError, RecursionError) as error:
-        raise UsageError(f"{file}: not JSON: {error}", hint="check commas and quotes") from None
-
-
-def _toml(text: str, file: str) -> Any:
-    import tomllib
-
-    try:
-        return tomllib.loads(text)
-    except (tomllib.TOMLDecodeError, RecursionError) as error:
-        quotes = 'text needs quotes: schedule = "0 2 * * *"'
-        hint = syntax_hint(error, quotes=quotes, twice="begin each job with [[jobs]]")
-        raise UsageError(f"{file}: not TOML: {error}", hint=hint) from None
-
-
-def _yaml(text: str, file: str) -> Any:
-    import yaml
-
-    try:
-        return yaml.safe_load(text)
-    except (yaml.YAMLError, ValueError, RecursionError) as error:
-        mark = getattr(error, "problem_mark", None)
-        where = f", line {mark.line + 1}" if mark else ""
-        problem = getattr(error, "problem", None) or str(error).splitlines()[0]
-        hint = "check the indentation; text such as `*/5 * * * *` needs quotes"
-        raise UsageError(f"{file}{where}: not YAML: {problem}", hint=hint) from None
-
-
 # --- export --------------------------------------------------------------------------------------
 
 
@@ -328,10 +252,7 @@ def export(project: str | None, owner: str | None, form: str | None, *, crontab:
     if form == "json":
         print_json({**head, "jobs": bodies})
     elif form == "yaml":
-        import yaml
-
-        tree = {**head, "jobs": bodies}
-        click.echo(yaml.safe_dump(tree, sort_keys=False, allow_unicode=True, width=100), nl=False)
+        print_yaml({**head, "jobs": bodies}, width=100)
     else:
         from everbell.config.toml import jobs_file
 
@@ -339,5 +260,5 @@ def export(project: str | None, owner: str | None, form: str | None, *, crontab:
             text = jobs_file(head, bodies) if bodies else jobs_file({**head, "jobs": []}, [])
         except ValueError as error:
             raise UsageError(str(error), hint="use --format yaml or json") from None
-        click.echo(text, nl=False)
+        click.echo(plain_json(text), nl=False)  # TOML has the escapes of JSON
     say(f"exported {count(len(bodies), 'job')}")

@@ -19,6 +19,7 @@ from everbell.config.secrets import (
     FILE_NAME,
     Secrets,
     load_secrets,
+    read_secrets_file,
     require_secrets,
     secrets_path,
     write_private,
@@ -180,10 +181,9 @@ def _secrets_for(loaded: Loaded, backup: Path, check: str, *, given: bool) -> Se
     """Return the secrets that the backup was made with. Raises ConfigError."""
     own = _secrets_of(backup)
     if given:
-        if not own.exists():
+        if (secrets := read_secrets_file(own)) is None:
             hint = "`everbell backup --with-secrets` creates it"
             raise ConfigError(f"{own} is missing", hint=hint)
-        secrets = msgspec.json.decode(own.read_bytes(), type=Secrets)
     else:
         if load_secrets(loaded.directory, os.environ) is None and own.exists():
             hint = "add --with-secrets: they are next to the backup"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from getpass import getpass
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ import click
 
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_credential
+from everbell.cli.input_files import SECRET, reading
 from everbell.cli.messages import UsageError, can_ask, confirm, say
 from everbell.cli.output import Column, cell, count, print_answer, print_record
 from everbell.cli.values import DURATION, TIME
@@ -364,12 +364,12 @@ def _show_stored(answer: dict[str, Any]) -> None:
 
 def _value(file: str | None) -> str:
     """Return the value from the file, the terminal or stdin. Raises UsageError if it is empty."""
-    if file is not None:
-        data, source = Path(file).read_bytes(), file
-    elif can_ask():
+    if file is None and can_ask():
         data, source = getpass("Value (not shown): ").encode(), "the value"
     else:
-        data, source = sys.stdin.buffer.read(), "stdin"
+        source = file or "stdin"
+        with reading(source):
+            data = SECRET.read_bytes("-" if file is None else Path(file))
     try:
         text = data.decode()
     except UnicodeDecodeError:

@@ -10,9 +10,10 @@ from typing import Any
 import click
 
 from everbell.cli.api import Api
-from everbell.cli.apply import POINTER, confirm_removals, read_text, send, summary
+from everbell.cli.apply import POINTER, confirm_removals, send, summary
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect
+from everbell.cli.input_files import CrontabReader, read_text
 from everbell.cli.messages import EXIT_USAGE, UsageError, caret_lines, note, say
 from everbell.cli.output import count, print_answer, print_json
 from everbell.cli.values import DURATION, field_type, local_zone
@@ -30,6 +31,7 @@ from everbell.compat.crontab import (
 )
 from everbell.config.addresses import is_shared
 from everbell.config.fields import without_password
+from everbell.config.limited_files import CONFIGURATION
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Definition, Misfire
 from everbell.domain.machines import ALONE, commands_user, is_isolated
@@ -93,7 +95,7 @@ def crontab(
     import never changes the jobs of another crontab. In a cluster, they run on this machine.
     """
     zone, now_us = tz or local_zone(), SystemClock().now_us()
-    read, skipped = files.read_crontabs(file, read_text, zone, prefix, now_us, system=system)
+    read, skipped = files.read_crontabs(file, CrontabReader(), zone, prefix, now_us, system=system)
     bad = [one for found in read for one in found.errors]
     table = state().form == "table"
     if table or bad:
@@ -160,7 +162,7 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
     from everbell.compat import keiji as importer
 
     file = Path.home() / importer.SETTINGS
-    settings = importer.read_settings(read_text(str(file))) if file.exists() else {}
+    settings = importer.read_settings(read_text(str(file), CONFIGURATION)) if file.exists() else {}
     tasks = _rows(importer.database_url(database, settings, Path.home()), importer.TASKS)
     if not tasks:
         raise UsageError("keiji has no tasks", hint="`keiji task --get` lists them")

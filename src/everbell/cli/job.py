@@ -16,6 +16,7 @@ from everbell.cli.base import (
     yes_option,
 )
 from everbell.cli.connection import connect, get_job
+from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
 from everbell.cli.values import DURATION, count_option, read_data, read_json, read_pairs, time_in
@@ -304,11 +305,11 @@ def next_(key: str, project: str | None, number: int) -> None:
 
 
 @job.command("import")
-@click.argument("file", type=click.File("r", encoding="utf-8"))
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @project_option
-def import_(file: Any, project: str | None) -> None:
+def import_(file: str, project: str | None) -> None:
     """Create jobs from a JSON file (- = stdin) with an object or a list."""
-    jobs = read_json(file.read(), str(file.name))
+    jobs = read_json(read_text(file), "stdin" if file == "-" else file, JOBS)
     listed = jobs if isinstance(jobs, list) else [jobs]
     if not all(isinstance(one, dict) for one in listed):
         raise UsageError("jobs must be JSON objects", hint='[{"name": ..., "schedule": ...}, ...]')

@@ -28,6 +28,22 @@ def print_json(body: Any) -> None:
     click.echo(plain_json(json.dumps(body, indent=2, ensure_ascii=False)))
 
 
+def print_yaml(data: Any, width: int | None = None) -> None:
+    """Print YAML without characters that control a terminal."""
+    import yaml
+
+    class Dumper(yaml.SafeDumper):
+        pass
+
+    def represent(dumper: Dumper, text: str) -> yaml.ScalarNode:
+        style = None if plain_json(text) == text else '"'  # the only style with escapes
+        return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
+
+    Dumper.add_representer(str, represent)
+    text = yaml.dump(data, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=width)
+    click.echo(plain_json(text), nl=False)
+
+
 def print_answer(
     body: dict[str, Any],
     columns: Sequence[Column],
@@ -46,9 +62,7 @@ def print_answer(
         for row in rows:
             click.echo(plain_json(json.dumps(row, ensure_ascii=False)))
     elif form == "yaml":
-        import yaml
-
-        click.echo(yaml.safe_dump(data, sort_keys=False, allow_unicode=True), nl=False)
+        print_yaml(data)
     elif form in {"id", "name"}:
         other = "id" if form == "name" else "name"
         for row in rows:
@@ -70,7 +84,17 @@ def _print_csv(columns: Sequence[Column], rows: Iterable[Any]) -> None:
 
     writer = csv.writer(sys.stdout, lineterminator="\n")
     writer.writerow([heading.lower() for heading, _ in columns])
-    writer.writerows([cell(pick(row, path)) for _, path in columns] for row in rows)
+    writer.writerows([_csv_cell(pick(row, path)) for _, path in columns] for row in rows)
+
+
+_FORMULA = re.compile(r"(?!@[a-z]+(?: [\w .,:]*)?\Z)\s*[=+@-]")
+"""What a spreadsheet would evaluate, except schedules such as `@every 5m`: they call nothing."""
+
+
+def _csv_cell(value: Any) -> str:
+    """Return a value as text that a spreadsheet doesn't evaluate."""
+    text = cell(value)
+    return f"'{text}" if _FORMULA.match(text) and not isinstance(value, int | float) else text
 
 
 def print_record(body: dict[str, Any], columns: Sequence[Column]) -> None:

@@ -50,7 +50,9 @@ def ping(target: str, command: tuple[str, ...], project: str | None, event: str 
             raise UsageError(f"--{event} and a command can't be combined")
         return _run(target, project, command)
     url = _url(target, project)
-    text = sys.stdin.buffer.read()[-MAX_TEXT:] if event == "log" else b""
+    text = b""
+    while event == "log" and (more := sys.stdin.buffer.read(MAX_TEXT)):
+        text = (text + more)[-MAX_TEXT:]
     if error := _send(f"{url}/{event}" if event else url, text):
         raise error
     return EXIT_OK

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin, get_type_hints
@@ -13,7 +12,9 @@ from zoneinfo import ZoneInfo, available_timezones
 import click
 from msgspec import Struct
 
+from everbell.cli.input_files import PART_OF_JOB, read_text
 from everbell.cli.messages import UsageError
+from everbell.config.limited_files import FileKind
 from everbell.domain.fields import Count
 from everbell.domain.times import duration_text, parse_duration, parse_time
 from everbell.telemetry.clock import SystemClock
@@ -142,15 +143,7 @@ def read_pairs(option: str, texts: tuple[str, ...] | None, separator: str) -> di
 
 def read_file(path: str) -> str:
     """Return the text of a file or stdin (``-``). Raises UsageError."""
-    try:
-        if path == "-":
-            return sys.stdin.read()
-        return Path(path).read_text(encoding="utf-8")
-    except OSError as error:
-        message = f"can't read {path}: {error.strerror or error}"
-        raise UsageError(message, hint="name a file, or - for stdin") from error
-    except UnicodeDecodeError as error:
-        raise UsageError(f"{path} is not UTF-8 text") from error
+    return read_text(path, PART_OF_JOB).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def read_data(text: str) -> Any:
@@ -158,14 +151,17 @@ def read_data(text: str) -> Any:
     return read_json(read_file(text[1:]) if text.startswith("@") else text, "--data")
 
 
-def read_json(raw: str, source: str) -> Any:
+def read_json(raw: str, source: str, kind: FileKind = PART_OF_JOB) -> Any:
     """Return a JSON value. Raises UsageError with line and column."""
 
     def refuse(name: str) -> None:
         raise UsageError(f"{source} contains {name}, which JSON doesn't have")
 
+    kind.check(raw, "json", source)
     try:
         return json.loads(raw, parse_constant=refuse)
     except json.JSONDecodeError as error:
         message = f"{source} is not JSON: {error.msg} (line {error.lineno}, column {error.colno})"
         raise UsageError(message, hint='text needs double quotes: \'{"a": "b"}\'') from None
+    except ValueError:
+        raise UsageError(f"{source} has a number with too many digits") from None

@@ -217,7 +217,7 @@ def _from_text(field: Field, text: str) -> Any:
     """Parse lists (``a,b``) and tables (``k=v,k=v``), which may also be written as in TOML."""
     if get_origin(field.base) in {tuple, dict} and text.strip()[:1] in {"[", "{"}:
         # `["a", "b"]` as in TOML; anything else may be an IPv6 address.
-        with contextlib.suppress(tomllib.TOMLDecodeError):
+        with contextlib.suppress(ValueError, RecursionError):
             return tomllib.loads(f"value = {text.strip()}")["value"]
     parts = [part.strip() for part in text.split(",") if part.strip()]
     if get_origin(field.base) is tuple:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from everbell.config.limited_files import KEYS
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.job import Record
 from everbell.domain.records import Credential
@@ -83,7 +84,7 @@ def load_secrets(directory: str | Path, env: Mapping[str, str] | None = None) ->
     EVERBELL_SECRET_KEY, EVERBELL_AUTH_USERNAME and EVERBELL_AUTH_PASSWORD override the file.
     Raises ConfigError if the file can't be read or is damaged.
     """
-    found = _read(secrets_path(directory))
+    found = read_secrets_file(secrets_path(directory))
     given = {
         name: value
         for name in ("secret_key", "auth_username", "auth_password")
@@ -175,7 +176,7 @@ def remember_database(directory: str | Path, url: str, database_id: str) -> str:
     to another user, because replacing it would change its owner.
     """
     path = secrets_path(directory)
-    secrets = _read(path)
+    secrets = read_secrets_file(path)
     if secrets is None:
         return ""
     known = secrets.databases.get(url, "")
@@ -233,14 +234,16 @@ def _sync_directory(directory: Path) -> None:
         os.close(handle)
 
 
-def _read(path: Path) -> Secrets | None:
+def read_secrets_file(path: Path) -> Secrets | None:
+    """Return the secrets in a file, or None if it doesn't exist. Raises ConfigError."""
     try:
-        raw = path.read_bytes()
+        raw = KEYS.read_bytes(path)
     except FileNotFoundError:
         return None
     except OSError as error:
         message = f"can't read {path}: {error.strerror or error}"
         raise ConfigError(message, hint="check the owner and permissions of the file") from error
+    KEYS.check(raw.decode(errors="replace"), "json", path)
     try:
         secrets = msgspec.json.decode(raw, type=Secrets)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

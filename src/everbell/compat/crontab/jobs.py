@@ -10,6 +10,8 @@ from typing import Any
 import msgspec
 
 from everbell.compat.crontab.model import Crontab, Entry
+from everbell.compat.crontab.parse import split_percent
+from everbell.domain.masking import MASK
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
 """A shell command that passes its second argument as input to its first, like cron's ``%``."""
@@ -78,6 +80,9 @@ _WORDS = frozenset(
     {"@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"}
 )
 _LAST = re.compile(r"\d+[LW]|\bL\b|LW|H\b|\w+L(?:\s|$)")
+_CONTROL = re.compile(
+    "[\\x00-\\x08\\x0a-\\x1f\\x7f-\\x9f\\u061c\\u200e\\u200f\\u202a-\\u202e\\u2066-\\u2069]"
+)
 _IMPOSSIBLE = {
     "start_at": "it has a start time",
     "end_at": "it has an end time",
@@ -111,7 +116,7 @@ def crontab_text(jobs: Sequence[Mapping[str, Any]]) -> str:
     for job in sorted(jobs, key=lambda one: str(one.get("timezone", "UTC"))):
         why = _refusal(job)
         if why:
-            lines += ["", f"# omitted: {_plain(job['name'])}: {why}"]
+            lines += ["", f"# omitted: {_plain(job['name'])}: {_plain(why)}"]
             continue
         if (own := str(job.get("timezone", "UTC"))) != zone:
             zone = own
@@ -121,10 +126,10 @@ def crontab_text(jobs: Sequence[Mapping[str, Any]]) -> str:
                 f"CRON_TZ={own}",
             ]
         lines += ["", f"# {_plain(job['name'])}"]
-        lines += [f"# {line}" for line in str(job.get("description", "")).splitlines()]
+        lines += [f"# {_plain(line)}" for line in str(job.get("description", "")).splitlines()]
         if lost := [words for name, words in _LOST.items() if job.get(name)]:
             lines.append(f"# without: {', '.join(lost)}")
-        lines.append(f"{_when(job)} {_command(job['action'])}")
+        lines.append(f"{_when(job)} {_line(*_command(job['action']))}")
     return "\n".join(lines) + "\n"
 
 
@@ -152,26 +157,52 @@ def _refusal(job: Mapping[str, Any]) -> str:
     for name, why in _IMPOSSIBLE.items():
         if job.get(name):
             return why
+    if job.get("run_on"):
+        return f"it chooses its machines (run_on: {job['run_on']})"
+    return _command_refusal(action)
+
+
+def _command_refusal(action: Mapping[str, Any]) -> str:
+    """Return why no line of a crontab runs this command; "" if one does."""
     if action.get("user"):
         return f"it runs as {action['user']}, which needs a system crontab"
-    return "its command has several lines" if "\n" in _command(action).strip("\n") else ""
+    values = list(action.get("env", {}).values())
+    if any("${secret." in text for text in (*action["argv"], *values)):
+        return "it uses secrets"
+    if MASK in values:
+        return "this credential can't see its variables"
+    text, stdin = _command(action)
+    if "\n" in text:
+        return "its command has several lines"
+    if not text.strip() or _CONTROL.search(_line(text, stdin)):
+        return "its command is empty or has control characters"
+    if split_percent(_line(text, stdin)) != (text, stdin and stdin.removesuffix("\n") + "\n"):
+        return "cron would misread a backslash in its command or input"
+    return ""
 
 
-def _command(action: Mapping[str, Any]) -> str:
+def _line(command: str, stdin: str | None) -> str:
+    return command.replace("%", "\\%") + ("" if stdin is None else "%" + _input(stdin))
+
+
+def _command(action: Mapping[str, Any]) -> tuple[str, str | None]:
+    """Return the text for the shell, and its standard input."""
     argv = list(action["argv"])
     env = {name: text for name, text in action.get("env", {}).items() if name != "SHELL"}
-    stdin = ""
+    stdin = None
     if len(argv) == 6 and argv[:3] == ["/bin/sh", "-c", WITH_INPUT]:
-        stdin = "%" + _input(argv[5])
+        stdin = argv[5]
         argv = [argv[3], "-c", argv[4]]
     whole = len(argv) == 3 and argv[:2] == ["/bin/sh", "-c"] and not env
-    text = argv[2] if whole else shlex.join(argv)
+    text = argv[2].strip("\n") if whole else shlex.join(argv)
+    if not whole and "=" in argv[0] and not text.startswith("'"):
+        text = f"'{argv[0]}'{text.removeprefix(argv[0])}"  # or the shell would set a variable
     if env:
         pairs = " ".join(f"{name}={shlex.quote(value)}" for name, value in env.items())
         text = f"{pairs} {text}"
     if action.get("cwd"):
         text = f"cd {shlex.quote(action['cwd'])} && {text}"
-    return text.replace("%", "\\%") + stdin
+    return text, stdin
 
 
 def _input(text: str) -> str:

@@ -319,8 +319,10 @@ def split_percent(text: str) -> tuple[str, str | None]:
 
 def _escaped(text: str, index: int) -> bool:
     """Return whether an odd number of backslashes precedes a character."""
-    before = text[:index]
-    return (len(before) - len(before.rstrip("\\"))) % 2 == 1
+    start = index
+    while start and text[start - 1] == "\\":
+        start -= 1
+    return (index - start) % 2 == 1
 
 
 def _input(text: str) -> str:

@@ -1,0 +1,157 @@
+"""Reads the files that people write, within limits of size, nesting and number of values.
+
+The limits are checked before a parser builds anything: a few lines of YAML can stand for
+gigabytes, and deep nesting exhausts the stack.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
+
+from everbell.domain.errors import ConfigError, EverbellError
+
+KIB, MIB = 1024, 1024 * 1024
+MAX_DEPTH = 100
+"""Levels of lists and tables inside each other."""
+MAX_VALUES = 500_000
+"""Keys, values, lists and tables in a file."""
+
+_STRING = r'"(?:[^"\\\n]++|\\.)*+"?'
+_JSON = re.compile(rf'{_STRING}|[\[\]{{}}]|[^\s"\[\]{{}},:]++')
+_KEY_PART = rf"""(?:{_STRING}|'[^'\n]*+'?|[^\s"'#\[\]{{}},=.]++)"""
+_TOML = re.compile(
+    r'"""(?:[^"\\]++|\\[\s\S]|"(?!""))*+"{0,5}'
+    r"|'''(?:[^']++|'(?!''))*+'{0,5}"
+    r"|(?:#[^\n]*+\s*+)++|[\[\]{}=]"
+    rf"|{_KEY_PART}(?P<dotted>[ \t]*+\.[ \t]*+{_KEY_PART}){{0,{MAX_DEPTH + 1}}}"
+)
+_PARTS = re.compile(_KEY_PART)
+
+
+class FileKind(NamedTuple):
+    """A kind of file: its ``name`` in messages, its size limit, and the error that refuses it."""
+
+    name: str
+    max_bytes: int
+    error: type[EverbellError] = ConfigError
+    hint: str = "check that this is the right file"
+
+    def read_bytes(self, file: str | Path) -> bytes:
+        """Return a file, or stdin (``-``). Raises OSError, and ``error`` if it is too large."""
+        if file == "-":
+            raw = sys.stdin.buffer.read(self.max_bytes + 1)
+        else:
+            with Path(file).open("rb") as opened:
+                raw = opened.read(self.max_bytes + 1)
+        if len(raw) > self.max_bytes:
+            raise self.refusal(file, f"is larger than {self.max_bytes} bytes")
+        return raw
+
+    def read_text(self, file: str | Path) -> str:
+        """Return UTF-8 text without a byte order mark. Raises OSError and ``error``."""
+        raw = self.read_bytes(file)
+        try:
+            return raw.decode("utf-8-sig")
+        except UnicodeDecodeError as error:
+            line = error.object.count(b"\n", 0, error.start) + 1
+            message = f"{_shown(file)}, line {line}: not UTF-8 text"
+            raise self.error(message, hint="save it as UTF-8") from None
+
+    def check(self, text: str, syntax: Literal["json", "toml", "yaml"], file: str | Path) -> None:
+        """Raise ``error`` if a text is past a limit. Errors of syntax are left to the parser."""
+        if syntax == "yaml":
+            problem = _yaml_problem(text, self.max_bytes)
+        else:
+            problem = _bracket_problem(text, is_toml=syntax == "toml")
+        if problem:
+            raise self.refusal(file, problem)
+
+    def refusal(self, file: str | Path, problem: str) -> EverbellError:
+        """Return the error for a file that is past a limit."""
+        return self.error(f"{_shown(file)} {problem}, the limit for {self.name}", hint=self.hint)
+
+
+CONFIGURATION = FileKind("a configuration file", MIB)
+KEYS = FileKind("a file with keys or certificates", 16 * MIB)
+
+_TOO_DEEP = f"is nested deeper than {MAX_DEPTH} levels"
+_TOO_MANY = f"has more than {MAX_VALUES} values"
+
+
+def _shown(file: str | Path) -> str:
+    return "stdin" if file == "-" else str(file)
+
+
+def _bracket_problem(text: str, *, is_toml: bool) -> str:
+    """Return which limit JSON or TOML is past, or "". In TOML, each dot of a key is a level too."""
+    outer: list[int] = []
+    values = depth = dots = 0
+    last, is_header = "", False
+    for found in (_TOML if is_toml else _JSON).finditer(text):
+        first = text[found.start()]
+        if first in "[{":
+            if is_toml and not outer and (is_header := last != "="):
+                depth = 0
+            outer.append(depth)
+            values, depth, dots = values + 1, depth + 1 + dots * (last == "="), 0
+        elif first in "]}":
+            if not outer:
+                return ""
+            before = outer.pop()
+            depth, dots = depth + dots if is_header else before, 0
+        elif first not in "=#" or last == first or not is_toml:
+            dots = len(_PARTS.findall(found[0])) - 1 if found.lastgroup else 0
+            values += 1 + dots
+        last = first
+        if depth + dots * (first == "=" or dots > MAX_DEPTH) > MAX_DEPTH:
+            return _TOO_DEEP
+        if values > MAX_VALUES:
+            return _TOO_MANY
+    return ""
+
+
+def _yaml_problem(text: str, max_bytes: int) -> str:
+    """Return which limit YAML is past, or ""."""
+    import yaml
+
+    # The parser in C is twenty times faster, but refuses some texts that the other one reads.
+    for loader in dict.fromkeys((getattr(yaml, "CSafeLoader", yaml.SafeLoader), yaml.SafeLoader)):
+        with contextlib.suppress(yaml.YAMLError, ValueError):
+            return _events_problem(yaml.parse(text, loader), max_bytes)
+    return ""
+
+
+def _events_problem(events: Iterable[Any], max_bytes: int) -> str:
+    """Add up the events of a YAML parser. An alias counts as everything that it stands for."""
+    import yaml
+
+    anchors: dict[str | None, tuple[int, int, int]] = {}  # values, characters and levels
+    outer: list[tuple[str | None, int, int, int]] = []
+    values = size = deepest = 0
+    for event in events:
+        if isinstance(event, yaml.ScalarEvent):
+            anchors[event.anchor] = (1, len(event.value), 0)
+            values, size = values + 1, size + len(event.value)
+        elif isinstance(event, yaml.CollectionStartEvent):
+            anchors[event.anchor] = (0, 0, MAX_DEPTH)  # an alias inside it would never end
+            outer.append((event.anchor, values, size, deepest))
+            values, deepest = values + 1, len(outer)
+        elif isinstance(event, yaml.CollectionEndEvent):
+            anchor, values_before, size_before, deepest_before = outer.pop()
+            anchors[anchor] = (values - values_before, size - size_before, deepest - len(outer))
+            deepest = max(deepest, deepest_before)
+        elif isinstance(event, yaml.AliasEvent):
+            more, longer, levels = anchors.get(event.anchor, (1, 0, 0))
+            values, size, deepest = values + more, size + longer, max(deepest, len(outer) + levels)
+        if deepest > MAX_DEPTH:
+            return _TOO_DEEP
+        if values > MAX_VALUES:
+            return _TOO_MANY
+        if size > max_bytes:
+            return f"is larger than {max_bytes} bytes with its aliases"
+    return ""

@@ -1,0 +1,146 @@
+"""Files past a limit are refused by name, and users' text stays text in the files we write."""
+
+import csv
+import io
+import json
+import tomllib
+
+import pytest
+import yaml
+
+from everbell.compat.crontab import Source, crontab_text, parse_crontab
+from everbell.config import limited_files
+from everbell.config.limited_files import CONFIGURATION, MAX_DEPTH
+from everbell.domain.errors import ConfigError
+
+ALIASES = "a0: &a0 [x, x]\n" + "".join(
+    f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 10)
+)
+LONG_ALIASES = f"a: &a {'x' * 100_000}\nb: [{'*a, ' * 400}]\n"
+DEEP, MANY = "deeper than 100 levels", "more than 500000 values"
+
+
+@pytest.mark.parametrize("command", ["apply -f"])
+@pytest.mark.parametrize(
+    ("name", "text", "said"),
+    [
+        ("a.yaml", ALIASES, MANY),
+        ("a.yaml", LONG_ALIASES, "bytes with its aliases"),
+        ("a.yaml", "data: &a [*a]", DEEP),
+        ("a.yaml", "[" * 100_000, DEEP),
+        ("a.toml", "a." * 5000 + "a = 1", DEEP),
+        ("a.toml", "[" + '"a".' * 5000 + "a]", DEEP),
+        ("a.toml", "a = " + "{a = " * 600, DEEP),
+    ],
+    ids=range(7),
+)
+def test_nesting_and_aliases_are_limited(cli, tmp_path, command, name, text, said):
+    (tmp_path / name).write_text(text)
+    assert cli(*command.split(), name) == 2
+    assert said in cli.err
+
+
+@pytest.mark.parametrize(
+    "command", ["apply -f a.json", "job import a.json", "job create a --data @a.json -- true"]
+)
+def test_json_is_limited(ready, tmp_path, command):
+    (tmp_path / "a.json").write_text("[" * 600 + "]" * 600)
+    assert ready(*command.split()) == 2
+    assert DEEP in ready.err
+
+
+@pytest.mark.parametrize(
+    ("command", "limit"),
+    [
+        ("apply -f", 32 * 2**20),
+        ("job import", 32 * 2**20),
+        ("import crontab", 4 * 2**20),
+        ("job create a --script", 8 * 2**20),
+        ("secret set A -f", 65_538),
+        ("config show -c", 2**20),
+    ],
+)
+def test_a_file_without_an_end_is_read_only_up_to_its_limit(ready, tmp_path, command, limit):
+    (tmp_path / "endless.toml").symlink_to("/dev/zero")
+    assert ready(*command.split(), "endless.toml") == 2
+    assert f"larger than {limit} bytes" in ready.err
+
+
+def test_the_crontabs_of_a_directory_share_their_limit(cli, tmp_path):
+    (tmp_path / "d").mkdir()
+    for name in "ab":
+        (tmp_path / "d" / name).write_text("# comment\nA=1\n" * 5001)
+    assert cli("import", "crontab", "d") == 2
+    assert "d/b takes the import past 10000 entries and variables" in cli.err
+
+
+@pytest.mark.parametrize(
+    ("syntax", "nested"),
+    [
+        ("json", lambda levels: "[" * levels + '"[\\"["' + "]" * levels),
+        ("yaml", lambda levels: "- " * levels + "'[['"),
+        ("yaml", lambda levels: "- &a [[x]]\n" + "- " * (levels - 2) + "*a"),
+        ("toml", lambda levels: "a = " + "[" * levels + "1.5, '[', '''\n[''' # [\n" + "]" * levels),
+        ("toml", lambda levels: "[x.y]\nf = 1.5\n[a.b]\n" + "k." * (levels - 2) + 'k = """["""'),
+    ],
+)
+def test_the_limit_of_nesting_is_exact(syntax, nested):
+    CONFIGURATION.check(nested(MAX_DEPTH), syntax, "f")
+    with pytest.raises(ConfigError, match=DEEP):
+        CONFIGURATION.check(nested(MAX_DEPTH + 1), syntax, "f")
+
+
+@pytest.mark.parametrize("syntax", ["json", "yaml", "toml"])
+def test_values_are_counted(monkeypatch, syntax):
+    monkeypatch.setattr(limited_files, "MAX_VALUES", 10)
+    CONFIGURATION.check(json.dumps([1, "a, b", []] * 3), syntax, "f")
+    with pytest.raises(ConfigError, match="values"):
+        CONFIGURATION.check(json.dumps([1] * 10), syntax, "f")
+
+
+def test_a_spreadsheet_evaluates_nothing(ready):
+    names = ['=HYPERLINK("x","y")', "@SUM(1)", "+1"]
+    for name in names:
+        assert ready("job", "create", name, "--every", "1h", "--", "true") == 0
+    assert ready("job", "list", "-o", "csv") == 0
+    rows = list(csv.DictReader(io.StringIO(ready.out)))
+    assert {row["name"] for row in rows} == {f"'{name}" for name in names}
+    assert {row["schedule"] for row in rows} == {"@every 1h"}
+
+
+@pytest.mark.parametrize(("form", "load"), [("toml", tomllib.loads), ("yaml", yaml.safe_load)])
+def test_an_export_does_not_control_the_terminal(ready, form, load):
+    data = {"a\u202eb": ["c\u202ed", "\x9b", "ü"]}
+    assert ready("job", "create", "a", "--data", json.dumps(data), "--", "true") == 0
+    assert ready("export", "--format", form) == 0
+    assert not {"\u202e", "\x9b"} & set(ready.out)
+    assert load(ready.out)["jobs"][0]["data"] == data
+
+
+def exported(argv, env=None, **fields):
+    action = {"kind": "command", "argv": argv, "env": env or {}}
+    text = crontab_text([{"name": "j", "schedule": "0 3 1 1 *", "action": action, **fields}])
+    return text, [one.command for one in parse_crontab(text, Source(name="c")).entries]
+
+
+@pytest.mark.parametrize(
+    ("argv", "more", "why"),
+    [
+        (["backup"], {"env": {"TOKEN": "${secret.T}"}}, "it uses secrets"),
+        (["backup"], {"env": {"TOKEN": "********"}}, "can't see its variables"),
+        (["backup"], {"run_on": "host=web1"}, "run_on: host=web1"),
+        (["echo", "a\\%b"], {}, "backslash"),
+        (["echo", "\n* * * * * x"], {}, "several lines"),
+        (["echo", "a\rb"], {}, "control characters"),
+    ],
+)
+def test_a_job_that_cron_would_run_differently_is_omitted(argv, more, why):
+    text, commands = exported(argv, **more)
+    assert commands == []
+    assert why in text.partition("# omitted: j: ")[2]
+
+
+def test_a_command_stays_on_its_line():
+    text, commands = exported(["/bin/sh", "-c", "\necho x\n"])
+    assert (commands, text.splitlines()[-1]) == (["echo x"], "0 3 1 1 * echo x")
+    assert exported(["a=b", "c"])[1] == ["'a=b' c"]
