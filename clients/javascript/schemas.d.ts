@@ -844,6 +844,20 @@ export interface OlderJobIn {
   override_times?: string
   /** MM:SS or HH:MM:SS. */
   override_interval?: string
+  callbackUrl?: string
+  projectUuid?: number | string | null
+  projectUUID?: number | string | null
+  project_id?: number | string | null
+  retry_max?: number
+  /** the time zone's rules give the offset */
+  timezone_offset?: any
+  execution_type?: "http" | "webhook_url"
+  executionType?: "http" | "webhook_url"
+  interpreter?: string
+  /** Times of day, such as 02:00,14:30:15. */
+  times?: string
+  /** MM:SS or HH:MM:SS. */
+  interval?: string
 }
 
 /** Changes to a job; null restores the default. Read-only names that a response shows are ignored. */

@@ -12,6 +12,7 @@ import msgspec
 from everbell import __version__
 from everbell.api import openapi_shapes
 from everbell.api.call import Endpoint, Param
+from everbell.compat.earlier.routes import FORM, FORM_SCHEMA
 from everbell.shapes.records import PageOut, Problem
 
 _REASONS = {
@@ -101,6 +102,8 @@ def _operation(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
             "required": not one.body_optional,
             "content": {"application/json": {"schema": _body(one, shapes)}},
         }
+    if one.name == "jobs_create":
+        operation["requestBody"]["content"][FORM] = {"schema": FORM_SCHEMA}
     return operation
 
 

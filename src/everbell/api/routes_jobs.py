@@ -24,6 +24,7 @@ from everbell.api.call import (
     no_content,
     raw_answer,
 )
+from everbell.compat.earlier import routes as earlier_routes
 from everbell.domain.errors import (
     ConflictError,
     NotFoundError,
@@ -82,11 +83,18 @@ async def create_jobs(call: Call) -> Response:
     earlier = await idempotency.answered(call.services, plan)
     if earlier is not None:
         return raw_answer(earlier, 201, REPLAYED)
-    stored, again = await _create(call, drafts, plan)
+    is_earlier = earlier_routes.is_own(call.request.url.path)
+    try:
+        stored, again = await _create(call, drafts, plan)
+    except ConflictError as error:
+        raise earlier_routes.name_taken(error) if is_earlier else error from None
     shown = await views.jobs(call.services, call.actor, stored)
     notes += await _waiting(call, stored)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     place = f"/api/v1/jobs/{stored[0].id}" if stored else ""
+    if is_earlier and not many:
+        more, place = earlier_routes.created(stored[0].id)
+        extra |= more
     encoded = encode(shown if many else shown[0], **extra)
     if plan.key:
         # Stored for a while, even after a password in it was replaced.
@@ -101,7 +109,8 @@ async def create_jobs(call: Call) -> Response:
 
 def _read_drafts(call: Call, raw: bytes) -> tuple[list[Draft], list[str], bool]:
     """Return drafts and notes, and whether the body is an array."""
-    body = decode(raw, call.request.headers.get("content-type"))
+    headers = call.request.headers
+    body: Any = earlier_routes.form_fields(raw, headers) or decode(raw, headers.get("content-type"))
     many = isinstance(body, list)
     drafts, notes = read_jobs(
         body if many else [body],
@@ -181,7 +190,7 @@ async def put_job(call: Call) -> Response:
 
     If ``enabled`` is missing, it doesn't change.
     """
-    return await _changed(call, merge=False)
+    return await _changed(call, merge=earlier_routes.is_own(call.request.url.path))
 
 
 @Endpoint(

@@ -57,7 +57,7 @@ from everbell.bootstrap.assembly import Program, assemble, close_traces, not_rea
 from everbell.bootstrap.cluster import cluster_server
 from everbell.bootstrap.commands import answer_commands
 from everbell.bootstrap.monitor import call_monitor
-from everbell.bootstrap.storage import open_connections
+from everbell.bootstrap.storage import never_had_database, open_connections
 
 log = logging.getLogger(__name__)
 
@@ -162,7 +162,7 @@ async def _serve_on(
     address = f"{settings.server.scheme}://{host}:{port}"
     if warning := unencrypted(settings.server):
         log.warning("%s; %s", warning, UNENCRYPTED_HINT)
-    async with open_connections(loaded, secrets) as outside:
+    async with open_connections(loaded, secrets, create=never_had_database(loaded)) as outside:
         await _prepare_commands(settings, outside[0])
         engine, app, services = assemble(settings, secrets, outside, address, program)
         if program is not None:

@@ -26,12 +26,14 @@ from everbell.config.secrets import (
     remember_database,
     require_secrets,
     save_credentials,
+    secrets_path,
 )
 from everbell.domain.errors import ConfigError, ConflictError, DatabaseMissing, EverbellError
 from everbell.domain.records import Credential
 from everbell.domain.secrets import key_check
 from everbell.ports.store import Page
 from everbell.services.projects import make_default
+from everbell.services.upgrade import convert_first_jobs
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite import backup as sqlite_backup
 from everbell.stores.sqlite import checkup as sqlite_checkup
@@ -259,6 +261,18 @@ async def open_read_only(loaded: Loaded) -> AsyncIterator[Store]:
         await store.close()
 
 
+def never_had_database(loaded: Loaded) -> bool:
+    """Return whether the secrets file is as `everbell credential init` left it.
+
+    A file of another user doesn't show that, because a node doesn't record its database there.
+    """
+    secrets = load_secrets(loaded.directory)
+    if secrets is None or secrets.databases or secrets.cli or secrets.encryption_keys:
+        return False
+    path = secrets_path(loaded.directory)
+    return path.stat().st_uid == os.geteuid() and os.access(path.parent, os.W_OK)
+
+
 def is_new_cluster(loaded: Loaded) -> bool:
     """Return whether this node belongs to a cluster, but has never started."""
     cluster = loaded.settings.cluster
@@ -304,6 +318,7 @@ async def open_connections(
             log.warning(
                 "the database is not the one used at the last start; was it restored or replaced?"
             )
+        await convert_first_jobs(store, SystemClock(), str(Path.cwd()))
         async with queues.opened(redis, SystemClock(), me, loaded.directory) as parts:
             yield store, parts
     finally:

@@ -11,6 +11,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from everbell.compat import distributed_scheduler, djinn, pgeu, scheduler0
+from everbell.compat.earlier import fields as earlier_fields
+from everbell.compat.earlier import routes as earlier_routes
+from everbell.compat.earlier import settings as earlier_settings
 from everbell.compat.names import JobField, Setting, Translated, translate
 from everbell.domain.job import Definition
 
@@ -30,18 +33,23 @@ __all__ = [
     "shown_fields",
 ]
 
-SETTINGS: dict[str, Setting] = scheduler0.SETTINGS | djinn.SETTINGS | pgeu.SETTINGS
+SETTINGS: dict[str, Setting] = (
+    scheduler0.SETTINGS | djinn.SETTINGS | pgeu.SETTINGS | earlier_settings.SETTINGS
+)
 """Top-level keys of other schedulers' configuration files."""
 
 CONFIG_FILES = (scheduler0.CONFIG_FILE, djinn.CONFIG_FILE)
 """Configuration files of other schedulers that are read if there is none of Everbell's."""
 
 JOB_FIELDS: dict[str, JobField] = (
-    scheduler0.JOB_FIELDS | distributed_scheduler.JOB_FIELDS | pgeu.JOB_FIELDS
+    scheduler0.JOB_FIELDS
+    | distributed_scheduler.JOB_FIELDS
+    | pgeu.JOB_FIELDS
+    | earlier_fields.JOB_FIELDS
 )
 """Fields of a job under other schedulers' names."""
 
-PATHS = scheduler0.PATHS
+PATHS = scheduler0.PATHS | earlier_routes.PATHS
 """Other addresses of an API route, by its own path."""
 
 START_FLAGS = distributed_scheduler.FLAGS
@@ -58,7 +66,7 @@ def job_in_own_names(body: Mapping[str, Any], pointer: str = "") -> Translated:
 
     Raises ValidationError with each field that is invalid or given twice.
     """
-    return translate(body, JOB_FIELDS, pointer)
+    return translate(earlier_fields.in_later_types(body), JOB_FIELDS, pointer)
 
 
 def shown_fields(definition: Definition, created_at: str) -> dict[str, Any]:

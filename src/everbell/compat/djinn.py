@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any, NamedTuple, NoReturn
 
+from everbell.compat.earlier.conf import Word, expand
 from everbell.compat.names import Setting
 from everbell.domain.errors import ConfigError
 
@@ -32,7 +34,7 @@ class _Token(NamedTuple):
 class _Parser:
     """Reads `name value` lines, where a value is a text, a word, a list or a block in braces."""
 
-    def __init__(self, file: str, text: str) -> None:
+    def __init__(self, file: str, text: str, env: Mapping[str, str]) -> None:
         self.file = file
         self.lines: dict[tuple[str, ...], int] = {}
         self.tokens: list[_Token] = []
@@ -44,6 +46,7 @@ class _Parser:
                 self.fail(line, 'a string has no closing "')
             if not found[0].isspace() and not found[0].startswith("#"):
                 quoted = None if found[1] is None else re.sub(r"\\(.)", r"\1", found[1])
+                quoted = quoted and expand(quoted, env)
                 self.tokens.append(_Token(found[0], quoted, line))
             line += found[0].count("\n")
             end = found.end()
@@ -62,20 +65,43 @@ class _Parser:
         """Return the entries up to the end of the file, or of the block at ``path``."""
         tree: dict[str, Any] = {}
         while (name := self.next()).word != ("}" if path else ""):
+            if name.word.startswith(";"):  # it may separate entries on one line
+                name = name._replace(word=name.word.lstrip(";"))
+                if not name.word:
+                    continue
             key = (*path, name.word)
             if not name.word:
                 self.fail(self.lines[path], f"the block `{'.'.join(path)}` has no closing }}")
             if not _NAME.fullmatch(name.word):
                 self.fail(name.line, f"expected a name, not `{name.word[:60]}`")
+            if key == ("include",):
+                tree.setdefault("include", []).extend(self.files(name.line))
+                continue
             if key in self.lines:
                 first = self.lines[key]
                 self.fail(name.line, f"`{'.'.join(key)}` is already set in line {first}")
             self.lines[key] = name.line
             tree[name.word] = self.value(key, name.line)
-            if key == ("log",):  # the only name with two values: log LEVEL "FILE"
-                tree["log"] = {"level": tree["log"], "file": self.value(key, name.line)}
+            if key == ("log",) and not isinstance(tree["log"], dict):  # log LEVEL "FILE"
+                file = self.value(key, name.line) if self.has_more(name.line) else ""
+                tree["log"] = {"level": tree["log"], "file": file}
                 self.lines |= {("log", "level"): name.line, ("log", "file"): name.line}
         return tree
+
+    def has_more(self, line: int) -> bool:
+        """Return whether another value follows on a line."""
+        following = self.tokens[self.position : self.position + 1]
+        return any(token.line == line and token.word[0] != ";" for token in following)
+
+    def files(self, line: int) -> list[str]:
+        """Return the file names after ``include``: one, several, or a list."""
+        found: list[str] = []
+        while not found or self.has_more(line):
+            value = self.value(("include",), line)
+            if not value or not isinstance(value, str | list):
+                self.fail(line, "`include` needs the name of a file")
+            found += value if isinstance(value, list) else [value]
+        return found
 
     def value(self, key: tuple[str, ...], line: int) -> Any:
         """Return the value that begins on the line of its name."""
@@ -90,7 +116,7 @@ class _Parser:
             return self.block(key)
         if token.word == "[":
             return self.items(key, line)
-        return int(token.word) if re.fullmatch("[0-9]{1,18}", token.word) else token.word
+        return int(token.word) if re.fullmatch("[0-9]{1,18}", token.word) else Word(token.word)
 
     def items(self, key: tuple[str, ...], line: int) -> list[str]:
         """Return the quoted texts of a list, which may span lines."""
@@ -98,15 +124,20 @@ class _Parser:
         while (token := self.next()).word != "]":
             if token.text is not None:
                 found.append(token.text)
-            elif token.word != ",":
+            elif token.word != "," and not _NAME.match(token.word):
                 self.fail(line, f"`{'.'.join(key)}` needs quoted strings and a closing ]")
+            elif token.word != ",":
+                found.append(token.word)
         return found
 
 
-def parse_conf(file: str, text: str) -> tuple[dict[str, Any], dict[tuple[str, ...], int]]:
+def parse_conf(
+    file: str, text: str, env: Mapping[str, str] | None = None
+) -> tuple[dict[str, Any], dict[tuple[str, ...], int]]:
     """Return the tree of a configuration file, and the line of each key.
 
-    Raises ConfigError with file and line.
+    ``env`` has the values for ``${NAME}``. The key ``include`` lists further files, which aren't
+    read. Raises ConfigError with file and line.
     """
-    parser = _Parser(file, text)
+    parser = _Parser(file, text, env or {})
     return parser.block(()), parser.lines

@@ -59,19 +59,19 @@ def translate(
     # Parts of a field come last: the field itself may be given too.
     for name in sorted(body, key=lambda one: one in fields and "/" in fields[one].ours):
         field = fields.get(name, JobField(name))
-        if not field.ours:
-            notes.append(f"{name} is ignored: {field.note}")
-            continue
         try:
             value = None if body[name] is None else field.read(body[name])
         except ValueError as error:
             problems.append(FieldProblem(f"{pointer}/{name}", str(error)))
             continue
+        if not field.ours:
+            notes += [f"{name} is ignored: {field.note}"] if field.note else []
+            continue
         outer, _, inner = field.ours.partition("/")
         whole = (own.get(outer) or {}) if inner else own
         key = inner or outer
         other = given.get(field.ours) or given.get(outer, outer)
-        if not isinstance(whole, dict) or (value is not None and whole.get(key) is not None):
+        if not isinstance(whole, dict) or (value is not None and _is_set(whole, key, body)):
             problems += [
                 FieldProblem(
                     f"{pointer}/{one}",
@@ -90,3 +90,8 @@ def translate(
         raise ValidationError(message, hint=first.hint, problems=tuple(problems))
     renamed = {ours: name for ours, name in given.items() if ours != name}
     return Translated(own, renamed, tuple(notes))
+
+
+def _is_set(whole: Mapping[str, Any], key: str, body: Mapping[str, Any]) -> bool:
+    """Return whether the caller has set a field. A `script` only has a default interpreter."""
+    return whole.get(key) is not None and not (key == "interpreter" and "script" in body)

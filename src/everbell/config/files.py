@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import tomllib
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,6 +16,7 @@ DEFAULT_NAMES = ("everbell.toml", "everbell.yml", "everbell.yaml", *CONFIG_FILES
 """The first of these in the working directory is read."""
 
 MAX_BYTES = 1_048_576
+MAX_INCLUDES = 32
 Lines = dict[tuple[str, ...], int]
 
 
@@ -24,6 +26,7 @@ class Document(NamedTuple):
     path: Path
     tree: dict[str, Any]
     lines: Lines
+    included: tuple[Document, ...] = ()
 
     def where(self, *keys: str) -> str:
         """Return ``FILE:LINE`` of a key, or ``FILE`` if the line is unknown."""
@@ -39,18 +42,34 @@ def find_file(directory: Path) -> Path | None:
     return None
 
 
-def read_document(path: Path) -> Document:
-    """Parse a file by its extension. Raises ConfigError with file and line."""
+def read_document(path: Path, env: Mapping[str, str] | None = None) -> Document:
+    """Parse a file by its extension. Raises ConfigError with file and line.
+
+    ``env`` has the values for ``${NAME}`` in a .conf file.
+    """
     suffix = path.suffix.lower()
     if suffix not in {".toml", ".yml", ".yaml", ".conf"}:
         message = f"{path}: unknown format of a configuration file"
         raise ConfigError(message, hint="use the extension .toml, .yml, .yaml or .conf")
     text = _read_text(path)
     if suffix == ".conf":
-        return Document(path, *parse_conf(path.name, text))
+        return _parse_conf(path, text, env or {})
     if suffix == ".toml":
         return _parse_toml(path, text)
     return _parse_yaml(path, text)
+
+
+def _parse_conf(path: Path, text: str, env: Mapping[str, str]) -> Document:
+    """Parse a .conf file, and those that it includes, which are relative to the including file."""
+    found = [Document(path, *parse_conf(path.name, text, env))]
+    for document in found:  # grows while it is read
+        for name in document.tree.pop("include", ()):
+            if len(found) > MAX_INCLUDES:
+                message = f"{path}: more than {MAX_INCLUDES} included files"
+                raise ConfigError(message, hint="check that no file includes itself")
+            inner = document.path.parent / name
+            found.append(Document(inner, *parse_conf(inner.name, _read_text(inner), env)))
+    return found[0]._replace(included=tuple(found[1:]))
 
 
 def _read_text(path: Path) -> str:

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, get_type_hints
 
 import msgspec
 
 from everbell import compat
+from everbell.compat.earlier import settings as earlier
 from everbell.config.addresses import api_socket
 from everbell.config.cross_checks import check_together, compose_cluster, compose_database
+from everbell.config.earlier import LenientCollector, is_in_use, keep_database
 from everbell.config.fields import Collector, all_fields, section_docs, without_password
 from everbell.config.files import DEFAULT_NAMES, Document, find_file, read_document
 from everbell.config.schema import Settings
+from everbell.domain.errors import ConfigError
 from everbell.domain.job import Record
 
 RESERVED_ENV = frozenset(
@@ -96,14 +100,70 @@ def load_settings(
     home = (cwd or Path.cwd()).absolute()
     chosen = path or (Path(env["EVERBELL_CONFIG"]) if env.get("EVERBELL_CONFIG") else None)
     file = home / chosen if chosen is not None else find_file(home)
-    into = Collector()
+    load = partial(_load, env, overrides or {}, origin, home, is_chosen=chosen is not None)
+    old_file = home / earlier.CONFIG_FILE
+    has_old_file = file is None and old_file.is_file()
+    names = [old_file.name] * has_old_file + earlier.variables(env)
+    if not names:
+        return load(file)
+    both = partial(
+        load, old_file if has_old_file else file, old_values=earlier.from_environment(env)
+    )
+    return _with_old_sources(partial(load, file), both, ", ".join(names))
+
+
+def _with_old_sources(
+    without: Callable[[], Loaded], both: Callable[[], Loaded], names: str
+) -> Loaded:
+    """Return the settings with the first release's sources, unless they replace a database."""
+    try:
+        plain = without()
+    except ConfigError:
+        return both()
+    url = plain.settings.database.url
+    is_fixed = is_in_use(url, Path(plain.directory))
+    try:
+        loaded = both()
+    except ConfigError as error:
+        if not is_fixed:
+            raise
+        plain.notes.append(f"ignoring {names}: {error.message}")
+        return plain
+    if is_fixed and loaded.settings.database.url != url:
+        text = (
+            f"ignoring {names}: {without_password(url)} is in use; to change it, set database.url"
+        )
+        plain.notes.append(text)
+        return plain
+    loaded.notes.append(f"using {names}; prefer everbell.toml or EVERBELL_* variables")
+    return loaded
+
+
+def _load(
+    env: Mapping[str, str],
+    overrides: Mapping[str, Any],
+    origin: str,
+    home: Path,
+    file: Path | None,
+    *,
+    is_chosen: bool,
+    old_values: Iterable[tuple[str, str, Any]] = (),
+) -> Loaded:
+    into, replicas_at = LenientCollector(), ""
     if file is not None:
-        _take_file(into, read_document(file))
-        if chosen is None:
+        document = read_document(file, env)
+        for one in (document, *document.included):
+            _take_file(into, one)
+        keys = [key for key in document.tree if earlier.scheduler0_name(key) == "Replicas"]
+        replicas_at = document.where(*keys) if keys else ""
+        if not is_chosen:
             _note_shadowed(into, file)
+    for variable, name, value in old_values:
+        into.put(name, value, f"env {variable}", text=True)
     _take_env(into, env)
-    _take_overrides(into, overrides or {}, origin)
+    _take_overrides(into, overrides, origin)
     into.raise_problems()
+    keep_database(into, home if file is None else file.parent, replicas_at)
     compose_cluster(into)
     compose_database(into)
     into.raise_problems()
@@ -122,7 +182,7 @@ def load_settings(
 def _note_shadowed(into: Collector, chosen: Path) -> None:
     into.notes.extend(
         f"{name} is ignored, because {chosen.name} exists"
-        for name in DEFAULT_NAMES
+        for name in (*DEFAULT_NAMES, earlier.CONFIG_FILE)
         if name != chosen.name and (chosen.parent / name).is_file()
     )
 
@@ -147,7 +207,7 @@ def _take_file(into: Collector, document: Document) -> None:
             into.problem(name, message, f"its keys are {_keys_of(name)}")
 
     for key, value in document.tree.items():
-        foreign = compat.SETTINGS.get(key)
+        foreign = compat.SETTINGS.get(earlier.scheduler0_name(key))
         if foreign is None:
             take((key,), value)
             continue

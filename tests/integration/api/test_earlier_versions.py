@@ -32,6 +32,9 @@ REPAIRED = (
     f"{_PATCH}/limits/",
     f"{_PATCH}/run_on/",
     "/components/schemas/DrainIn/properties/reason/",
+    "/components/schemas/OlderJobIn/properties/interpreter/",
+    "/components/schemas/OlderJobIn/properties/timezone_offset/",
+    "/paths//jobs/post/requestBody/content/application/x-www-form-urlencoded/schema/deprecated",
     "/components/schemas/OnFailure/properties/park_after/",
     "/components/schemas/OlderJobIn/properties/callback_url/maxLength",
     *(
@@ -40,15 +43,6 @@ REPAIRED = (
     ),
 )
 """Places with bounds that are wider now, or were checked before but not described correctly."""
-
-_OLDER = "/components/schemas/OlderJobIn/properties"
-REMOVED = {
-    f"{_OLDER}/execution_type is gone",
-    f"{_OLDER}/interpreter is gone",
-    f"{_OLDER}/timezone_offset is gone",
-    "/paths//jobs/post/requestBody/content/application/x-www-form-urlencoded is gone",
-}
-"""Other schedulers' ways to send a job that the documentation of none of them has."""
 
 RENAMED = {"SeamOut": "EditGapOut", "SlotToldOut": "SlotOutcomeOut"}
 """Names of shapes: no request and no answer contains them."""
@@ -94,9 +88,7 @@ def newly_required(old, new):
 def test_programs_written_for_the_earlier_api_still_work():
     old = earlier_api()
     new = {key: value for key, value in json.loads(document(ENDPOINTS)).items() if key in old}
-    assert [
-        one for one in differences(old, new) if one not in REMOVED and not one.startswith(REPAIRED)
-    ] == []
+    assert [one for one in differences(old, new) if not one.startswith(REPAIRED)] == []
     assert list(newly_required(old, new)) == []
 
 

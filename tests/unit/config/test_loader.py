@@ -76,7 +76,7 @@ def test_the_first_default_name_wins_and_the_others_are_named(tmp_path):
     [
         ("sever: {port: 1}", "config.yml:1: unknown key `sever`", "did you mean `server`?"),
         ("server:\n  prt: 1", "config.yml:2: unknown key `server.prt`", "`server.port`"),
-        ("port: 1", "unknown key `port`", "did you mean `server.port`?"),
+        ("lease: 1", "unknown key `lease`", "did you mean `node.lease`?"),
         ("host: x\nLogLevl: DEBUG", "config.yml:2: unknown key `LogLevl`", "`LogLevel`"),
         ("engine: {port: 1}", "unknown key `engine.port`", "did you mean `server.port`?"),
         ("server: 5", "`server` is a section", "protocol, host, port"),
@@ -86,7 +86,7 @@ def test_the_first_default_name_wins_and_the_others_are_named(tmp_path):
         ("server: {host: 12}", "must be a string, not 12", 'in quotes: "12"'),
         ("engine: {poll: .nan}", "`engine.poll` must be a duration above 0", ""),
         ("engine: {poll: 0}", "`engine.poll` must be a duration above 0", ""),
-        ("engine: {look_ahead: 2}", "at most 0.5, such as 0.5 or 0.5s, not 2", ""),
+        ("engine: {look_ahead: 0}", "at most 0.5, such as 0.5 or 0.5s, not 0", ""),
         ("log: {level: LOUD}", "one of ERROR, WARN, INFO, DEBUG", ""),
         ("callbacks: {allow: 5}", "a list of strings", ""),
         ("Port: 1\nserver: {port: 2}", "`server.port` and `Port` both set", "remove one"),

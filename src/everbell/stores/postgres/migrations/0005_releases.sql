@@ -17,3 +17,7 @@ CREATE INDEX releases_until ON releases (until_us);
 INSERT INTO releases (id, scope, target_id, from_us, until_us, choice)
 SELECT -id, 'job', id, release_until_us, release_until_us, release_policy
 FROM jobs WHERE release_policy <> '' AND next_slot_us < release_until_us;
+
+-- Jobs that exist here are those of the first release. The next node that starts converts them.
+INSERT INTO meta (key, value)
+SELECT 'first_release_jobs', CAST(id AS text) FROM jobs ORDER BY id DESC LIMIT 1;

@@ -20,3 +20,7 @@ FROM jobs WHERE release_policy <> '' AND next_slot_us < release_until_us;
 
 ALTER TABLE jobs DROP COLUMN release_policy;
 ALTER TABLE jobs DROP COLUMN release_until_us;
+
+-- Jobs that exist here are those of the first release. The next node that starts converts them.
+INSERT INTO meta (key, value)
+SELECT 'first_release_jobs', CAST(id AS text) FROM jobs ORDER BY id DESC LIMIT 1;

@@ -1,0 +1,38 @@
+"""Gives jobs of the first release the meaning that they had there."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from everbell.domain.job import Action, CommandAction, Definition, ScriptAction
+
+JOBS_KEY, DONE_KEY = "first_release_jobs", "first_release_done"
+"""Named values of a database that was in that release's format: the id of its last job, which a
+migration stores, and whether a node has converted the jobs up to that id."""
+
+
+def with_directory(definition: Definition, directory: str) -> Definition:
+    """Return a job whose commands run in ``directory`` if they have none: it was the node's."""
+
+    def placed(action: Action) -> Action:
+        if isinstance(action, CommandAction | ScriptAction) and action.cwd is None:
+            return replace(action, cwd=directory)
+        return action
+
+    check = None if definition.check is None else placed(definition.check)
+    return replace(definition, action=placed(definition.action), check=check)
+
+
+def with_first_defaults(body: Any) -> Any:
+    """Return the body of a job with the defaults that have changed since."""
+    if not isinstance(body, dict):
+        return body
+    found = {"misfire": {}, **body}
+    if isinstance(found["misfire"], dict):
+        found["misfire"] = {"window": 3600, **found["misfire"]}
+    for name in ("action", "check"):
+        if isinstance(action := found.get(name), dict) and action.get("kind") == "script":
+            found[name] = {"interpreter": "sh", **action}
+    return found

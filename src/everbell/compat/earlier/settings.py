@@ -1,0 +1,53 @@
+"""Sources and names of settings that only the first release documented."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from everbell.compat import distributed_scheduler, scheduler0
+from everbell.compat.names import Setting
+
+CONFIG_FILE = "everbell.conf"
+
+SETTINGS = {
+    "batch_size": Setting(("engine.batch_size",)),
+    "interval": Setting(note="has no effect: each run starts at its planned time"),
+}
+
+_PREFIX = "SCHEDULER0_"
+_SCHEDULER0 = {name.casefold(): name for name in scheduler0.SETTINGS}
+_TOGETHER = ("PGHOST", "REDISHOST")
+"""PGHOST and PORT are common variables of other programs, so alone they must not move a node."""
+
+
+def scheduler0_name(key: str) -> str:
+    """Return a key of Scheduler0 in its documented case; other keys stay as they are."""
+    return _SCHEDULER0.get(key.casefold(), key)
+
+
+def variables(env: Mapping[str, str]) -> list[str]:
+    """Return the names of the variables that ``from_environment`` reads."""
+    flags = distributed_scheduler.FLAGS if all(env.get(name) for name in _TOGETHER) else ()
+    return [name for name in sorted(env) if (name in flags and env[name]) or _setting(name).ours]
+
+
+def _setting(variable: str) -> Setting:
+    """Return the setting of one of Scheduler0's variables. That release had no cluster settings."""
+    name = scheduler0_name(variable[len(_PREFIX) :].replace("_", ""))
+    known = scheduler0.SETTINGS.get(name) if variable.upper().startswith(_PREFIX) else None
+    if known is None or any(ours.startswith("cluster.") for ours in known.ours):
+        return Setting()
+    return known
+
+
+def from_environment(env: Mapping[str, str]) -> Iterator[tuple[str, str, Any]]:
+    """Yield variable, setting and value for other schedulers' variables. Raises ConfigError."""
+    flags, names = distributed_scheduler.FLAGS, variables(env)
+    given = {name: env[name] for name in names if name in flags}
+    origins = {flags[name][0]: name for name in reversed(given)}
+    for setting, value in distributed_scheduler.settings_from_flags(given).items():
+        yield origins[setting], setting, value
+    for variable in names:
+        known = _setting(variable)
+        yield from ((variable, setting, known.read(env[variable])) for setting in known.ours)

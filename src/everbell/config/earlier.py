@@ -1,0 +1,72 @@
+"""Values and sources of settings that only the first release read.
+
+Later releases ignored those sources, so they never replace a database that is in use.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+from typing import Any
+
+from everbell.compat.earlier.conf import Word
+from everbell.config.fields import Collector, all_fields
+from everbell.domain.times import parse_duration
+
+FIRST_SCHEMA = 7
+"""The schema version of the first release's SQLite files."""
+_VERSION = slice(60, 64)
+"""The place of ``user_version`` in the header of an SQLite file."""
+
+
+class LenientCollector(Collector):
+    """Also takes bare words of a .conf file, and a look-ahead above today's limit."""
+
+    def put(
+        self, name: str, value: Any, origin: str, *, text: bool, key: str | None = None
+    ) -> None:
+        """See Collector."""
+        field = all_fields()[name]
+        if isinstance(value, Word):
+            value = str(value) if field.base is str else value.plain()
+        if name == "engine.look_ahead":
+            with contextlib.suppress(ValueError):
+                if parse_duration(str(value)) > field.default:
+                    value = field.default
+                    self.notes.append(f"{origin}: `{name}` is reduced to its limit, {value:g} s")
+        super().put(name, value, origin, text=text, key=key)
+
+
+def is_in_use(url: str, directory: Path) -> bool:
+    """Return whether a database is a server, or a file that a later release has opened."""
+    scheme, _, name = url.partition(":///")
+    if scheme != "sqlite":
+        return url != "memory:"
+    try:
+        with (directory / name).open("rb") as file:
+            version = int.from_bytes(file.read(_VERSION.stop)[_VERSION])
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
+    # A newer version may still be in the write-ahead log.
+    return version > FIRST_SCHEMA or (directory / f"{name}-wal").exists()
+
+
+def keep_database(into: Collector, directory: Path, replicas_at: str) -> None:
+    """Ignore Scheduler0's ``Replicas`` if the node has a database, and never had a cluster.
+
+    ``replicas_at`` is the place of that key in the file.
+    """
+    if not into.values.get("cluster.members") or into.origins["cluster.members"] != replicas_at:
+        return
+    url, cluster = (
+        into.values.get(name, all_fields()[name].default)
+        for name in ("database.url", "cluster.directory")
+    )
+    scheme, _, name = url.partition(":///")
+    is_server = scheme != "sqlite" or into.values.get("database.addr")
+    if (is_server or (directory / name).exists()) and not (directory / cluster).exists():
+        del into.values["cluster.members"]
+        into.notes.append(
+            f"{into.origins.pop('cluster.members')}: `Replicas` is ignored, because this node has a"
+            " database already; to move to a cluster, set cluster.members instead"
+        )
