@@ -215,6 +215,8 @@ class Commands:
     async def _perform(self, command: str, job_id: int, actor: Actor, call: Any) -> list[str]:
         """Execute a command of keiji, and return the ids of the runs that it stopped."""
         stopped: list[RunKey] = []
+        if command == "delete":
+            actor.require("run")  # before the job is disabled: a refused command changes nothing
         if command != "stop":
             await call(f"POST /jobs/{job_id}/disable")
         if command != "disable":

@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from everbell.compat import CONFIG_FILES, parse_conf
+from everbell.config.limited_files import CONFIGURATION
 from everbell.config.toml import syntax_hint
 from everbell.domain.errors import ConfigError
 
 DEFAULT_NAMES = ("everbell.toml", "everbell.yml", "everbell.yaml", *CONFIG_FILES)
 """The first of these in the working directory is read."""
 
-MAX_BYTES = 1_048_576
 MAX_INCLUDES = 32
 Lines = dict[tuple[str, ...], int]
 
@@ -74,8 +74,7 @@ def _parse_conf(path: Path, text: str, env: Mapping[str, str]) -> Document:
 
 def _read_text(path: Path) -> str:
     try:
-        with path.open("rb") as file:
-            raw = file.read(MAX_BYTES + 1)
+        text = CONFIGURATION.read_text(path)
     except FileNotFoundError:
         message = f"configuration file {path} doesn't exist"
         raise ConfigError(message, hint="create it with `everbell config init`") from None
@@ -85,15 +84,6 @@ def _read_text(path: Path) -> str:
     except OSError as error:
         message = f"can't read {path}: {error.strerror or error}"
         raise ConfigError(message, hint="check the owner and permissions of the file") from error
-    if len(raw) > MAX_BYTES:
-        message = f"configuration file {path} is larger than {MAX_BYTES} bytes"
-        raise ConfigError(message)
-    try:
-        text = raw.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        line = raw.count(b"\n", 0, error.start) + 1
-        message = f"{path}, line {line}: not UTF-8 text (byte {error.start})"
-        raise ConfigError(message, hint="check that this is the right file") from error
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         message = f"{path}, line {line}: contains a NUL byte; the file is damaged"
@@ -105,21 +95,19 @@ def _read_text(path: Path) -> str:
 
 # --- TOML ----------------------------------------------------------------------------------------
 
-_HEADER = re.compile(r"^\s*\[\s*([^\[\]]+?)\s*\]")
-_KEY = re.compile(r"""^\s*([A-Za-z0-9_\-."' ]+?)\s*=""")
+_HEADER = re.compile(r"^\s*+\[([^\[\]]++)\]")
+_KEY = re.compile(r"""^\s*+([A-Za-z0-9_\-."' ]++)\s*+=""")
 
 
 def _parse_toml(path: Path, text: str) -> Document:
+    CONFIGURATION.check(text, "toml", path)
     try:
         tree = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+    except ValueError as error:
         message = f"{path}: not valid TOML: {error}"
         quotes = 'strings need quotes: host = "127.0.0.1"'
         twice = "each [section] can appear only once: put all its settings below it"
         raise ConfigError(message, hint=syntax_hint(error, quotes=quotes, twice=twice)) from error
-    except RecursionError as error:
-        message = f"{path}: nested too deeply"
-        raise ConfigError(message) from error
     return Document(path, tree, _toml_lines(text))
 
 
@@ -146,8 +134,9 @@ def _split_dotted(text: str) -> tuple[str, ...]:
 def _parse_yaml(path: Path, text: str) -> Document:
     import yaml
 
-    loader = yaml.SafeLoader(text)
+    CONFIGURATION.check(text, "yaml", path)
     try:
+        loader = yaml.SafeLoader(text)  # refuses control characters
         root = loader.get_single_node()
         lines: Lines = {}
         if root is None:
@@ -168,8 +157,6 @@ def _parse_yaml(path: Path, text: str) -> Document:
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         message = f"{path}: not valid YAML: {str(error).splitlines()[0]}"
         raise ConfigError(message) from error
-    finally:
-        loader.dispose()
     return Document(path, {str(key): value for key, value in tree.items()}, lines)
 
 

@@ -60,7 +60,7 @@ class FileKind(NamedTuple):
         except UnicodeDecodeError as error:
             line = error.object.count(b"\n", 0, error.start) + 1
             message = f"{_shown(file)}, line {line}: not UTF-8 text"
-            raise self.error(message, hint="save it as UTF-8") from None
+            raise self.error(message, hint="save it as UTF-8, if this is the right file") from None
 
     def check(self, text: str, syntax: Literal["json", "toml", "yaml"], file: str | Path) -> None:
         """Raise ``error`` if a text is past a limit. Errors of syntax are left to the parser."""

@@ -88,7 +88,8 @@ def main() -> int:
         title, text = _inert(title), _inert(text)
     # ``Apprise.add`` would split a text into several addresses, of any service that it knows.
     service = apprise.Apprise.instantiate(f"{message.url}?{options}")
-    if not CHAT.fullmatch(message.url) or type(service).__name__ != _CLASSES.get(scheme):
+    is_expected = CHAT.fullmatch(message.url) and type(service).__name__ == _CLASSES.get(scheme)
+    if service is None or not is_expected:
         logging.getLogger(__name__).error("the address is not valid for this service")
         return 1
     services = apprise.Apprise()

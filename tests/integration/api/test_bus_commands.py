@@ -70,3 +70,12 @@ async def test_the_audit_log_shows_that_a_command_came_from_the_bus(memory_world
     (last, *_) = (await memory_world.local.get("/audit")).data
     assert last["what"] == "job.disable"
     assert last["request_id"].startswith("bus_")
+
+
+async def test_a_refused_delete_leaves_the_job_enabled(memory_world, ask):
+    job = await memory_world.job()
+    made = (await memory_world.local.post("/credentials", {"scopes": ["read", "write"]})).data
+    login = {name: made[name] for name in ("api_key", "api_secret")}
+    answer = await ask({"cmd": "delete", "job": job["name"], **login})
+    assert "lacks the scope 'run'" in answer
+    assert (await memory_world.local.get(f"/jobs/{job['id']}")).data["enabled"]

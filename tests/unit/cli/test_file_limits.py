@@ -20,7 +20,7 @@ LONG_ALIASES = f"a: &a {'x' * 100_000}\nb: [{'*a, ' * 400}]\n"
 DEEP, MANY = "deeper than 100 levels", "more than 500000 values"
 
 
-@pytest.mark.parametrize("command", ["apply -f"])
+@pytest.mark.parametrize("command", ["apply -f", "config show -c"])
 @pytest.mark.parametrize(
     ("name", "text", "said"),
     [
