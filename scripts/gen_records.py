@@ -39,6 +39,8 @@ NAMES = {
     "JobIn": "JobIn",
 }
 """Components of the API whose records are not just named without ``Out`` or ``In``."""
+POSITIONAL = {"Misfire", "Retry", "Then", "OnFailure", "Dst"}
+"""Programs write `Retry(3)`, so new fields of these records must come last."""
 PARTS = {"MisfireIn", "RetryIn", "ThenIn", "OnFailure", "Dst", "FilledSlot", "Health"}
 SENT = {"JobIn", "JobPatch"}
 ATTRIBUTES = {"from": "start", "to": "end"}
@@ -144,7 +146,7 @@ def sent_field(name: str, schema: dict[str, Any], *, required: bool) -> str:
 def class_of(component: str, schema: dict[str, Any]) -> str:
     """Return a component as a class."""
     name, fields = record_name(component), dict(schema["properties"])
-    options = "frozen=True, kw_only=True"
+    options = "frozen=True" if name in POSITIONAL else "frozen=True, kw_only=True"
     bases = "Record"
     if name.endswith("Action"):
         bases, tag = "Action, msgspec.Struct", fields.pop("kind")["enum"][0]

@@ -2,6 +2,10 @@
 import type * as schemas from './schemas.js'
 
 export type * from './schemas.js'
+/** @deprecated Use EditGapOut. */
+export type SeamOut = schemas.EditGapOut
+/** @deprecated Use SlotOutcomeOut. */
+export type SlotToldOut = schemas.SlotOutcomeOut
 
 export interface Options {
   /** Default: EVERBELL_SERVER, or http://127.0.0.1:9091. */

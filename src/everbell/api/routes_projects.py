@@ -23,6 +23,7 @@ from everbell.api.call import (
 from everbell.domain.errors import ConflictError, FieldProblem, NotFoundError, ValidationError
 from everbell.domain.fields import YEAR_S
 from everbell.domain.job import US
+from everbell.domain.job_rules import name_warnings
 from everbell.domain.records import Credential, Project
 from everbell.services import credentials, idempotency, projects, views
 from everbell.services.context import VersionMismatch
@@ -62,7 +63,8 @@ async def create_project(call: Call) -> Response:
     if earlier is not None:
         return raw_answer(earlier, 201, REPLAYED)
     made, again = await _make(call, given, plan)
-    body = encode(views.project(made))
+    notes = name_warnings(made.name)
+    body = encode(views.project(made), **({"notes": notes} if notes else {}))
     await idempotency.record(call.services, plan, body)
     headers = {"location": f"/api/v1/projects/{made.id}"}
     return raw_answer(body, 201, {**headers, **(REPLAYED if again else {})})

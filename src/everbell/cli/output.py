@@ -16,6 +16,7 @@ import click
 
 from everbell.cli.base import state
 from everbell.cli.messages import plain, plain_json
+from everbell.compat.earlier.output import csv_columns
 from everbell.shapes.times import zone_or_utc
 from everbell.telemetry.clock import SystemClock
 
@@ -68,7 +69,7 @@ def print_answer(
         for row in rows:
             click.echo(str(row.get(form) or row.get(other)))
     elif form == "csv":
-        _print_csv(columns, rows)
+        _print_csv(csv_columns(columns), rows)
     elif not sys.stdout.isatty():
         click.echo("\t".join(heading.lower() for heading, _ in columns))
         for row in rows:

@@ -8,7 +8,7 @@ import click
 
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_project
-from everbell.cli.messages import UsageError, confirm, say
+from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, print_answer, print_record
 from everbell.domain.fields import MAX_SHARED_LIMIT
 
@@ -39,7 +39,10 @@ def project() -> None:
 def create(name: str, description: str) -> None:
     """Create a project."""
     body = {"name": name, "description": description}
-    print_record(connect(state()).call("projects_create", body=body), COLUMNS)
+    answer = connect(state()).call("projects_create", body=body)
+    for text in answer.get("notes") or ():
+        note(text)
+    print_record(answer, COLUMNS)
 
 
 @project.command("list")

@@ -212,14 +212,14 @@ class NotifyAction(
     quiet: str = ""
 
 
-class Dst(Record, frozen=True, kw_only=True):
+class Dst(Record, frozen=True):
     """What to do when a clock change skips a local time or repeats it."""
 
     gap: str = "run_after"
     overlap: str = "first"
 
 
-class Misfire(Record, frozen=True, kw_only=True):
+class Misfire(Record, frozen=True):
     """What to do with slots that no node started in time.
 
     ``skip`` runs none of them, ``latest`` the latest within the window, ``all`` the latest
@@ -231,7 +231,7 @@ class Misfire(Record, frozen=True, kw_only=True):
     max_catch_up: int = 100
 
 
-class Retry(Record, frozen=True, kw_only=True):
+class Retry(Record, frozen=True):
     """How many times a failed run is retried, and when.
 
     There are up to ``max`` retries. The first waits ``delay``, each further one ``multiplier``
@@ -247,13 +247,13 @@ class Retry(Record, frozen=True, kw_only=True):
     on: tuple[str, ...] = ("failed", "timed_out")
 
 
-class OnFailure(Record, frozen=True, kw_only=True):
+class OnFailure(Record, frozen=True):
     """The job is parked after ``park_after`` failed runs in a row; 0 = never."""
 
     park_after: int = 0
 
 
-class Then(Record, frozen=True, kw_only=True):
+class Then(Record, frozen=True):
     """A job to start when a run ends: a name in the same project, an id or a uuid.
 
     ``on``: ``success``; ``failure`` (failed, timed out or lost); ``always``. It starts

@@ -151,7 +151,10 @@ def quiet_at(quiet: str, timezone: str, at_us: int) -> Period | None:
         return None
     hours = [int(number) for number in found.groups()]
     begin, end = time(hours[0], hours[1]), time(hours[2], hours[3])
-    zone = ZoneInfo(timezone)
+    try:
+        zone = ZoneInfo(timezone)
+    except KeyError:  # this node lacks the zone: a message at night is better than none
+        return None
     today = datetime.fromtimestamp(at_us / US, zone).date()
     for day in (today - timedelta(days=1), today):
         last = day if begin < end else day + timedelta(days=1)

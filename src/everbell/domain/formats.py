@@ -16,6 +16,7 @@ import msgspec
 from everbell.domain import job
 from everbell.domain.job import Definition, Record
 from everbell.domain.records import LIVING, Node
+from everbell.domain.references import has_escapes
 
 FORMAT = 1
 """The format of this version. Raise it in each release that can store a new field or value."""
@@ -98,8 +99,14 @@ def stored_form(value: Any) -> Any:
     return form
 
 
-def new_parts(record: Record, path: str = "") -> Iterator[str]:
+def new_parts(definition: Definition) -> Iterator[str]:
     """Yield each field, kind and value of a definition that format 0 doesn't have."""
+    if has_escapes(definition):
+        yield "the escape `${secret.!`"
+    yield from _new_fields(definition, "")
+
+
+def _new_fields(record: Record, path: str) -> Iterator[str]:
     if tag := type(record) not in _FORMAT_0 and record.__struct_config__.tag:
         yield f"the kind `{tag}`"
         return
@@ -111,7 +118,7 @@ def new_parts(record: Record, path: str = "") -> Iterator[str]:
             continue
         for item in value if isinstance(value, tuple) else (value,):
             if isinstance(item, Record):
-                yield from new_parts(item, f"{name}.")
+                yield from _new_fields(item, f"{name}.")
             elif field.choices and item not in field.choices:
                 yield f"the value `{item}` of `{name}`"
 

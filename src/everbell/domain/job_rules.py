@@ -36,12 +36,11 @@ def looks_like_id(name: str) -> bool:
     return (name.isascii() and name.isdigit()) or UUID.match(name) is not None
 
 
-def new_name_problems(name: str) -> tuple[FieldProblem, ...]:
-    """Return the problems of a new name of a job or project; stored names aren't checked."""
+def name_warnings(name: str) -> list[str]:
+    """Return the warnings about the name of a job or project."""
     if looks_like_id(name):
-        hint = f"add a word, as in `job-{name[:40]}`"
-        return (FieldProblem("/name", f"`{name[:40]}` looks like an id", hint=hint),)
-    return ()
+        return [f"the name `{name[:40]}` looks like an id, so it may be read as one; add a word"]
+    return []
 
 
 def description_problems(text: str) -> tuple[FieldProblem, ...]:

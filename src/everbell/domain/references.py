@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlsplit
 
@@ -30,6 +30,9 @@ MAX_REFERENCES = 30
 _NAME = rb"[A-Za-z0-9._-]{1,64}"
 _REFERENCE = re.compile(rb"\$\{secret\.(" + _NAME + rb")\}")
 _LIKE_REFERENCE = re.compile(rb"\$\{\s*secrets?\s*\.[^}\"\\]{0,80}\}?", re.IGNORECASE)
+_OPENING = re.compile(rb"(\$\{\s*secrets?\s*\.)(?!!)", re.IGNORECASE)
+_ESCAPE = re.compile(rb"(\$\{\s*secrets?\s*\.)!", re.IGNORECASE)
+"""``${secret.!NAME}`` stands for the text ``${secret.NAME}``."""
 IN_PATH = "/:@!$&'()*+,;="
 """Characters of a value that aren't encoded in the path of a URL."""
 
@@ -59,7 +62,19 @@ def recipients(definition: Definition) -> Iterator[tuple[str, Action, frozenset[
 def has_references(definition: Definition) -> bool:
     """Return whether a job may refer to secrets. This must be quick, as every job is checked."""
     parts = (definition.action, definition.check, definition.data)
-    return b"${secret." in msgspec.json.encode(parts)
+    text = msgspec.json.encode(parts)
+    return b"${secret." in text or (b".!" in text and _ESCAPE.search(text) is not None)
+
+
+def has_escapes(definition: Definition) -> bool:
+    """Return whether a job has text that is escaped because it looks like a reference."""
+    parts = [part for _, action in _actions(definition) for part in _parts(action)]
+    return _ESCAPE.search(msgspec.json.encode((parts, definition.data))) is not None
+
+
+def escaped(definition: Definition) -> Definition:
+    """Return a definition in which everything that looks like a reference is plain text."""
+    return _rewritten(definition, lambda text: _OPENING.sub(rb"\1!", text))
 
 
 def names_in(definition: Definition) -> frozenset[str]:
@@ -82,20 +97,38 @@ def fill(definition: Definition, values: Mapping[str, str]) -> Definition:
     """Return the definition with every reference replaced by its value from ``values``."""
     texts = {name.encode(): _in_json(value) for name, value in values.items()}
 
+    def in_json(text: bytes) -> bytes:
+        return _filled(text, texts.__getitem__)
+
+    return _rewritten(definition, in_json, lambda url: _fill_url(url, values))
+
+
+def _filled(text: bytes, value_of: Callable[[bytes], bytes]) -> bytes:
+    """Replace references and escapes. What looks like an escape in a value stays."""
+    parts = _REFERENCE.split(text)
+    parts[::2] = [_ESCAPE.sub(rb"\1", part) for part in parts[::2]]
+    parts[1::2] = [value_of(name) for name in parts[1::2]]
+    return b"".join(parts)
+
+
+def _rewritten(
+    definition: Definition,
+    in_json: Callable[[bytes], bytes],
+    in_url: Callable[[str], str] | None = None,
+) -> Definition:
+    """Return the definition with a change of each field in which references are replaced."""
+
     def filled(part: Any) -> Any:
-        found = _REFERENCE.sub(lambda match: texts[match[1]], msgspec.json.encode(part))
-        return msgspec.json.decode(found)
+        return msgspec.json.decode(in_json(msgspec.json.encode(part)))
 
     def act(action: Action) -> Action:
-        changed = {
-            name: filled(getattr(action, name)) for name in _PARTS[type(action)] if name != "url"
-        }
+        changed = {name: filled(getattr(action, name)) for name in _PARTS[type(action)]}
         changed = {
             name: tuple(value) if isinstance(getattr(action, name), tuple) else value
             for name, value in changed.items()
         }
-        if isinstance(action, HttpAction):
-            changed["url"] = _fill_url(action.url, values)
+        if isinstance(action, HttpAction) and in_url is not None:
+            changed["url"] = in_url(action.url)
         return msgspec.structs.replace(action, **changed)
 
     return msgspec.structs.replace(
@@ -120,9 +153,10 @@ def reference_problems(definition: Definition) -> Iterator[FieldProblem]:
         text = msgspec.json.encode(part)
         count += len(_REFERENCE.findall(text))
         for meant in _LIKE_REFERENCE.finditer(text):
-            if not _REFERENCE.fullmatch(meant[0]):
+            if not _REFERENCE.fullmatch(meant[0]) and not _ESCAPE.match(meant[0]):
                 message = f"`{meant[0].decode(errors='replace')}` is not a reference to a secret"
                 hint = "write ${secret.NAME}; names have letters, digits, and . _ -"
+                hint += "; for plain text, put ! after the dot"
                 yield FieldProblem(pointer, message, hint=hint)
                 break
     if count > MAX_REFERENCES:
@@ -160,10 +194,10 @@ def _fill_url(url: str, values: Mapping[str, str]) -> str:
     path, mark, query = url.partition("?")
 
     def replaced(text: str, safe: str) -> str:
-        def value(match: re.Match[bytes]) -> bytes:
-            return quote(values[match[1].decode()], safe=safe).encode()
+        def value(name: bytes) -> bytes:
+            return quote(values[name.decode()], safe=safe).encode()
 
-        return _REFERENCE.sub(value, text.encode()).decode()
+        return _filled(text.encode(), value).decode()
 
     return replaced(path, IN_PATH) + mark + replaced(query, "")
 

@@ -52,7 +52,7 @@ class SecretReader:
         """
         names = names_in(definition)
         if not names:
-            return Filled(definition, (), Redaction((), _addresses(definition)))
+            return Filled(fill(definition, {}), (), Redaction((), _addresses(definition)))
         found = {one.name: one for one in await self._read(project.id, names)}
         if missing := sorted(names - set(found)):
             raise RefusedError(

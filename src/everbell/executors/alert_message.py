@@ -148,7 +148,7 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     commands = []
     if run is not None and run.started_us:
         commands.append(("All output", f"everbell run logs {event.run}"))
-    if event.on == "parked":
+    if event.on == "parked" and event.failures:
         commands.append(("Run it again", f"everbell job resolve {job}{where}"))
     elif event.on == "long":
         commands.append(("Stop it", f"everbell run cancel {event.run}"))
@@ -173,6 +173,8 @@ def _title(event: AlertEvent, run: Run | None) -> str:
     count = event.failures
     if event.on == "failure" and count > 1:
         return f"{event.job} failed {count} times in a row"
+    if event.on == "parked" and not count:
+        return f"{event.job} was parked: no node can read it"
     if event.on == "parked":
         return f"{event.job} was parked after {count} failures in a row"
     if event.on == "missed" and count > 1:

@@ -93,10 +93,12 @@ class CommandExecutor:
     def _interpreter(self, script: ScriptAction, path: str) -> _Program:
         """Return the interpreter from the job or the ``#!`` line, or else ``sh``."""
         line = None if script.interpreter else read_shebang(script.text)
+        if line is not None and line.name not in self._settings.interpreters:
+            line = None  # programs of the first release rely on sh; the API warns
         name = script.interpreter or (line.name if line else "sh")
         program = self._settings.interpreters.get(name)
         if program is None:
-            raise self._unknown(name, by_line=line is not None)
+            raise self._unknown(name)
         try:
             if line is not None:
                 # The exact program with its argument: `bash -e`, or the Python of an environment.
@@ -113,16 +115,13 @@ class CommandExecutor:
                 else f"install {program}, or set its path under execution.interpreters",
             ) from None
 
-    def _unknown(self, name: str, *, by_line: bool) -> ValidationError:
+    def _unknown(self, name: str) -> ValidationError:
         known = tuple(sorted(self._settings.interpreters))
         close = difflib.get_close_matches(name, known, n=3)
         hint = f"allowed: {', '.join(known)}" if known else "execution.interpreters is empty"
         if close:
             hint = f"did you mean {close[0]}? {hint}"
         message = f"unknown interpreter {name!r}"
-        if by_line:
-            message = f"the script's #! line names {name!r}, which is not allowed for scripts"
-            hint = f"add it to execution.interpreters; {hint}"
         problem = FieldProblem("/action/interpreter", message, hint=hint, code="unknown")
         return ValidationError(message, hint=hint, problems=(problem,), suggestions=tuple(close))
 

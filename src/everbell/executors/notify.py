@@ -235,7 +235,8 @@ class _Reader:
         run = self._work.run
         zone = ZoneInfo("UTC")
         for alert in await self._store.get_jobs([run.key.job_id]):
-            zone = ZoneInfo(alert.definition.timezone)
+            with contextlib.suppress(KeyError):  # this node may lack the zone
+                zone = ZoneInfo(alert.definition.timezone)
         if run.key.trigger_id == REST:
             events = await self._unreported_events(run, now_us)
             if not events:

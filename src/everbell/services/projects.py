@@ -8,12 +8,11 @@ import msgspec
 
 from everbell.domain.errors import (
     ConflictError,
-    FieldProblem,
     NotFoundError,
     StoreConflict,
     ValidationError,
 )
-from everbell.domain.job_rules import description_problems, name_problems, new_name_problems
+from everbell.domain.job_rules import description_problems, name_problems
 from everbell.domain.records import Project
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.store import Page, Store
@@ -34,7 +33,7 @@ async def create(
     """Store a new project. Raises ForbiddenError, ValidationError, ConflictError."""
     actor.require("write")
     actor.require_all_projects("create projects")
-    _check(name, description, new_name_problems(name))
+    _check(name, description)
     now_us = services.clock.now_us()
     return await audited_store(services, actor, "project.create").add_project(
         Project(
@@ -104,9 +103,7 @@ async def change(
         if renamed:
             # The response could reveal the names of other projects.
             actor.require_all_projects("rename it")
-        _check(
-            changed.name, changed.description, new_name_problems(changed.name) if renamed else ()
-        )
+        _check(changed.name, changed.description)
         store = audited_store(services, actor, "project.change", project)
         known_us = project.updated_us if expected_us is None else expected_us
         try:
@@ -194,7 +191,7 @@ async def by_ids(services: Services, ids: set[int]) -> dict[int, Project]:
     return {project.id: project for project in found}
 
 
-def _check(name: str, description: str, more: tuple[FieldProblem, ...]) -> None:
-    problems = (*name_problems(name), *more, *description_problems(description))
+def _check(name: str, description: str) -> None:
+    problems = (*name_problems(name), *description_problems(description))
     if problems:
         raise ValidationError("the project can't be stored", problems=problems)

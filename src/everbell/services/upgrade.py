@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from everbell.compat.earlier.jobs import DONE_KEY, JOBS_KEY, with_directory
 from everbell.domain.errors import NotFoundError, StoreConflict
 from everbell.domain.job import Job
+from everbell.domain.references import escaped, names_in
 from everbell.domain.stored import is_readable
 from everbell.ports.clock import Clock
 from everbell.ports.lookup import all_jobs
@@ -21,8 +22,9 @@ log = logging.getLogger(__name__)
 async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None:
     """Keep the jobs of the first release doing what they did; call it before any job runs.
 
-    Commands get ``directory`` as their own. It happens once for a database, and is safe to repeat
-    after a crash, or on several nodes at the same time. Raises StoreError.
+    Commands get ``directory`` as their own, and text like ``${secret.NAME}`` is escaped. It happens
+    once for a database, and is safe to repeat after a crash, or on several nodes at the same time.
+    Raises StoreError.
     """
     last = await store.meta(JOBS_KEY)
     if not last or await store.meta(DONE_KEY):
@@ -41,6 +43,10 @@ async def convert_first_jobs(store: Store, clock: Clock, directory: str) -> None
 async def _convert(store: Store, clock: Clock, job: Job, directory: str) -> bool:
     while is_readable(job):
         definition = with_directory(job.definition, directory)
+        names = names_in(definition)
+        # If its secrets exist, a command has changed the job since the upgrade.
+        if not names or len(await store.read_secrets(job.project_id, names)) < len(names):
+            definition = escaped(definition)
         if definition == job.definition:
             break
         now_us = clock.now_us()

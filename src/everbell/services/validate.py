@@ -8,10 +8,11 @@ import msgspec
 
 from everbell.domain.action_rules import action_problems
 from everbell.domain.errors import FieldProblem, MissingOnNode, RefusedError, UserError
-from everbell.domain.job import Action, Definition
-from everbell.domain.job_rules import action_problem_at, actions_of, new_name_problems, own_problems
+from everbell.domain.job import Action, Definition, ScriptAction
+from everbell.domain.job_rules import action_problem_at, actions_of, name_warnings, own_problems
 from everbell.domain.references import reference_problems
 from everbell.domain.run_input import NO_INPUT, RunInput, input_problems, with_input
+from everbell.domain.shebang import read_shebang
 from everbell.services.context import Services
 
 
@@ -25,8 +26,6 @@ def job_problems(
     """
     unchanged = () if stored is None else (stored.action, stored.check)
     problems = [*own_problems(definition), *_data(services, definition)]
-    if stored is None or stored.name != definition.name:
-        problems += new_name_problems(definition.name)
     handed = (definition.action, definition.check, definition.data)
     if stored is None or handed != (stored.action, stored.check, stored.data):
         problems += reference_problems(definition)
@@ -35,6 +34,19 @@ def job_problems(
             found = _refusals(services, action, elsewhere=bool(definition.run_on))
             problems += [action_problem_at(pointer, one) for one in found]
     return problems
+
+
+def job_warnings(services: Services, definition: Definition) -> Iterator[str]:
+    """Yield what is allowed in a definition, but may not do what its author expects."""
+    yield from name_warnings(definition.name)
+    for _, action in actions_of(definition):
+        if isinstance(action, ScriptAction) and not action.interpreter:
+            line = read_shebang(action.text)
+            if line is not None and line.name not in services.settings.execution.interpreters:
+                yield (
+                    f"job `{definition.name:.80}` runs with sh, because `{line.name:.80}` of its #!"
+                    " line is not in execution.interpreters"
+                )
 
 
 def run_problems(definition: Definition, given: RunInput) -> tuple[FieldProblem, ...]:

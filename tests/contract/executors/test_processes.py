@@ -438,9 +438,9 @@ async def test_a_named_interpreter_wins_over_the_first_line(script):
 
 
 async def test_a_first_line_is_bound_to_the_allowed_interpreters(script):
-    with pytest.raises(ValidationError, match="#! line names 'perl'") as refused:
-        script.check(ScriptAction(text="#!/usr/bin/perl\n"))
-    assert "execution.interpreters" in refused.value.hint
+    sink = ListSink()
+    await go(script, ScriptAction(text='#!/usr/bin/perl\necho "run by ${0:+sh}"\n'), sink)
+    assert sink.text() == "run by sh\n"
     with pytest.raises(RefusedError, match="/opt/none/bash"):
         script.check(ScriptAction(text="#!/opt/none/bash\n"))
 

@@ -86,14 +86,14 @@ def test_an_empty_name_over_the_api_selects_nothing(ready):
         api.close()
 
 
-def test_a_new_job_or_project_can_not_be_named_like_an_id(ready):
+def test_a_name_that_looks_like_an_id_gets_a_warning(ready):
     cli = ready
     for name in ("2", "007", "0199f3a0-1111-7000-8000-000000000000"):
-        assert cli("job", "create", name, "--every", "1h", "--", "true") == 2
+        assert cli("job", "create", name, "--every", "1h", "--", "true") == 0
+        assert cli("project", "create", name) == 0
         assert "looks like an id" in cli.err
-        assert cli("job", "edit", "backup", "--name", name) == 2
-        assert cli("project", "create", name) == 2
     assert cli("job", "create", "2-daily", "--every", "1h", "--", "true") == 0
+    assert "looks like an id" not in cli.err
 
 
 def old_names(monkeypatch, cli):

@@ -3,6 +3,7 @@
 import pytest
 
 from everbell.domain.errors import RefusedError
+from everbell.domain.formats import new_parts
 from everbell.domain.job import (
     CommandAction,
     Definition,
@@ -12,7 +13,15 @@ from everbell.domain.job import (
     ScriptAction,
 )
 from everbell.domain.records import Secret
-from everbell.domain.references import MAX_REFERENCES, fill, names_in, reference_problems, refusal
+from everbell.domain.references import (
+    MAX_REFERENCES,
+    escaped,
+    fill,
+    has_references,
+    names_in,
+    reference_problems,
+    refusal,
+)
 from everbell.domain.secrets import key_id, seal, unseal
 
 KEY, NONCE = b"k" * 32, b"n" * 12
@@ -158,3 +167,19 @@ def test_a_value_is_encrypted_and_bound_to_where_it_belongs():
             unseal([b"older", KEY], changed, uuid)
     with pytest.raises(RefusedError, match="encrypted with another key"):
         unseal([b"another"], sealed, "uuid")
+
+
+@pytest.mark.parametrize("text", ["${secret.name}", "${{ secrets.A }} ${ Secrets.B}", "$${secret."])
+def test_escaped_text_arrives_as_it_was_written(text):
+    plain = job(HttpAction(url=f"https://a.example/{text}", headers={"x": text}), data=[text])
+    stored = escaped(plain)
+    assert (names_in(stored), list(reference_problems(stored))) == (frozenset(), [])
+    assert has_references(stored)
+    assert list(new_parts(stored)) == ["the escape `${secret.!`"]
+    assert fill(stored, {}) == plain
+    assert escaped(stored) == stored
+
+
+def test_a_secret_that_looks_like_an_escape_stays_whole():
+    given = job(CommandAction(argv=("x", "$${secret.A} ${secret.!A}")))
+    assert fill(given, {"A": "${secret.!}"}).action.argv[1] == "$${secret.!} ${secret.A}"
