@@ -90,6 +90,7 @@ export interface Jobs {
   list (query?: Slice & InProject & {
     name?: string, search?: string, enabled?: boolean, parked?: boolean, failing?: boolean,
     notifies?: boolean,
+    refers_to?: Key,
     tag?: string
   }): Pages<Job>
   get (job: JobRef, options?: InProject): Promise<Job>

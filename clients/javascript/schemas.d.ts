@@ -572,7 +572,7 @@ export interface DrainIn {
   reason?: string
 }
 
-/** How the work is spread. Jobs are assigned to nodes by shard; `epoch` counts assignments. `dealt` of the `shards` are assigned to a live node; any node takes the jobs of the others. `load` is the work in all shards, in seconds per hour. `load_ratio` compares the most and the least loaded scheduler, per capacity; 1 = even, null = unknown. */
+/** How the work is spread. Jobs are assigned to nodes by shard; `epoch` counts assignments. `dealt` of the `shards` are assigned to a live node; any node takes the jobs of the others. `load` is the work in all shards, in seconds per hour. `load_ratio` compares the most and the least loaded scheduler, per capacity; 1 = even, null = unknown. `stalled` lists up to 100 jobs. */
 export interface ClusterOut {
   epoch: number
   nodes_alive: number
@@ -581,6 +581,7 @@ export interface ClusterOut {
   load: number
   load_ratio: number | null
   long_runs: Array<LongRunOut>
+  stalled: Array<StallOut>
 }
 
 /** A run that takes over three times as long as the longest of the last ten successful runs. `usual_s` is their median; null = the job never succeeded. `blocked`: slots that were skipped or wait because the run has not ended. */
@@ -594,6 +595,18 @@ export interface LongRunOut {
   running_s: number
   usual_s: number | null
   blocked: number
+}
+
+/** A stalled job: none of its slots from `since` on has started, for ten minutes or longer. `cause`: what is known about the reason. `hint`: a command that helps. */
+export interface StallOut {
+  job_id: number
+  job: string
+  project: string
+  timezone: string
+  /** ISO 8601, UTC, ends with Z */
+  since: string
+  cause: string
+  hint: string
 }
 
 /** A schedule to explain, with its next `n` slots after `after`, or now. */
@@ -656,7 +669,7 @@ export interface Health {
   notes?: Array<string>
 }
 
-/** The result for some of the jobs: `slots` in their schedules, and what happened to them. If `next` is set, there is more: repeat the request with it as `cursor`. */
+/** The result for some of the jobs: `slots` in their schedules, and what happened to them. If `next` is set, there is more: repeat the request with it as `cursor`. The last part lists up to 100 jobs that are `stalled` now; their slots may all be accounted for. */
 export interface VerifyOut {
   /** ISO 8601, UTC, ends with Z */
   from: string
@@ -669,6 +682,7 @@ export interface VerifyOut {
   unexplained: number
   explained: number
   findings: Array<FindingOut>
+  stalled: Array<StallOut>
   next: string | null
 }
 

@@ -16,6 +16,7 @@ from everbell.domain.masking import masked_addresses, masked_values
 from everbell.domain.schedule_diff import EditGap, Load, Moves
 from everbell.services.apply import ApplyRequest, Planned, Step, apply, plan
 from everbell.services.machines import without_machine
+from everbell.services.referrers import removal_notes
 from everbell.shapes.forms import public_name
 from everbell.shapes.job import Draft, to_draft
 from everbell.shapes.ledger import (
@@ -61,6 +62,9 @@ async def apply_jobs(call: Call) -> Response:
     services, definitions = call.services, [draft.definition for draft in drafts]
     waiting = await without_machine(services.store, definitions, services.clock.now_us())
     notes += [f"job `{name:.80}` can't run: {why}" for name, why in waiting.items()]
+    stored = [(step.what, step.job) for step in planned.steps if step.job is not None]
+    removed = [job for what, job in stored if what == "remove"]
+    notes += await removal_notes(services.store, removed, [job for _, job in stored])
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer(_shown(planned, given), **extra)
 

@@ -13,6 +13,7 @@ from everbell.services import audit, holds, nodes, views
 from everbell.services.context import as_key, missing
 from everbell.services.long_runs import long_runs
 from everbell.services.preview import PreviewRequest, preview
+from everbell.services.stalls import stalls
 from everbell.shapes.records import (
     AuditOut,
     ClusterOut,
@@ -119,13 +120,13 @@ async def remove_node(call: Call) -> Response:
 
 @Endpoint("GET /cluster", "cluster_get", "read", answer=ClusterOut)
 async def show_cluster(call: Call) -> Response:
-    """Show how the work is distributed, and runs that take much longer than usual."""
-    services = call.services
-    found = await long_runs(
-        services.store, services.clock.now_us(), project_ids=call.actor.project_ids
+    """Show how the work is distributed, unusually long runs, and stalled jobs."""
+    services, owners, now_us = call.services, call.actor.project_ids, call.services.clock.now_us()
+    long = await views.long_runs(
+        services, await long_runs(services.store, now_us, project_ids=owners)
     )
-    shown = await views.long_runs(services, found)
-    return answer(views.cluster(await nodes.survey(services, call.actor), shown))
+    stalled = await views.stalls(services, await stalls(services.store, now_us, project_ids=owners))
+    return answer(views.cluster(await nodes.survey(services, call.actor), long, stalled))
 
 
 @Endpoint("POST /schedules/preview", "schedules_preview", "read", body=PreviewIn, answer=PreviewOut)

@@ -25,6 +25,7 @@ from everbell.api.call import (
     raw_answer,
 )
 from everbell.compat.earlier import routes as earlier_routes
+from everbell.domain import stored
 from everbell.domain.errors import (
     ConflictError,
     NotFoundError,
@@ -37,6 +38,7 @@ from everbell.ports.store import PAGE_BYTES, JobFilter
 from everbell.services import holds, idempotency, jobs, machines, projects, runs, views
 from everbell.services.chains import missing_followers
 from everbell.services.preview import job_slots
+from everbell.services.referrers import NOTES_MAX, referrers, rename_note
 from everbell.shapes.job import Draft, JobIn, JobOut, to_change, to_draft
 from everbell.shapes.ledger import RunNow
 from everbell.shapes.records import HoldOut, JobHoldIn, RunOut, SlotOut
@@ -57,6 +59,9 @@ _LIST = (
     Param("failing", "Only jobs whose last run failed.", _BOOLEAN),
     Param("tag", "Only jobs with this tag, or with `!TAG` without it.", NAMED),
     Param("notifies", "Only jobs that send messages to people.", _BOOLEAN),
+    Param(
+        "refers_to", "The jobs and alerts that refer to this job; replaces other filters.", NAMED
+    ),
 )
 _BODY = JobIn | list[JobIn]
 
@@ -153,6 +158,11 @@ async def list_jobs(call: Call) -> Response:
     ids = None
     if owner is not None:
         ids = ((await projects.find(call.services, call.actor, owner)).id,)
+    if (key := call.typed("refers_to")) is not None:
+        target = await jobs.get(call.services, call.actor, key, owner)
+        named = await referrers(call.services.store, target)
+        part = stored.fitting(named[page.offset :][: page.limit], _stored_bytes, PAGE_BYTES)
+        return listing(await views.jobs(call.services, call.actor, part), page, len(named))
     tag = call.typed("tag") or ""
     where = JobFilter(
         project_ids=ids,
@@ -167,6 +177,10 @@ async def list_jobs(call: Call) -> Response:
     )
     found, total = await jobs.list_all(call.services, call.actor, where, page)
     return listing(await views.jobs(call.services, call.actor, found), page, total)
+
+
+def _stored_bytes(job: Job) -> int:
+    return len(stored.encode(job.definition))
 
 
 @Endpoint("GET /jobs/{id}", "jobs_get", "read", query=_ONE, answer=JobOut)
@@ -369,4 +383,6 @@ async def _changed(call: Call, *, merge: bool) -> Response:
     def edit(current: Job) -> Draft:
         return to_change(body, current, shown, merge=merge)
 
-    return await _shown(call, await jobs.change(call.services, call.actor, job.id, edit, expected))
+    changed = await jobs.change(call.services, call.actor, job.id, edit, expected)
+    named = await referrers(call.services.store, changed) if changed.name != job.name else []
+    return await _shown(call, changed, tuple(rename_note(one) for one in named[:NOTES_MAX]))

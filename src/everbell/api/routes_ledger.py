@@ -29,6 +29,7 @@ from everbell.services import (
     views,
 )
 from everbell.services.skipping import SkipRequest
+from everbell.services.stalls import stall_of, stalls
 from everbell.shapes.ledger import (
     BackfillIn,
     BackfillOut,
@@ -82,7 +83,16 @@ async def verify_ledger(call: Call) -> Response:
         to_us=call.instant("to"),
         cursor=begin,
     )
-    return answer(views.verified(await verify.verify(call.services, call.actor, request)))
+    verified = await verify.verify(call.services, call.actor, request)
+    store, now_us = call.services.store, call.services.clock.now_us()
+    if verified.cursor is not None:
+        stalled = []
+    elif job is not None:
+        stalled = [it] if (it := await stall_of(store, job, now_us)) else []
+    else:
+        owners = call.actor.project_ids if project is None else (project.id,)
+        stalled = await stalls(store, now_us, project_ids=owners)
+    return answer(views.verified(verified, await views.stalls(call.services, stalled)))
 
 
 @Endpoint(

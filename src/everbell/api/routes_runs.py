@@ -144,7 +144,7 @@ async def cancel_run(call: Call) -> Response:
 
 @Endpoint("POST /runs/{id}/retry", "runs_retry", "run", answer=RunOut, status=201, errors=(409,))
 async def retry_run(call: Call) -> Response:
-    """Start a new run with the parameters of one that has ended."""
+    """Start a new run with the slot and the parameters of one that has ended."""
     run = await runs.retry(call.services, call.actor, call.key)
     headers = {"location": f"/api/v1/runs/{run.id}"}
     return answer(views.run(run, await _job(call, run)), 201, headers)

@@ -17,6 +17,7 @@ from everbell.config.schema import Settings
 from everbell.config.secrets import (
     Secrets,
 )
+from everbell.domain.job import US
 from everbell.domain.machines import ALONE, labels_of
 from everbell.engine.dependencies import NodeDependencies, Transports
 from everbell.engine.heartbeat import Identity
@@ -34,6 +35,7 @@ from everbell.ports.wakeups import HasWakeups
 from everbell.services.context import Services
 from everbell.services.long_runs import long_runs
 from everbell.services.offload import RequestThreads
+from everbell.services.stalls import stalls
 from everbell.telemetry.clock import SystemClock, SystemEntropy, thread_cpu_s
 from everbell.telemetry.instruments import Instruments, open_instruments
 from everbell.telemetry.load import SystemLoad
@@ -144,9 +146,12 @@ def _create_api(engine: NodeEngine, services: Services, instruments: Instruments
         long = await long_runs(services.store, now_us, node=engine.node_id)
         found, _ = await services.store.list_jobs(JobFilter(failing=True), Page(limit=FAILING))
         failing = {job.id: job.failures for job in found}
-        shown = await names([*failing, *(one.run.key.job_id for one in long)])
+        stalled = {
+            it.job.id: (now_us - it.since_us) / US for it in await stalls(services.store, now_us)
+        }
+        shown = await names([*failing, *stalled, *(one.run.key.job_id for one in long)])
         return exposition.text(
-            accept, shown, long, {k: v for k, v in failing.items() if k in shown}
+            accept, shown, long, {k: v for k, v in failing.items() if k in shown}, stalled
         )
 
     route = metrics_route(services, render)

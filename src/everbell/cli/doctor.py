@@ -39,6 +39,8 @@ from everbell.ports.store import JobFilter, Page
 from everbell.services.alerts import unsent
 from everbell.services.long_runs import long_runs
 from everbell.services.machines import other_user, without_machine
+from everbell.services.referrers import broken_references
+from everbell.services.stalls import stalls
 from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -186,6 +188,7 @@ def _inside(loaded: Loaded, found: Checkup, now_us: int) -> Iterable[Finding]:
     yield from _credentials(found)
     if found.schema == found.newest:
         yield from _running(loaded, now_us)
+        yield from asyncio.run(_stalls(loaded, now_us))
         yield from asyncio.run(_alerts(loaded))
     yield from interpreters(loaded.settings, found.interpreters)
 
@@ -359,6 +362,22 @@ async def _alerts(loaded: Loaded) -> list[Finding]:
         found = await unsent(store)
     hint = "check notifications.smtp and the alert's addresses; messages are retried"
     return [Finding(WARN, "alerts", f"`{name}` can't send: {error}", hint) for name, error in found]
+
+
+async def _stalls(loaded: Loaded, now_us: int) -> list[Finding]:
+    """Find jobs whose runs don't start, and chains and alerts that name a missing job."""
+    from everbell.bootstrap.storage import open_read_only
+
+    async with open_read_only(loaded) as store:
+        found = await stalls(store, now_us, limit=10)
+        broken = await broken_references(store)
+    findings = [
+        Finding(WARN, "stalled", f"job `{it.job.name}` {it.text}", f"`{it.hint}`") for it in found
+    ]
+    for job, name in broken[:10]:
+        text = f"`{job.name}` refers to job `{name}`, which doesn't exist"
+        findings.append(Finding(WARN, "jobs", text, f"create that job, or edit `{job.name}`"))
+    return findings
 
 
 def _running(loaded: Loaded, now_us: int) -> Iterable[Finding]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from shlex import join, quote
 from typing import TYPE_CHECKING, Any
@@ -20,6 +21,7 @@ from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
 from everbell.cli.values import DURATION, count_option, read_data, read_json, read_pairs, time_in
+from everbell.client.errors import ApiError
 from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.times import duration_text
 
@@ -212,6 +214,11 @@ def delete(key: str, project: str | None, *, yes: bool) -> None:
     api = connect(state())
     found = get_job(api, key, project)
     what = f"job `{found['name']}` (id {found['id']}) of project `{found['project']}`"
+    with contextlib.suppress(ApiError):  # an older server doesn't have this filter
+        for one in api.pages("jobs_list", {"refers_to": found["uuid"]}, 100)["data"]:
+            is_alert = found["name"] in one["action"].get("jobs", ())
+            loss = "reports this job" if is_alert else "starts this job"
+            say(f"warning: `{one['name']}` {loss}, and will refer to a job that doesn't exist")
     confirm(f"Delete {what} and all its runs?", yes=yes)
     api.call("jobs_delete", found["id"])
     say(f"{what} deleted")

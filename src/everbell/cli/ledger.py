@@ -10,7 +10,8 @@ import click
 
 from everbell.cli.base import Command, job_argument, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, confirm, say
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, confirm, plain, say
+from everbell.cli.node import stall_text
 from everbell.cli.output import (
     Column,
     count,
@@ -135,9 +136,11 @@ def verify(
         first, cursor = first or part["from"], part["next"]
         if cursor is None:
             break
+    # The jobs of a backup don't run, so they would all seem stalled.
+    stalled = part.get("stalled", []) if database is None else []
     if state().form == "json":
         data = {"from": first, "to": part["to"], **total, "states": dict(sorted(states.items()))}
-        print_json({"data": {**data, "findings": findings}, "success": True})
+        print_json({"data": {**data, "findings": findings, "stalled": stalled}, "success": True})
         return EXIT_FAILED if total["unexplained"] else EXIT_OK
     shown = [one for one in findings if explained or not one["why"]]
     if shown or state().form != "table":
@@ -149,6 +152,8 @@ def verify(
     if total["explained"]:
         hint = "" if explained else " (--explained lists them)"
         say(f"  {count(total['explained'], 'finding')} with an explanation{hint}")
+    for one in stalled:
+        say(f"warning: {plain(stall_text(one))}")
     if total["unexplained"]:
         say(f"error: {count(total['unexplained'], 'unexplained finding')}")
         say("hint: `everbell why JOB --at TIME` shows what is known about a time")

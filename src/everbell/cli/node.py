@@ -137,9 +137,10 @@ def cluster_status() -> None:
 
 @click.command(cls=Command)
 def status() -> None:
-    """Show nodes, active and waiting runs, failing and parked jobs, and holds."""
+    """Show nodes, active and waiting runs, stalled, failing and parked jobs, and holds."""
     api = connect(state(), reads=True)
-    long = api.call("cluster_get")["data"].get("long_runs") or []
+    whole = api.call("cluster_get")["data"]
+    long, stalled = whole.get("long_runs") or [], whole.get("stalled") or []
     nodes = api.call("nodes_list")["data"]
     holds = api.call("holds_list")["data"]
     failing = api.pages("jobs_list", {"failing": True}, 50)["data"]
@@ -152,7 +153,8 @@ def status() -> None:
         one["why"] = api.call("runs_get", one["id"])["data"].get("why")
     if state().form == "json":
         data = {"nodes": nodes, "holds": holds, "running": running, "waiting": waiting}
-        print_json({"data": {**data, "long_runs": long, "failing": failing, "parked": parked}})
+        data |= {"long_runs": long, "stalled": stalled}
+        print_json({"data": {**data, "failing": failing, "parked": parked}})
         return
     _show_nodes(nodes)
     _show_section(
@@ -173,6 +175,8 @@ def status() -> None:
         lines.append(long_run_text(one["job"], one["running_s"], one["usual_s"], one["blocked"]))
         lines.append(f"  cancel it: everbell run cancel {one['run']}")
     _show_section("long", lines, len(long))
+    lines = [line for one in stalled for line in (stall_text(one), f"  try: {one['hint']}")]
+    _show_section("stalled", lines, len(stalled))
     lines = []
     for one in parked:
         lines.append(f"{one['name']}  {one['parked'] or one['quarantined']}")
@@ -216,6 +220,12 @@ def _show_section(
         click.echo(f"{heading:<7}  {len(lines) if number is None else number}")
     for line in lines:
         click.echo(f"  {plain(line)}".rstrip())
+
+
+def stall_text(stall: dict[str, Any]) -> str:
+    """Return since when a job is stalled, and why."""
+    since = local_time(stall["since"], stall["timezone"])
+    return f"`{stall['job']}` is stalled, no run has started since {since}: {stall['cause']}"
 
 
 def long_run_text(job: str, running_s: float, usual_s: float | None, blocked: int) -> str:

@@ -253,7 +253,7 @@ def cancel(run_id: str) -> None:
 @run.command("retry")
 @click.argument("run_id", metavar="ID")
 def retry(run_id: str) -> None:
-    """Repeat a run with the same parameters, as a new run."""
+    """Repeat a run with the same scheduled time and parameters, as a new run."""
     _show_run(connect(state()).call("runs_retry", run_id), f"queued, retries {run_id}")
 
 

@@ -568,7 +568,8 @@ class Cluster(Record, frozen=True, kw_only=True):
 
     ``dealt`` of the ``shards`` are assigned to a live node; any node takes the jobs of the
     others. ``load`` is the work in all shards, in seconds per hour. ``load_ratio`` compares the
-    most and the least loaded scheduler, per capacity; 1 = even, null = unknown.
+    most and the least loaded scheduler, per capacity; 1 = even, null = unknown. ``stalled``
+    lists up to 100 jobs.
     """
 
     epoch: int = 0
@@ -578,6 +579,7 @@ class Cluster(Record, frozen=True, kw_only=True):
     load: float = 0.0
     load_ratio: float | None = None
     long_runs: tuple[LongRun, ...] = ()
+    stalled: tuple[Stall, ...] = ()
 
 
 class LongRun(Record, frozen=True, kw_only=True):
@@ -595,6 +597,22 @@ class LongRun(Record, frozen=True, kw_only=True):
     running_s: float = 0.0
     usual_s: float | None = None
     blocked: int = 0
+
+
+class Stall(Record, frozen=True, kw_only=True):
+    """A stalled job: none of its slots from ``since`` on has started, for ten minutes or
+    longer.
+
+    ``cause``: what is known about the reason. ``hint``: a command that helps.
+    """
+
+    job_id: int = 0
+    job: str = ""
+    project: str = ""
+    timezone: str = ""
+    since: datetime
+    cause: str = ""
+    hint: str = ""
 
 
 class Preview(Record, frozen=True, kw_only=True):
@@ -652,7 +670,8 @@ class Health(Record, frozen=True, kw_only=True):
 class Verification(Record, frozen=True, kw_only=True, rename={"start": "from", "end": "to"}):
     """The result for some of the jobs: ``slots`` in their schedules, and what happened to them.
 
-    If ``next`` is set, there is more: repeat the request with it as ``cursor``.
+    If ``next`` is set, there is more: repeat the request with it as ``cursor``. The last part
+    lists up to 100 jobs that are ``stalled`` now; their slots may all be accounted for.
     """
 
     start: datetime
@@ -663,6 +682,7 @@ class Verification(Record, frozen=True, kw_only=True, rename={"start": "from", "
     unexplained: int = 0
     explained: int = 0
     findings: tuple[Finding, ...] = ()
+    stalled: tuple[Stall, ...] = ()
     next: str | None = None
 
 

@@ -78,6 +78,16 @@ class RunKey(msgspec.Struct, frozen=True, order=True, gc=False):
         return cls(int(slot), int(job), trigger)
 
 
+def retry_key(of: RunKey, now_us: int, unique: str) -> RunKey:
+    """Return the key of a manual retry: the same slot, sorted after the slot's earlier runs."""
+    return RunKey(of.slot_us, of.job_id, f"r{now_us:x}{unique[:4]}")
+
+
+def is_retry(key: RunKey) -> bool:
+    """Return whether a key is from ``retry_key``."""
+    return key.trigger_id.startswith("r")
+
+
 class Run(Record, frozen=True, gc=False):
     """One row of the ledger.
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from everbell.domain.job import US, Job, Record
 from everbell.domain.run import Run, RunKey
+from everbell.domain.times import time_text
 
 STALL_US = 600 * US
 """A job is stalled when the first of the slots that didn't start is this old."""
@@ -34,6 +35,11 @@ class Stall(Record, frozen=True):
     def first(self) -> RunKey:
         """The key of the first slot that didn't start. It names the stall while it lasts."""
         return RunKey(self.since_us, self.job.id)
+
+    @property
+    def text(self) -> str:
+        """The stall in words, to follow the job's name."""
+        return f"is stalled, no run has started since {time_text(self.since_us)}: {self.cause}"
 
 
 def unstarted_since_us(cursor_us: int | None, runs: Sequence[Run], now_us: int) -> int | None:

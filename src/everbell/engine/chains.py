@@ -10,7 +10,7 @@ import msgspec
 from everbell.domain.chain import LINKS_MAX, follower_key, links
 from everbell.domain.chain import followers as wanted
 from everbell.domain.errors import NotFoundError
-from everbell.domain.job import US, Job
+from everbell.domain.job import US, Job, Then
 from everbell.domain.run import Run, RunKey, State
 from everbell.domain.run_input import Parent, Received, decode_input
 from everbell.ports.lookup import find_job
@@ -40,7 +40,7 @@ async def followers(
         return ()
     new: list[NewRun] = []
     for then in found:
-        follower = await find_job(store, job.project_id, then.job)
+        follower = await _follower(store, job, then)
         if follower is None:
             log.error(
                 "run %s: job %r can't follow %s: it does not exist",
@@ -65,6 +65,21 @@ async def followers(
             )
         )
     return tuple(new)
+
+
+async def _follower(store: Store, job: Job, then: Then) -> Job | None:
+    """Return the job that ``then`` names, even if it was renamed while the run was active."""
+    if found := await find_job(store, job.project_id, then.job):
+        return found
+    for current in await store.get_jobs([job.id]):
+        before, now = job.definition.then, current.definition.then
+        names = {it.job for it in now}
+        if then.job not in names and len(now) == len(before):
+            renamed = await find_job(store, job.project_id, now[before.index(then)].job)
+            versions = [] if renamed is None else await store.job_versions(renamed.id)
+            if any(it.definition.name == then.job for it in versions):
+                return renamed
+    return None
 
 
 async def receive(store: Store, run: Run) -> Received:

@@ -104,6 +104,7 @@ class JobFilter(Record, frozen=True):
     ``notifies``: only jobs that send messages to people; ``without_alerts``: only the others.
     ``running``: with a run in that state. ``held``: under a hold. ``last_state``: that of the run
     with the newest slot. ``kind``: of the action. ``limit``: the name of a shared limit.
+    ``with_followers``: with ``then``; jobs whose data has such a key may match too.
     ``order``: ``next`` = by cursor, those without one last; ``attention`` = parked jobs, then those
     with the most failures in a row, then by name.
     """
@@ -122,6 +123,7 @@ class JobFilter(Record, frozen=True):
     notifies: bool = False
     without_alerts: bool = False
     without_copies: bool = False
+    with_followers: bool = False
     running: bool = False
     held: bool = False
     last_state: State | None = None
@@ -396,7 +398,7 @@ class RunStore(Protocol):
     - ``cancel_flags`` returns the node's active runs with a requested cancellation.
     - ``list_runs``: newest slot first; ``before`` is the last key of the previous page.
     - ``unstarted`` finds enabled jobs without a hold, with an id above ``after``, for which
-      ``domain.stall.unstarted_since_us`` is at most ``before_us``. Unless it is asked for one job,
+      ``domain.stall.unstarted_since_us`` is at most ``before_us``. Without ``job_id``,
       it may miss jobs that have no overdue cursor, no unfinished run, and no unstarted slot among
       the ``RECENT_ROWS`` rows before ``before_us``.
     - ``purge`` removes ended runs (with output and attempts) whose slot is before ``before_us``,

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Literal
-
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -13,7 +11,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.job import US, Job, Record, compile_schedule
-from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.run import FINAL, PLANNED, Run, RunKey, is_retry
 from everbell.domain.schedule import Schedule
 from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
@@ -154,18 +152,15 @@ def _checked(job: Job, request: BackfillRequest) -> Schedule:
 async def _rows(
     services: Services, job: Job, request: BackfillRequest
 ) -> dict[int, dict[str, Run]]:
-    """Return the runs of each slot by trigger id: planned ones and those of earlier backfills."""
-    triggers: tuple[Literal["schedule", "catch_up", "backfill"], ...]
-    triggers = ("schedule", "catch_up", "backfill")
-    where = RunFilter(
-        job_id=job.id, from_us=request.from_us, to_us=request.to_us, triggers=triggers
-    )
+    """Return the runs of each slot by trigger id: planned ones, backfills and retries."""
+    where = RunFilter(job_id=job.id, from_us=request.from_us, to_us=request.to_us)
     found: dict[int, dict[str, Run]] = {}
     before: RunKey | None = None
     while True:
         page = await services.store.list_runs(where, PAGE_ROWS, before)
         for run in page:
-            found.setdefault(run.key.slot_us, {})[run.key.trigger_id] = run
+            if run.trigger in {*PLANNED, NAME} or is_retry(run.key):
+                found.setdefault(run.key.slot_us, {})[run.key.trigger_id] = run
         if len(page) < PAGE_ROWS:
             return found
         before = page[-1].key

@@ -7,13 +7,14 @@ from shlex import quote
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Definition, Job, JobVersion, Record, compile_schedule
-from everbell.domain.run import ACTIVE, Run
+from everbell.domain.run import ACTIVE, Run, is_retry
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import duration_text, time_text
 from everbell.domain.why import NO_NODE, Summary, blocked_text, no_node_text, reason_text, summarize
 from everbell.ports.store import RunFilter, Store
 from everbell.services.context import Services
 from everbell.services.machines import without_machine
+from everbell.services.stalls import stall_of
 
 BESIDE_MAX = 50
 NAMED_MAX = 3
@@ -132,6 +133,10 @@ class _Explainer:
             now = no_machine.get(self._job.name, "")
         verdict = Summary("", self._no_slot(at_us, version)) if slot is None else slot.summary
         facts = [f"now: {now}"] if now not in verdict.detail else []
+        hint = await self._hint(verdict.state, run, is_blocked=bool(blocked))
+        if stall := await stall_of(self._store, self._job, self._now_us):
+            facts.append(f"the job {stall.text}")
+            hint = f"to end the run that blocks it: {stall.hint}" if stall.blocker else hint
         if run is not None:
             facts += await self._run_facts(run)
         facts += [
@@ -145,7 +150,7 @@ class _Explainer:
             at_us=at_us,
             verdict=verdict,
             blocked=now,
-            hint=await self._hint(verdict.state, run, is_blocked=bool(blocked)),
+            hint=hint,
             facts=tuple(facts),
             version=version,
             slot=slot,
@@ -273,6 +278,13 @@ class _Explainer:
             node = f" on node {names.get(run.node, run.node)}" if run.node else ""
             attempt = f", attempt {run.attempt}" if run.attempt > 1 else ""
             facts.append(f"run {run.id}{node}{attempt}")
+        slot_us = run.key.slot_us
+        where = RunFilter(job_id=self._job.id, from_us=slot_us, to_us=slot_us)
+        facts += [
+            f"it was retried as run {other.id} ({other.state})"
+            for other in await self._store.list_runs(where, 1)
+            if other.key != run.key and is_retry(other.key)
+        ]
         if run.reason == "project_limit":
             most = self._services.settings.engine.max_project_runs
             facts.append(f"a node runs at most {most} runs of one project at the same time")

@@ -34,6 +34,7 @@ from everbell.services.chains import refuse_cycles, require_followers
 from everbell.services.context import MACHINES, Actor, Services, VersionMismatch, as_key, missing
 from everbell.services.formats import refuse_new_parts
 from everbell.services.ids import uuid7
+from everbell.services.referrers import referrers, with_new_name
 from everbell.services.secrets import refuse_unknown
 from everbell.services.validate import job_problems
 from everbell.shapes.job import Draft
@@ -196,7 +197,7 @@ async def change(
     """Store the job that ``edit`` returns.
 
     The cursor is recomputed if the schedule changes. A quarantine ends, because the new definition
-    has been checked.
+    has been checked. Chains and alerts get the new name of a renamed job.
     Raises NotFoundError, ForbiddenError, VersionMismatch, ValidationError, ScheduleError,
     ConflictError, LimitError.
     """
@@ -227,9 +228,32 @@ async def change(
     new = [] if is_counted else [(job.project_id, draft.definition)]
     async with quotas.room_for_alerts(services, new):
         changed = await _swap(services, request, job, apply)
+    if changed.name != job.name:
+        await _follow_rename(services, actor, job, changed.name)
     if not changed.enabled:
         await _disable_copies(services, changed)
     return changed
+
+
+async def _follow_rename(services: Services, actor: Actor, old: Job, name: str) -> None:
+    """Give the chains and alerts that named ``old`` its new name. Raises StoreError.
+
+    They refer to the same job as before, so the actor needs no right to change them.
+    """
+    for found in await referrers(services.store, old):
+        current = [found]
+        while current and (wanted := with_new_name(current[0], old.name, name)) != current[0]:
+            job, now_us = current[0], services.clock.now_us()
+            store = audited_store(services, actor, "job.change", job)
+            try:
+                changed = msgspec.structs.replace(wanted, updated_us=now_us)
+                await store.change_job(changed, job.version, now_us)
+            except (StoreConflict, NotFoundError):
+                current = await services.store.get_jobs([job.id])
+                continue
+            services.hints.changed(Change(jobs=(job.id,)))
+            await quotas.count_bytes(services, actor, [wanted.definition])
+            break
 
 
 async def set_enabled(

@@ -6,7 +6,7 @@ import msgspec
 
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import Job
-from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey
+from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey, retry_key
 from everbell.domain.run_input import NO_INPUT, RunInput, encode_input
 from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
@@ -49,7 +49,7 @@ async def trigger(
 
 
 async def retry(services: Services, actor: Actor, run_id: str) -> Run:
-    """Start a new run with the parameters of one that has ended.
+    """Start a new run with the slot and the parameters of one that has ended.
 
     Raises NotFoundError, ConflictError.
     """
@@ -61,14 +61,14 @@ async def retry(services: Services, actor: Actor, run_id: str) -> Run:
             hint="cancel it first, or wait for it to finish",
         )
     job = await services.store.get_job(run.key.job_id)
-    key = _new_key(services, job)
+    now_us = services.clock.now_us()
     new = NewRun(
-        key=key,
+        key=retry_key(run.key, now_us, short_id(services.entropy)),
         project_id=job.project_id,
         version=job.version,
         # A retry waits while its job is disabled or parked; a manual run doesn't.
         trigger="retry" if job.enabled and not job.parked else "manual",
-        due_us=key.slot_us,
+        due_us=now_us,
         reason=f"retry of {run.id}",
         parent=run.parent,
         input=await services.store.read_input(run.key),

@@ -16,6 +16,7 @@ from everbell.domain.records import Credential, Hold, Project
 from everbell.domain.run import Attempt, Run
 from everbell.domain.run_input import NO_INPUT, RunInput
 from everbell.domain.schedule.explain import Slot
+from everbell.domain.stall import Stall
 from everbell.domain.why import reason_text
 from everbell.services.backfill import Filled
 from everbell.services.context import Actor, Services
@@ -55,6 +56,7 @@ from everbell.shapes.records import (
     RunInputOut,
     RunOut,
     SlotOut,
+    StallOut,
 )
 from everbell.shapes.times import iso, iso_in
 
@@ -242,11 +244,12 @@ def why(it: Why, job: Job) -> WhyOut:
     )
 
 
-def verified(it: Verified) -> VerifyOut:
+def verified(it: Verified, stalled: tuple[StallOut, ...] = ()) -> VerifyOut:
     """Show a part of a verification."""
     return show(
         VerifyOut,
         it,
+        stalled=stalled,
         from_=iso(it.from_us),
         to=iso(it.to_us),
         findings=tuple(
@@ -349,8 +352,33 @@ async def long_runs(services: Services, found: Sequence[LongRun]) -> tuple[LongR
     )
 
 
-def cluster(it: ClusterStatus, long: tuple[LongRunOut, ...]) -> ClusterOut:
-    """Show how the work is spread, and which runs take long."""
+async def stalls(services: Services, found: Sequence[Stall]) -> tuple[StallOut, ...]:
+    """Show stalled jobs."""
+    projects = await by_ids(services, {one.job.project_id for one in found})
+    return tuple(
+        StallOut(
+            job_id=one.job.id,
+            job=one.job.name,
+            project=projects[one.job.project_id].name if one.job.project_id in projects else "",
+            timezone=one.job.definition.timezone,
+            since=iso(one.since_us) or "",
+            cause=one.cause,
+            hint=one.hint,
+        )
+        for one in found
+    )
+
+
+def cluster(
+    it: ClusterStatus, long: tuple[LongRunOut, ...], stalled: tuple[StallOut, ...] = ()
+) -> ClusterOut:
+    """Show how the work is spread, which runs take long, and which jobs are stalled."""
     return show(
-        ClusterOut, it, dealt=it.assigned, nodes_alive=it.alive, load_ratio=it.ratio, long_runs=long
+        ClusterOut,
+        it,
+        dealt=it.assigned,
+        nodes_alive=it.alive,
+        load_ratio=it.ratio,
+        long_runs=long,
+        stalled=stalled,
     )

@@ -11,7 +11,7 @@ from everbell.domain.fields import BACKFILL_RUNS, PLAN_DAYS
 from everbell.domain.job_rules import UUID
 from everbell.shapes.forms import In, Out, Time, TimeIn
 from everbell.shapes.reading import Key
-from everbell.shapes.records import Owner, Reason, RunOut, Seconds
+from everbell.shapes.records import Owner, Reason, RunOut, Seconds, StallOut
 
 _UUID = "^" + UUID.pattern.replace(r"\Z", "$")
 
@@ -77,7 +77,8 @@ class FindingOut(Out, frozen=True, kw_only=True):
 class VerifyOut(Out, frozen=True, kw_only=True, rename={"from_": "from"}):
     """The result for some of the jobs: ``slots`` in their schedules, and what happened to them.
 
-    If ``next`` is set, there is more: repeat the request with it as ``cursor``.
+    If ``next`` is set, there is more: repeat the request with it as ``cursor``. The last part
+    lists up to 100 jobs that are ``stalled`` now; their slots may all be accounted for.
     """
 
     from_: Time
@@ -88,6 +89,7 @@ class VerifyOut(Out, frozen=True, kw_only=True, rename={"from_": "from"}):
     unexplained: int
     explained: int
     findings: tuple[FindingOut, ...]
+    stalled: tuple[StallOut, ...]
     next: str | None
 
 

@@ -260,12 +260,28 @@ class LongRunOut(Out, frozen=True, kw_only=True):
     blocked: int
 
 
+class StallOut(Out, frozen=True, kw_only=True):
+    """A stalled job: none of its slots from ``since`` on has started, for ten minutes or longer.
+
+    ``cause``: what is known about the reason. ``hint``: a command that helps.
+    """
+
+    job_id: int
+    job: str
+    project: str
+    timezone: str
+    since: Time
+    cause: str
+    hint: str
+
+
 class ClusterOut(Out, frozen=True, kw_only=True):
     """How the work is spread. Jobs are assigned to nodes by shard; ``epoch`` counts assignments.
 
     ``dealt`` of the ``shards`` are assigned to a live node; any node takes the jobs of the
     others. ``load`` is the work in all shards, in seconds per hour. ``load_ratio`` compares the
     most and the least loaded scheduler, per capacity; 1 = even, null = unknown.
+    ``stalled`` lists up to 100 jobs.
     """
 
     epoch: int
@@ -275,6 +291,7 @@ class ClusterOut(Out, frozen=True, kw_only=True):
     load: float
     load_ratio: float | None
     long_runs: tuple[LongRunOut, ...]
+    stalled: tuple[StallOut, ...]
 
 
 @shows(AuditEntry)

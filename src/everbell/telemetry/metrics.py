@@ -206,6 +206,7 @@ class Exposition:
         self._version = version
         self._names: dict[int, tuple[str, str]] = {}
         self._long: Sequence[LongRun] = ()
+        self._stalled: Mapping[int, float] = {}
         self._failures: Mapping[int, int] = {}
         self._registry: CollectorRegistry = CollectorRegistry()
         self._registry.register(cast("Collector", self))
@@ -217,15 +218,17 @@ class Exposition:
         names: dict[int, tuple[str, str]],
         long: Sequence[LongRun] = (),
         failures: Mapping[int, int] | None = None,
+        stalled: Mapping[int, float] | None = None,
     ) -> tuple[bytes, str]:
         """Return body and media type, in the format of the ``Accept`` header.
 
         ``long``: this node's runs that take much longer than usual. ``failures``: by job, of those
-        that are failing, how many runs in a row.
+        that are failing, how many runs in a row. ``stalled``: by job, for how many seconds.
         """
         from prometheus_client.exposition import choose_encoder
 
         self._names, self._long, self._failures = names, long, failures or {}
+        self._stalled = {job: it for job, it in (stalled or {}).items() if job in names}
         encode, media = choose_encoder(accept)
         body: bytes = encode(self._registry)
         return body, media
@@ -242,6 +245,9 @@ class Exposition:
         failures = {self._names[job]: count for job, count in self._failures.items()}
         text = "Failed runs in a row, of jobs whose last run failed."
         yield _gauge("job_failures", text, ("project", "job"), failures)
+        stalled = {self._names[job]: round(seconds) for job, seconds in self._stalled.items()}
+        text = "Seconds since the first slot that didn't start, of stalled jobs."
+        yield _gauge("job_stalled_seconds", text, ("project", "job"), stalled)
         yield from self._interfaces()
 
     def _runs(self) -> Iterable[Metric]:

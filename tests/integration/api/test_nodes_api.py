@@ -36,6 +36,7 @@ async def test_nodes_are_shown_with_what_they_own(cluster):
         "load": 30.0,
         "load_ratio": 2.0,
         "long_runs": [],
+        "stalled": [],
     }
 
 

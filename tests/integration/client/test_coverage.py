@@ -130,6 +130,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             failing=True,
             notifies=False,
             tag="c",
+            refers_to="d",
             limit=2,
             offset=4,
         ),

@@ -85,7 +85,7 @@ def test_a_run_within_its_usual_duration_stalls_neither_its_job_nor_others(usual
     assert story(tell) == wanted
 
 
-def test_holds_checks_and_external_jobs_are_no_stalls_and_nor_is_a_release():
+def test_holds_releases_checks_and_external_jobs_cause_no_stall():
     async def tell(small):
         alert = await make_alert(small)
         small.script["checked", "check"] = [(0, FAILED)]

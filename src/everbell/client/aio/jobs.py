@@ -104,6 +104,7 @@ class AsyncJobs:
         failing: bool | None = None,
         notifies: bool | None = None,
         tag: str | None = None,
+        refers_to: int | str | None = None,
         limit: int | None = None,
         offset: int | None = None,
     ) -> AsyncPages[Job]:
@@ -117,6 +118,7 @@ class AsyncJobs:
             "failing": failing,
             "notifies": notifies,
             "tag": tag,
+            "refers_to": refers_to,
             "limit": limit,
             "offset": offset,
         }

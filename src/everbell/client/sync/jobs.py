@@ -105,6 +105,7 @@ class Jobs:
         failing: bool | None = None,
         notifies: bool | None = None,
         tag: str | None = None,
+        refers_to: int | str | None = None,
         limit: int | None = None,
         offset: int | None = None,
     ) -> Pages[Job]:
@@ -118,6 +119,7 @@ class Jobs:
             "failing": failing,
             "notifies": notifies,
             "tag": tag,
+            "refers_to": refers_to,
             "limit": limit,
             "offset": offset,
         }
