@@ -42,6 +42,7 @@ from everbell.services.alerts import watch as watch_alerts
 from everbell.services.context import Services
 from everbell.services.credentials import with_exec
 from everbell.services.machines import keep_copies
+from everbell.services.secrets import MISSING_KEY_HINT, missing_key
 from everbell.telemetry.clock import SystemClock
 from everbell.telemetry.instruments import watch_loop
 from everbell.telemetry.metrics import Metrics
@@ -164,6 +165,8 @@ async def _serve_on(
         log.warning("%s; %s", warning, UNENCRYPTED_HINT)
     async with open_connections(loaded, secrets, create=never_had_database(loaded)) as outside:
         await _prepare_commands(settings, outside[0])
+        if problem := await missing_key(outside[0], secrets.keys_of_values):
+            log.error("%s; %s", problem, MISSING_KEY_HINT)
         engine, app, services = assemble(settings, secrets, outside, address, program)
         if program is not None:
             await program.prepare(services)

@@ -225,17 +225,22 @@ def open_api(loaded: Loaded, secrets: Secrets, *, create: bool = False) -> Api:
     return Api(in_process(open_local_api(loaded, secrets, create=create)))
 
 
+def create_admin_key(api: Api, name: str) -> CliKey:
+    """Create a credential with all scopes."""
+    body = {"name": name, "scopes": ["read", "run", "write", "exec", "admin"]}
+    made = api.call("credentials_create", body=body)["data"]
+    return CliKey(api_key=made["api_key"], api_secret=made["api_secret"])
+
+
 def create_admin(loaded: Loaded, secrets: Secrets, *, create: bool) -> CliKey | None:
     """Create an admin credential unless there is any credential; store it for commands here."""
     api = open_api(loaded, secrets, create=create)
     try:
         if api.call("credentials_list", query={"limit": 1})["data"]:
             return None
-        body = {"name": "first admin", "scopes": ["read", "run", "write", "exec", "admin"]}
-        made = api.call("credentials_create", body=body)["data"]
+        key = create_admin_key(api, "first admin")
     finally:
         api.close()
-    key = CliKey(api_key=made["api_key"], api_secret=made["api_secret"])
     if (Path(loaded.directory) / ".everbell").exists():
         save_cli_key(loaded.directory, key)
     return key

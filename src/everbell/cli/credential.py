@@ -21,18 +21,17 @@ from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import (
     Secrets,
     create_secrets,
+    keep_old_secrets,
     new_secret_key,
     require_secrets,
     save_encryption_key,
     secrets_path,
-    write_private,
 )
 from everbell.domain.errors import ConflictError
 from everbell.domain.records import LIVING, ROTATION_GRACE_S, SCOPES
 from everbell.domain.secrets import key_id
 from everbell.domain.times import duration_text
 from everbell.services.secrets import change_key
-from everbell.shapes.times import iso
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 
 COLUMNS: list[Column] = [
@@ -115,10 +114,7 @@ def _keep_old(path: Path, *, yes: bool) -> None:
     if not yes and database_exists(loaded):
         url = without_password(loaded.settings.database.url)
         confirm(f"Replace {path}? The database {url} can't be opened with new secrets.", yes=False)
-    stamp = iso(SystemClock().now_us())[:19].replace(":", "")
-    old = path.with_name(f"{path.name}.old-{stamp}")
-    write_private(old, path.read_bytes(), replace=False)
-    say(f"kept the old secrets as {old}")
+    say(f"kept the old secrets as {keep_old_secrets(path, SystemClock().now_us())}")
 
 
 @credential.command("create")
@@ -300,18 +296,57 @@ def get_secret(name: str, project: str | None) -> None:
     print_record(connect(state()).call("secrets_get", name, query={"project": project}), SECRETS)
 
 
+_AFTER_REKEY = """\
+if .everbell has leaked, this is not enough. Whoever has the old file can still:
+  - use the admin credential in it, and any credential created with that
+  - sign callbacks and compute the ping URLs
+  - join a cluster and read its database
+`everbell secret rekey --leaked` replaces these. Then rotate the values of the secrets."""
+_AFTER_LEAK = """\
+these steps remain:
+  - give each program a new API key: `everbell credential create`
+  - give receivers of callbacks their project's new signing secret: `everbell project secret`
+  - give each job that runs elsewhere its new ping URL: `everbell job get NAME`
+  - change each password and token at its issuer, then `everbell secret rotate NAME`
+  - look for jobs and changes that aren't yours in the audit log: GET /audit
+  - make a new backup: older ones need the old secrets"""
+
+
 @secret.command("rekey")
-def rekey() -> None:
+@click.option(
+    "--leaked",
+    is_flag=True,
+    help="Also revoke all credentials, and replace the secret key, the ping URLs, the secrets that "
+    "sign callbacks and the login between nodes.",
+)
+@yes_option
+def rekey(*, leaked: bool, yes: bool) -> None:
     """Encrypt all secrets with a new key, which is added to .everbell. Stop all nodes first.
 
-    The values stay the same. Older keys remain in the file, for older backups.
+    The values stay the same. Older keys remain in the file, for older backups. If the file has
+    leaked, add --leaked.
     """
+    from everbell.cli import leaked_key
+
     loaded = state().load_here("rekey")
-    number, secrets = asyncio.run(_rekey(loaded))
-    key = key_id(secrets.keys_of_values[0])
-    say(f"encrypted {count(number, 'secret')} with the new key {key}")
-    if is_shared(loaded.settings.database.url):
-        say(f"next: copy {secrets_path(loaded.directory)} to all machines, then start the nodes")
+    if leaked:
+        leaked_key.refuse_variables()
+        confirm("Revoke all credentials, and change all ping URLs and signing secrets?", yes=yes)
+    if not (leaked and leaked_key.finish_interrupted(loaded)):
+        number, secrets = asyncio.run(_rekey(loaded))
+        key = key_id(secrets.keys_of_values[0])
+        say(f"encrypted {count(number, 'secret')} with the new key {key}")
+        if leaked:
+            leaked_key.replace_secrets(loaded, secrets)
+    for line in (_AFTER_LEAK if leaked else _AFTER_REKEY).splitlines():
+        say(line)
+    path = secrets_path(loaded.directory)
+    if leaked and loaded.settings.cluster.members:
+        say(
+            f"next: stop `--database-only` on all machines, copy {path} to all, and start the nodes"
+        )
+    elif is_shared(loaded.settings.database.url):
+        say(f"next: copy {path} to all machines, then start the nodes")
     else:
         say("next: start the node, and keep a copy of .everbell apart from the backups")
 

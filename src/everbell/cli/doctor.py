@@ -190,6 +190,7 @@ def _inside(loaded: Loaded, found: Checkup, now_us: int) -> Iterable[Finding]:
         yield from _running(loaded, now_us)
         yield from asyncio.run(_stalls(loaded, now_us))
         yield from asyncio.run(_alerts(loaded))
+        yield from asyncio.run(_keys_of_values(loaded))
     yield from interpreters(loaded.settings, found.interpreters)
 
 
@@ -352,6 +353,22 @@ def _credentials(found: Checkup) -> Iterable[Finding]:
         text = f"can't create commands or scripts since the upgrade: {', '.join(lost.names)}{more}"
         hint = "`everbell credential grant NAME exec` allows it (with execution.project_uids)"
         yield Finding(WARN, "credentials", text, hint)
+
+
+async def _keys_of_values(loaded: Loaded) -> list[Finding]:
+    """Find secrets whose key this machine lacks, as after `secret rekey` on another one."""
+    from everbell.bootstrap.storage import open_read_only
+    from everbell.services.secrets import MISSING_KEY_HINT, missing_key
+
+    try:
+        secrets = state().secrets or load_secrets(loaded.directory, os.environ)
+    except EverbellError:
+        return []
+    if secrets is None:
+        return []
+    async with open_read_only(loaded) as store:
+        problem = await missing_key(store, secrets.keys_of_values)
+    return [Finding(BAD, "secrets", problem, MISSING_KEY_HINT)] if problem else []
 
 
 async def _alerts(loaded: Loaded) -> list[Finding]:

@@ -19,6 +19,7 @@ from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.job import Record
 from everbell.domain.records import Credential
 from everbell.domain.secrets import derive_cluster_secret
+from everbell.domain.times import iso
 
 FILE_NAME = ".everbell"
 MIN_KEY_LENGTH = 16
@@ -140,8 +141,21 @@ def create_secrets(directory: str | Path, secrets: Secrets, *, force: bool = Fal
     Raises ConflictError if it exists and ``force`` is not set, and ConfigError if it can't be
     written or the key is too short.
     """
+    return write_secrets_file(secrets_path(directory), secrets, force=force)
+
+
+def keep_old_secrets(path: Path, now_us: int) -> Path:
+    """Copy a secrets file to a name with the time, and return that. Raises OSError."""
+    old = path.with_name(f"{path.name}.old-{iso(now_us)[:19].replace(':', '')}")
+    while old.exists():
+        old = old.with_name(f"{old.name}+")
+    write_private(old, path.read_bytes(), replace=False)
+    return old
+
+
+def write_secrets_file(path: Path, secrets: Secrets, *, force: bool) -> Path:
+    """Write secrets to any path, as ``create_secrets`` does."""
     _check_key(secrets.secret_key)
-    path = secrets_path(directory)
     data = msgspec.json.format(msgspec.json.encode(secrets), indent=2) + b"\n"
     try:
         write_private(path, data, replace=force)

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from everbell.domain.job import US, ExternalAction, Job, Record
+from everbell.domain.job import US, Definition, ExternalAction, Job, Record
 from everbell.domain.run import PLANNED, RunKey, Trigger
 
 EARLY_US = 60 * US
@@ -147,3 +147,15 @@ def ping_token(secret_key: bytes, job: Job) -> str:
     number = action.url_number if isinstance(action, ExternalAction) else 0
     text = _CONTEXT + f"{job.uuid}/{number}".encode()
     return f"{job.id}-{hmac.new(secret_key, text, hashlib.sha256).hexdigest()[:32]}"
+
+
+def without_revoked_url(new: Definition, stored: Job) -> Definition:
+    """Return a job's new definition with a ``url_number`` that never goes back.
+
+    A job that becomes external may have been so before, with numbers up to its version.
+    """
+    action, old = new.action, stored.definition.action
+    least = old.url_number if isinstance(old, ExternalAction) else stored.version + 1
+    if not isinstance(action, ExternalAction) or action.url_number >= least:
+        return new
+    return msgspec.structs.replace(new, action=msgspec.structs.replace(action, url_number=least))

@@ -292,8 +292,8 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         """Return what was remembered from ``since_us`` on: scope, key and value, sorted."""
         ...
 
-    async def meta(self, key: str, value: str | None = None) -> str:
-        """Return a named value of the store. If it isn't set and ``value`` is given, set it."""
+    async def meta(self, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
+        """Return a named value. Set it to ``value`` first, if it isn't set or on ``overwrite``."""
         ...
 
 

@@ -26,6 +26,7 @@ from everbell.domain.errors import (
 from everbell.domain.fields import PLAN_DAYS
 from everbell.domain.job import US, CommandAction, Job, Record, compile_schedule, settle_override
 from everbell.domain.masking import unmasked
+from everbell.domain.pings import without_revoked_url
 from everbell.domain.records import Project
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule_diff import PLAN_MAX, SLOTS_MAX, Load, Moves, loads, moves
@@ -305,7 +306,7 @@ def _merged(draft: Draft, job: Job | None, given: frozenset[str], owner: str) ->
     enabled = draft.enabled
     if job is not None:
         old = job.definition
-        definition = unmasked(definition, old)
+        definition = without_revoked_url(unmasked(definition, old), job)
         enabled = draft.enabled if "enabled" in given else job.enabled
         if "override" not in given:
             definition = msgspec.structs.replace(definition, override=old.override)

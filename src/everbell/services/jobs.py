@@ -24,6 +24,7 @@ from everbell.domain.errors import (
 from everbell.domain.job import Definition, Job, NotifyAction, compile_schedule, settle_override
 from everbell.domain.job_rules import schedule_field, schedule_problem
 from everbell.domain.masking import unmasked
+from everbell.domain.pings import without_revoked_url
 from everbell.domain.planner import mark_undecided
 from everbell.domain.records import Project
 from everbell.ports.observer import Change
@@ -441,7 +442,7 @@ def _duplicates(drafts: Sequence[Draft]) -> list[FieldProblem]:
 def _settled(draft: Draft, stored: Job | None = None) -> Draft:
     definition = settle_override(draft.definition)
     if stored is not None:
-        definition = unmasked(definition, stored.definition)
+        definition = without_revoked_url(unmasked(definition, stored.definition), stored)
     return msgspec.structs.replace(draft, definition=definition)
 
 

@@ -226,6 +226,20 @@ async def change_key(store: Store, keys: Sequence[bytes], entropy: Entropy) -> i
     return count
 
 
+MISSING_KEY_HINT = "copy .everbell from where `everbell secret rekey` ran, or set the secrets again"
+
+
+async def missing_key(store: Store, keys: Sequence[bytes]) -> str:
+    """Return which stored secrets none of the keys decrypts; "" = there are none."""
+    known = {key_id(key) for key in keys}
+    names = [one.name for one in await store.list_secrets(None) if one.key_id not in known]
+    if not names:
+        return ""
+    more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
+    listed = ", ".join(f"`{name}`" for name in names[:NAMED]) + more
+    return f"this machine lacks the key of {listed}, so runs that use these secrets fail here"
+
+
 async def _users(services: Services, owner: Project, name: str) -> list[Definition]:
     """Return the jobs that refer to a secret."""
     found: list[Definition] = []

@@ -174,6 +174,8 @@ class DefinitionsContract:
         assert await store.meta("k", "1") == "1"
         assert await store.meta("k", "2") == "1"
         assert await store.meta("k") == "1"
+        assert await store.meta("k", "3", overwrite=True) == "3"
+        assert await store.meta("k", overwrite=True) == "3"
 
     async def test_close_may_be_called_twice(self, store: Store) -> None:
         await store.close()

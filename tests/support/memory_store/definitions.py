@@ -369,10 +369,10 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             if scope in scopes and at_us >= since_us
         )
 
-    async def meta(self, key: str, value: str | None = None) -> str:
+    async def meta(self, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
         """See DefinitionStore."""
-        if value is not None:
-            self._data.named.setdefault(key, value)
+        if value is not None and (overwrite or key not in self._data.named):
+            self._data.named[key] = value
         return self._data.named.get(key, "")
 
 

@@ -50,3 +50,26 @@ def test_a_command_ends_even_if_its_output_can_not_be_written(monkeypatch):
     monkeypatch.setattr(ping, "sys", Mock(stdout=full))
     code, text = ping._execute(("seq", "100000"))
     assert (code, text[-7:]) == (0, b"100000\n")
+
+
+def test_a_revoked_ping_url_stays_revoked(ready, tmp_path):
+    def applied(action):
+        job = {"name": "backup", "schedule": "@daily", "action": action}
+        (tmp_path / "jobs.json").write_text(json.dumps([job]))
+        assert ready("apply", "-f", "jobs.json") == 0, ready.err
+        return ready.out
+
+    def url():
+        assert ready("job", "get", "backup", "--json") == 0
+        return json.loads(ready.out)["data"]["ping_url"]
+
+    applied({"kind": "external"})
+    revoked = url()
+    assert ready("job", "edit", "backup", "--new-ping-url") == 0
+    current = url()
+    assert "1 unchanged" in applied({"kind": "external"})
+    applied({"kind": "external", "url_number": 1, "grace": 60})
+    assert url() == current != revoked
+    applied({"kind": "command", "argv": ["true"]})
+    applied({"kind": "external"})
+    assert url() != revoked

@@ -8,6 +8,7 @@ import json
 import sqlite3
 import time
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -156,6 +157,48 @@ def test_the_key_can_be_changed(ready, tmp_path):
     assert {one["key_id"] for one in listed(ready).values()} == {key_id(new)}
     assert ready("restore", "a.db", "--yes") == 0, ready.err
     assert asyncio.run(value(new, old)) == "swordfish"
+
+
+def leakable(cli):
+    """Return what someone with the .everbell file has or can compute."""
+    assert cli("job", "get", "outside", "--json") == 0, cli.err
+    ping_url = json.loads(cli.out)["data"]["ping_url"]
+    assert cli("project", "secret", "default") == 0, cli.err
+    secrets = load_secrets(".")
+    return {ping_url, cli.out, secrets.cli, secrets.of_cluster("login"), *secrets.keys_of_values}
+
+
+@pytest.mark.parametrize("interrupted_at", ["", "_stored_check", "_finish"])
+def test_after_a_leak_nothing_of_the_old_file_works(ready, tmp_path, monkeypatch, interrupted_at):
+    assert ready.given(b"swordfish", "secret", "set", "A") == 0
+    assert ready("job", "create", "outside", "--every", "1h", "--external") == 0
+    assert ready("credential", "create", "--name", "intruder") == 0
+    before, old = leakable(ready), load_secrets(tmp_path)
+    assert ready("secret", "rekey", "--leaked") == 2, "it needs a confirmation"
+    if interrupted_at:
+        with monkeypatch.context() as patch:
+            patch.setattr(f"everbell.cli.leaked_key.{interrupted_at}", Mock(side_effect=OSError))
+            assert ready("secret", "rekey", "--leaked", "--yes") != 0
+    assert ready("secret", "rekey", "--leaked", "--yes") == 0, ready.err
+    assert "new ping URL" in ready.err
+    assert not before & leakable(ready)
+    new = load_secrets(tmp_path)
+    assert listed(ready)["A"]["key_id"] == key_id(new.keys_of_values[0])
+    assert ready("credential", "list", "--json") == 0
+    valid = [one["api_key"] for one in json.loads(ready.out)["data"] if not one["archived"]]
+    assert valid == [new.cli.api_key]
+    assert not (tmp_path / ".everbell.new").exists()
+    min(tmp_path.glob(".everbell.old-*")).replace(tmp_path / ".everbell")
+    assert load_secrets(tmp_path).key == old.key
+    assert ready("secret", "list") == 2
+
+
+def test_rekey_names_what_a_leaked_file_can_still_do(ready, monkeypatch):
+    assert ready("secret", "rekey") == 0
+    assert all(it in ready.err for it in ("admin credential", "ping URLs", "callbacks", "--leaked"))
+    monkeypatch.setenv("EVERBELL_SECRET_KEY", load_secrets(".").secret_key)
+    assert ready("secret", "rekey", "--leaked", "--yes") == 2
+    assert "EVERBELL_SECRET_KEY is set" in ready.err
 
 
 def test_the_key_is_not_changed_under_a_running_node(ready, tmp_path):

@@ -235,9 +235,12 @@ async def recall(
     return [(scope, key, value) for scope, key, value in found]
 
 
-async def meta(sql: Sql, key: str, value: str | None = None) -> str:
+async def meta(sql: Sql, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
     """See DefinitionStore.meta."""
     if value is not None:
-        await sql.change("INSERT INTO meta VALUES ($1, $2) ON CONFLICT DO NOTHING", key, value)
+        then = "UPDATE SET value = excluded.value" if overwrite else "NOTHING"
+        await sql.change(
+            f"INSERT INTO meta VALUES ($1, $2) ON CONFLICT (key) DO {then}", key, value
+        )
     found = await sql.value("SELECT value FROM meta WHERE key = $1", key)
     return "" if found is None else str(found)

@@ -233,9 +233,10 @@ def recall(
     return [(scope, key, bytes(value)) for scope, key, value in found]
 
 
-def meta(sql: apsw.Cursor, key: str, value: str | None = None) -> str:
+def meta(sql: apsw.Cursor, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
     """See DefinitionStore.meta."""
     if value is not None:
-        sql.execute("INSERT INTO meta VALUES (?, ?) ON CONFLICT DO NOTHING", (key, value))
+        then = "UPDATE SET value = excluded.value" if overwrite else "NOTHING"
+        sql.execute(f"INSERT INTO meta VALUES (?, ?) ON CONFLICT (key) DO {then}", (key, value))
     row = sql.execute("SELECT value FROM meta WHERE key = ?", (key,)).fetchone()
     return "" if row is None else str(row[0])
