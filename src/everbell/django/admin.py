@@ -177,9 +177,15 @@ class JobAdmin(JobPages):
         """Delete a job and its runs."""
         request.everbell.jobs.delete(job.record)
 
-    def get_deleted_objects(self, jobs: Any, _: HttpRequest) -> tuple[Any, ...]:
+    def get_deleted_objects(self, jobs: Any, request: HttpRequest) -> tuple[Any, ...]:
         """Return what deleting removes; no rows of the project's database depend on a job."""
-        return [f"{job} and its runs" for job in jobs], {}, set(), []
+        lines = []
+        for job in jobs:
+            names = ", ".join(it.name for it in request.everbell.jobs.list(refers_to=job.record.id))
+            lines.append(
+                f"{job} and its runs" + (f" (still referred to by {names})" if names else "")
+            )
+        return lines, {}, set(), []
 
     # --- actions ---------------------------------------------------------------------------------
 

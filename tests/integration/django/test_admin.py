@@ -263,6 +263,7 @@ def test_a_missing_or_unavailable_database_is_explained(url, message):
 def test_jobs_that_left_the_code_can_be_deleted():
     import asyncio
 
+    from everbell.django.client import connect
     from everbell.django.registry import ProjectJobs
 
     admin, number = visitor(), job("clear-sessions").id
@@ -270,7 +271,20 @@ def test_jobs_that_left_the_code_can_be_deleted():
     with override_settings(SCHEDULED_JOBS={}):
         asyncio.run(ProjectJobs().register())
     assert "no longer in the code" in text(admin.get(f"{HOME}{number}/change/"))
-    assert "clear-sessions and its runs" in text(admin.get(f"{HOME}{number}/delete/"))
+    with connect() as client:
+        action = {"kind": "http", "url": "https://example.com/"}
+        client.jobs.create(
+            {
+                "name": "first",
+                "action": action,
+                "then": [{"job": str(number)}],
+                "project": job("clear-sessions").project,
+            }
+        )
+    asked = text(admin.get(f"{HOME}{number}/delete/"))
+    assert "clear-sessions and its runs (still referred to by first)" in asked
+    with connect() as client:
+        client.jobs.delete("first")
     said = text(admin.post(f"{HOME}{number}/delete/", {"post": "yes"}, follow=True))
     assert "deleted successfully" in said
     assert "Clear" not in said
