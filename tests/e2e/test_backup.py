@@ -42,6 +42,7 @@ def test_backups_in_a_loop_under_load_then_a_restore(new_node: Callable[..., Nod
         node.cli("verify", "--database", f"copy{number}.db")
     node.cli("restore", f"copy{len(counts) - 1}.db", "--yes", "--hold")
     node.start()
+    assert "crashed" not in node.cli("doctor", check=False)
     [hold] = node.call("GET", "/api/v1/holds")[1]["data"]
     time.sleep(1.5)
     kept = node.runs()
