@@ -297,7 +297,7 @@ def get_secret(name: str, project: str | None) -> None:
 
 
 _AFTER_REKEY = """\
-if .everbell has leaked, this is not enough. Whoever has the old file can still:
+if .everbell has leaked, this is not enough. Anyone with the old file can still:
   - use the admin credential in it, and any credential created with that
   - sign callbacks and compute the ping URLs
   - join a cluster and read its database
