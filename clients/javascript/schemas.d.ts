@@ -397,9 +397,10 @@ export interface AttemptOut {
   error: string
 }
 
-/** All jobs of one owner. `project` is the default for jobs without one. `prune` removes the owner's other jobs: in `project`, or everywhere if there is none; by default it does so if there is an owner. `take_over` changes jobs of other owners too. `plan` only returns what would be done, with the run times of the next `days`. `uuids` are those of new jobs, by name: an import keeps those of another scheduler. */
+/** All jobs of one owner. `project` is the default for jobs without one. `prune` removes the owner's other jobs: in `project`, or everywhere if there is none; by default it does so if there is an owner. `take_over` changes jobs of other owners too. `plan` only returns what would be done, with the run times of the next `days`. `uuids` are those of new jobs, by name: an import keeps those of another scheduler. `format_version`: that of an export; 0 reads the jobs as the first release did. */
 export interface ApplyIn {
   jobs: Array<JobIn | OlderJobIn>
+  format_version?: number
   /** The file that the job comes from */
   owner?: string
   project?: number | string | null

@@ -5,18 +5,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell import compat
 from everbell.api.bodies import read_jobs
 from everbell.api.call import Call, Endpoint, answer
+from everbell.compat.earlier.jobs import with_first_defaults
 from everbell.domain.changes import FieldChange
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.masking import masked_addresses, masked_values
+from everbell.domain.references import escaped
 from everbell.domain.schedule_diff import EditGap, Load, Moves
 from everbell.services.apply import ApplyRequest, Planned, Step, apply, plan
 from everbell.services.machines import without_machine
 from everbell.services.referrers import removal_notes
+from everbell.services.validate import job_warnings
 from everbell.shapes.forms import public_name
 from everbell.shapes.job import Draft, to_draft
 from everbell.shapes.ledger import (
@@ -46,7 +50,7 @@ async def apply_jobs(call: Call) -> Response:
     if given.prune and not given.owner:
         problem = FieldProblem("/prune", "needs an owner", hint="only an owner's jobs are removed")
         raise ValidationError("`prune` needs an owner", problems=(problem,))
-    drafts, fields, notes = await call.services.offload.run(_drafts, call, given.jobs)
+    drafts, fields, notes = await call.services.offload.run(_drafts, call, given)
     wanted = ApplyRequest(
         drafts=drafts,
         given=fields,
@@ -70,10 +74,15 @@ async def apply_jobs(call: Call) -> Response:
 
 
 def _drafts(
-    call: Call, bodies: list[Any]
+    call: Call, given: ApplyIn
 ) -> tuple[tuple[Draft, ...], tuple[frozenset[str], ...], list[str]]:
     """Return drafts, the fields that each body sets, and notes."""
+    is_first = given.format_version == 0
+    bodies = [with_first_defaults(body) for body in given.jobs] if is_first else given.jobs
     drafts, notes = read_jobs(bodies, call.services.settings.api.max_batch, _read_job)
+    if is_first:
+        drafts = [replace(draft, definition=escaped(draft.definition)) for draft in drafts]
+    notes += [text for draft in drafts for text in job_warnings(call.services, draft.definition)]
     fields = tuple(frozenset(compat.job_in_own_names(body).body) for body in bodies)
     return tuple(drafts), fields, notes
 

@@ -39,6 +39,7 @@ from everbell.services import holds, idempotency, jobs, machines, projects, runs
 from everbell.services.chains import missing_followers
 from everbell.services.preview import job_slots
 from everbell.services.referrers import NOTES_MAX, referrers, rename_note
+from everbell.services.validate import job_warnings
 from everbell.shapes.job import Draft, JobIn, JobOut, to_change, to_draft
 from everbell.shapes.ledger import RunNow
 from everbell.shapes.records import HoldOut, JobHoldIn, RunOut, SlotOut
@@ -364,6 +365,7 @@ async def _waiting(call: Call, found: Sequence[Job]) -> list[str]:
     now_us = services.clock.now_us()
     waiting = await machines.without_machine(services.store, definitions, now_us)
     notes = [f"job `{name:.80}` can't run: {why}" for name, why in waiting.items()]
+    notes += [text for one in definitions for text in job_warnings(services, one)]
     return notes + await missing_followers(services.store, found)
 
 

@@ -21,9 +21,9 @@ from everbell.cli.messages import EXIT_PENDING, UsageError, confirm, note, plain
 from everbell.cli.output import count, local_time, print_json, print_yaml
 from everbell.cli.values import count_option
 from everbell.client.errors import ApiError
-from everbell.domain.fields import PLAN_DAYS
+from everbell.domain.fields import FILE_FORMAT, PLAN_DAYS
 
-KEYS = ("project", "owner", "jobs")
+KEYS = ("format_version", "project", "owner", "jobs")
 EXAMPLE = 'begin with owner = "shop", then add [[jobs]] with name, schedule and action'
 SHOWN_TIMES = 3
 
@@ -189,6 +189,12 @@ def _file_body(tree: Any, file: str) -> dict[str, Any]:
         tree = {"jobs": tree}
     if not isinstance(tree, dict):
         raise UsageError(f"{file} contains no jobs", hint=EXAMPLE)
+    version = tree.get("format_version", FILE_FORMAT)
+    if type(version) is not int or not 0 <= version <= FILE_FORMAT:
+        message = f"{file}: `format_version` is {version!r:.40}, but this Everbell reads 0 to"
+        raise UsageError(f"{message} {FILE_FORMAT}", hint="use the Everbell that wrote the file")
+    if version == FILE_FORMAT:
+        tree.pop("format_version", None)  # older servers don't know the field
     for name in tree:
         if name not in KEYS:
             near = difflib.get_close_matches(str(name), KEYS, n=1)
@@ -232,7 +238,7 @@ def export(project: str | None, owner: str | None, form: str | None, *, crontab:
     from everbell.shapes.job import JobIn
 
     shown = connect(state()).pages("jobs_list", {"project": project}, 1_000_000)["data"]
-    head = {"owner": owner} if owner else {}
+    head: dict[str, Any] = {"format_version": FILE_FORMAT, **({"owner": owner} if owner else {})}
     if project is not None:
         head["project"] = project
     bodies = []

@@ -134,7 +134,9 @@ class Verb(LazyGroup):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command ``everbell NOUN VERB``."""
         group = cli.get_command(ctx, cmd_name)
-        return group.get_command(ctx, str(self.name)) if isinstance(group, LazyGroup) else None
+        if not isinstance(group, LazyGroup) or isinstance(group, Verb):
+            return None
+        return group.get_command(ctx, str(self.name))
 
     def unknown(self, ctx: click.Context, name: str) -> UsageError:
         """Return the error for a word that is not a noun; most likely, it is the name of a job."""

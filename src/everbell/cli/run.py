@@ -18,7 +18,7 @@ from everbell.cli.messages import (
     say,
 )
 from everbell.cli.output import Column, print_answer, print_record
-from everbell.cli.values import DURATION, PAST
+from everbell.cli.values import DURATION, PAST, Choices
 from everbell.domain.errors import NotFoundError
 from everbell.domain.machines import label_wanted
 from everbell.domain.run import State, Trigger
@@ -70,9 +70,9 @@ def run() -> None:
     "--state",
     "states",
     metavar="STATE",
-    type=click.Choice(get_args(State)),
+    type=Choices(get_args(State)),
     multiple=True,
-    help="Such as failed. Repeatable.",
+    help="Such as failed, or missed,failed. Repeatable.",
 )
 @click.option("--since", "from", type=PAST, help="Scheduled after: 2h, yesterday 18:00.")
 @click.option("--until", "to", type=PAST, help="Scheduled before.")

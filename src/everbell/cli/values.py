@@ -52,6 +52,15 @@ def default_help(record: type[Struct], name: str) -> str:
     return f"(default: {text})"
 
 
+class Choices(click.Choice[str]):
+    """One or more choices, separated by commas as in the API."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Check each choice, and return the text."""
+        one = super().convert
+        return ",".join(one(word.strip(), param, ctx) for word in str(value).split(","))
+
+
 class Duration(click.ParamType[float]):
     """A duration, such as 30s, 1h30m or 5 minutes."""
 

@@ -82,3 +82,7 @@ EXCLUSIONS = Rule(
     "Times without runs: 2026-12-25, --12-25, --12-24..--01-06, sat,sun 22:00-06:00",
     {"maxItems": 200},
 )
+
+FILE_FORMAT = 1
+"""The ``format_version`` of exports. Raise it if an omitted field gets another meaning, and keep
+reading the earlier ones. A file without one has version 1."""

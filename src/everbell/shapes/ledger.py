@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
-from everbell.domain.fields import BACKFILL_RUNS, PLAN_DAYS
+from everbell.domain.fields import BACKFILL_RUNS, FILE_FORMAT, PLAN_DAYS
 from everbell.domain.job_rules import UUID
 from everbell.shapes.forms import In, Out, Time, TimeIn
 from everbell.shapes.reading import Key
@@ -215,10 +215,12 @@ class ApplyIn(In, frozen=True, kw_only=True):
     ``prune`` removes the owner's other jobs: in ``project``, or everywhere if there is none; by
     default it does so if there is an owner. ``take_over`` changes jobs of other owners too.
     ``plan`` only returns what would be done, with the run times of the next ``days``. ``uuids`` are
-    those of new jobs, by name: an import keeps those of another scheduler.
+    those of new jobs, by name: an import keeps those of another scheduler. ``format_version``: that
+    of an export; 0 reads the jobs as the first release did.
     """
 
     jobs: list[Any]
+    format_version: Annotated[int, Meta(ge=0, le=FILE_FORMAT)] = FILE_FORMAT
     owner: Owner = ""
     project: Key | None = None
     prune: bool | None = None

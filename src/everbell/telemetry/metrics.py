@@ -13,6 +13,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, cast
 from urllib.parse import urlsplit
 
+from everbell.compat.earlier.output import RENAMED_SERVICES
 from everbell.domain.alerts import MESSAGES
 from everbell.domain.decision import Decision
 from everbell.domain.job import US, Action, HttpAction, Record
@@ -287,6 +288,9 @@ class Exposition:
         queues = {("timer",): now.timed, ("worker",): now.waiting, ("store",): now.ending}
         yield _gauge("queue_length", "Waiting runs, by what they wait for.", ("for",), queues)
         healthy = {(name,): int(good) for name, good in now.healthy.items()}
+        healthy |= {
+            (old,): healthy[new,] for new, old in RENAMED_SERVICES.items() if (new,) in healthy
+        }
         yield _gauge("service_healthy", "Whether a component is healthy.", ("service",), healthy)
         states = Counter((one.breaker,) for one in now.destinations)
         shown = {(state,): states[state,] for state in ("closed", "half_open", "open")}

@@ -90,6 +90,7 @@ def test_a_name_that_looks_like_an_id_gets_a_warning(ready):
     cli = ready
     for name in ("2", "007", "0199f3a0-1111-7000-8000-000000000000"):
         assert cli("job", "create", name, "--every", "1h", "--", "true") == 0
+        assert "looks like an id" in cli.err
         assert cli("project", "create", name) == 0
         assert "looks like an id" in cli.err
     assert cli("job", "create", "2-daily", "--every", "1h", "--", "true") == 0

@@ -1,0 +1,109 @@
+"""The released versions of Everbell, taken from git history, and nodes that run them."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import subprocess
+import sys
+import tarfile
+import tempfile
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from support.nodes import STEADY_NODE, NodeProcess, until
+
+ROOT = Path(__file__).resolve().parents[2]
+_PATHS = ("src", "clients/javascript", "docs/reference/openapi.json")
+_TOOL = str(Path(__file__).with_name("release_tool.py"))
+
+
+class Release(NamedTuple):
+    """A commit, the databases that it supports, and whether `everbell.services` is public in it."""
+
+    commit: str
+    databases: tuple[str, ...] = ("sqlite", "postgres", "rqlite")
+    has_services: bool = True
+
+    def __str__(self) -> str:
+        return self.commit[:8]
+
+
+RELEASES = (
+    Release("fae9e7d0706d1ca89a14e380889ca28b9e982e6e", ("sqlite", "postgres"), has_services=False),
+    Release("1d227be17cbfd8a8195f7025d854bb72b23cf631"),
+)
+"""Oldest first. Add a line for each new release; never change or remove one."""
+
+
+@cache
+def checkout(release: Release | None) -> Path:
+    """Return a directory with the files of a release, which is kept in .venv; None = this one."""
+    if release is None:
+        return ROOT
+    target = ROOT / ".venv" / "releases" / release.commit
+    if not target.exists():
+        command = ["git", "-c", "safe.directory=*", "archive", release.commit, *_PATHS]
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+        assert not done.returncode, f"run `git fetch --unshallow`: {done.stderr.decode()}"
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
+            with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+                archive.extraction_filter = getattr(tarfile, "data_filter", None)
+                archive.extractall(f"{scratch}/files")
+            with suppress(OSError):  # another process was faster
+                Path(scratch, "files").rename(target)
+    return target
+
+
+def _environment(release: Release | None) -> dict[str, str]:
+    path = os.pathsep.join([str(checkout(release) / "src"), os.environ.get("PYTHONPATH", "")])
+    return {**os.environ, "PYTHONPATH": path}
+
+
+def ask(release: Release | None, question: Any, directory: Path = ROOT) -> Any:
+    """Return the answer of `release_tool.py` in a process of a release; None = this version."""
+    done = subprocess.run(
+        [sys.executable, "-P", _TOOL, json.dumps(question)],
+        cwd=directory, env=_environment(release), capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert not done.returncode, done.stderr
+    source, answer = json.loads(done.stdout)
+    assert Path(source).is_relative_to(checkout(release) / "src"), "another version has answered"
+    return answer
+
+
+class ReleasedNode(NodeProcess):
+    """A directory that a release has set up, and a node of that release.
+
+    ``sibling()`` is a node of this version with the same directory.
+    """
+
+    def __init__(self, release: Release, directory: Path, url: str = "") -> None:
+        self._place(directory)
+        self.release = release
+        directory.mkdir(parents=True)
+        database = f'[database]\nurl = "{url}"\n' if url else ""
+        config = STEADY_NODE.format(port=self.port) + "[telemetry]\nmetrics = true\n" + database
+        (directory / "everbell.toml").write_text(config)
+        self.commands("init .")
+        key = json.loads((directory / ".everbell").read_text())["cli"]
+        self.headers = {"x-api-key": key["api_key"], "x-secret-key": key["api_secret"]}
+
+    def commands(self, *lines: str) -> list[str]:
+        """Run commands of the release, and return what each has printed."""
+        printed: list[str] = ask(self.release, lines, self.directory)
+        return printed
+
+    def start(self, limit: str = "") -> None:
+        """Start the node and wait until it is ready."""
+        with (self.directory / "node.log").open("ab") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-P", "-m", "everbell", "start"],
+                cwd=self.directory, env=_environment(self.release), stdout=log, stderr=log,
+                start_new_session=True,
+            )  # fmt: skip
+        until(self.ready, 20, "the node of the release is ready")
