@@ -75,6 +75,8 @@ def other_names() -> str:
     compat = import_module("everbell.compat")
     rows: dict[str, list[str]] = {}
     for key, one in compat.SETTINGS.items():
+        if key in compat.earlier_settings.SETTINGS:
+            continue
         effect = ", ".join(f"`{name}`" for name in one.ours) or one.note
         rows.setdefault(effect, []).append(f"`{key}`")
     for name, (key, _) in compat.START_FLAGS.items():

@@ -149,9 +149,10 @@ def get(key: str, project: str | None) -> None:
         data["failures"] = data["failures"] or None
         data["report"] = _ping_command(data)
         data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
-        for name in ("parked", "quarantined"):
-            if data[name]:
-                data[name] += f"; it runs again after: everbell job resolve {quote(data['name'])}"
+        if data["parked"]:
+            data["parked"] += f"; it runs again after: everbell job resolve {quote(data['name'])}"
+        if data["quarantined"]:
+            data["quarantined"] += "; it runs on any node that can read it"
         answer = {"data": data}
     print_record(answer, DETAILS)
 

@@ -181,7 +181,10 @@ def status() -> None:
     for one in parked:
         lines.append(f"{one['name']}  {one['parked'] or one['quarantined']}")
         name = quote(one["name"])
-        lines.append(f"  fix it (see everbell logs {name}), then: everbell job resolve {name}")
+        if one["parked"]:
+            lines.append(f"  fix it (see everbell logs {name}), then: everbell job resolve {name}")
+        else:
+            lines.append("  it runs on any node that can read it; upgrade Everbell or tzdata")
     _show_section("parked", lines, len(parked))
     lines = []
     for one in failing:

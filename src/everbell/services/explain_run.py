@@ -214,6 +214,8 @@ class _Explainer:
             return f"each machine runs its own copy of the job, such as `{self._job.name}@HOST`"
         if version.definition.active_schedule is None:
             return "no run was scheduled at that time: the job has no schedule"
+        if self._schedule(version) is None:
+            return "it is unknown whether a run was scheduled: the schedule can't be read here"
         return "no run was scheduled at that time"
 
     async def _outcome(self, slot_us: int | None, blocked: str) -> SlotOutcome | None:

@@ -90,7 +90,7 @@ async def _queue(services: Services, job: Job, new: NewRun, store: Store) -> Run
     if job.quarantined:
         raise ConflictError(
             f"job {job.id} is quarantined: {job.quarantined}",
-            hint=f"fix its definition, then POST /jobs/{job.id}/resolve",
+            hint="it runs again when a node can read it; upgrade Everbell or tzdata, or edit it",
         )
     run = await store.enqueue(new, services.clock.now_us())
     services.hints.changed(Change())

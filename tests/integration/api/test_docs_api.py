@@ -6,6 +6,7 @@ from everbell.api.openapi import document
 from everbell.api.problems import TITLES
 from everbell.api.table import ENDPOINTS
 from everbell.compat import JOB_FIELDS
+from everbell.compat.earlier import fields as earlier
 from everbell.shapes.job import JobIn
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -23,7 +24,8 @@ def test_every_error_code_is_explained():
 
 def test_every_name_of_other_schedulers_is_documented():
     page = (ROOT / "docs/reference/http-api.md").read_text()
-    assert [name for name in JOB_FIELDS if f"`{name}`" not in page] == []
+    current = JOB_FIELDS.keys() - earlier.JOB_FIELDS.keys()
+    assert [name for name in current if f"`{name}`" not in page] == []
 
 
 def test_every_field_of_a_job_is_documented():

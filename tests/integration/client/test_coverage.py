@@ -116,7 +116,15 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "jobs.apply": (
         "jobs_apply",
         lambda c: c.jobs.apply(
-            [JOB], owner="f", project=1, prune=False, take_over=True, plan=True, days=3, uuids={}
+            [JOB],
+            owner="f",
+            project=1,
+            prune=False,
+            take_over=True,
+            plan=True,
+            days=3,
+            uuids={},
+            format_version=1,
         ),
     ),
     "jobs.list": (

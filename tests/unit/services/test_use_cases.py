@@ -246,7 +246,7 @@ async def test_a_quarantined_job_says_how_to_run_it_again(services):
     await services.store.change_job(bad, job.version, services.clock.us)
     with pytest.raises(ConflictError) as caught:
         await runs.trigger(services, await services.store.get_job(job.id))
-    assert "resolve" in caught.value.hint
+    assert "when a node can read it" in caught.value.hint
 
 
 async def test_a_checked_change_ends_a_quarantine(services):

@@ -76,11 +76,13 @@ class Jobs:
         plan: bool | None = None,
         days: int | None = None,
         uuids: Mapping[str, str] | None = None,
+        format_version: int | None = None,
     ) -> Plan:
         """Make an owner's jobs match the given ones; repeating it changes nothing.
 
         ``prune`` removes the owner's other jobs. ``plan`` only returns what would be done, with the
         run times of the next ``days``. ``uuids`` are those of new jobs, by name.
+        ``format_version`` is that of the export that the jobs come from.
         """
         body = given(
             jobs=jobs,
@@ -91,6 +93,7 @@ class Jobs:
             plan=plan,
             days=days,
             uuids=uuids,
+            format_version=format_version,
         )
         return self._core.data(Ask("jobs_apply", body=body), Plan)
 
