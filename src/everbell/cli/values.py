@@ -52,7 +52,7 @@ def default_help(record: type[Struct], name: str) -> str:
     return f"(default: {text})"
 
 
-class Choices(click.Choice[str]):
+class Choices(click.Choice):  # type: ignore[type-arg]  # not generic in click 8.1
     """One or more choices, separated by commas as in the API."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
@@ -61,7 +61,7 @@ class Choices(click.Choice[str]):
         return ",".join(one(word.strip(), param, ctx) for word in str(value).split(","))
 
 
-class Duration(click.ParamType[float]):
+class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
     """A duration, such as 30s, 1h30m or 5 minutes."""
 
     name = "duration"
@@ -76,7 +76,7 @@ class Duration(click.ParamType[float]):
             self.fail(f"`{value}` {error}", param, ctx)
 
 
-class Time(click.ParamType[str]):
+class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
     """A time, in this machine's zone unless it names another. ``past``: ``2h`` is ``2h ago``."""
 
     name = "time"

@@ -5,9 +5,11 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import pytest
 from msgspec.structs import replace
 
+from everbell.domain.alerts import decode_event, scope_of
 from everbell.domain.job import US, Definition, NotifyAction, Then
 from everbell.domain.schedule import parse, zones
 from everbell.domain.stored import placeholder
+from everbell.executors.alert_message import Report, one_event
 from everbell.ports.store import Decision, NewJob, RunFilter
 from support.engine_bench import passes
 from support.memory_store import MemoryStore
@@ -86,7 +88,10 @@ def test_without_a_node_that_reads_it_the_job_is_reported_and_continues_later(la
         await passes(60)
         assert (await small.store.get_job(job.id)).quarantined
         [first] = [row for row in await small.rows(alert) if row.key.trigger_id == "1-first"]
-        assert first.reason == "quarantined"
+        [(_, _, stored)] = await small.store.recall([scope_of(first.key)])
+        message = one_event(Report(decode_event(stored)), "default", ZoneInfo("UTC"))
+        assert message.title == "backup was parked: no node can read it"
+        assert "resolve" not in message.text()
         before = len(await small.rows(job))
         small.boot(0)
         await passes(20)
