@@ -149,16 +149,18 @@ export interface HttpAction {
   format?: "everbell" | "scheduler0"
 }
 
-/** A program with its arguments, started without a shell. `env` is added to a small allow-listed environment; `user` needs a privileged node. */
+/** A program with its arguments, started without a shell. `env` is added to a small allow-listed environment; `user` needs a privileged node. `umask` is octal text such as `022`; null = the node's. `keep_background`: programs that it starts in the background continue after it exits. */
 export interface CommandAction {
   kind: "command"
   argv: Array<string>
   cwd?: string | null
   env?: Record<string, string>
   user?: string | null
+  umask?: string | null
+  keep_background?: boolean
 }
 
-/** A script that is stored with the job and run by an interpreter: sh, bash, python or node. Without `interpreter`, the `#!` line decides; without such a line, it is sh. */
+/** A script that is stored with the job and run by an interpreter: sh, bash, python or node. Without `interpreter`, the `#!` line decides; without such a line, it is sh. The other fields are those of a command. */
 export interface ScriptAction {
   kind: "script"
   text: string
@@ -167,6 +169,8 @@ export interface ScriptAction {
   cwd?: string | null
   env?: Record<string, string>
   user?: string | null
+  umask?: string | null
+  keep_background?: boolean
 }
 
 /** A Python function, named `module:function`; its arguments and result are JSON values. `mode`: `auto` awaits an async function and calls any other function in a thread; `inline` calls it on the event loop, so it must not block; `subprocess` starts an interpreter that can be killed. `app` is the program that registered the function; `retired` says why that program no longer has it. */

@@ -109,6 +109,12 @@ _ACTION = (
     ),
     click.option("--cwd", metavar="DIR", help="Working directory."),
     click.option("--user", metavar="NAME", help="Run as this user; the node must run as root."),
+    click.option("--umask", metavar="OCTAL", help="Umask, such as 022 (default: the node's)."),
+    click.option(
+        "--keep-background/--stop-background",
+        default=None,
+        help="Leave its background programs running when it exits, or stop them.",
+    ),
     click.option("--env", "env", metavar="NAME=VALUE", multiple=True, help="Repeatable."),
 )
 _POLICIES = (
@@ -452,11 +458,14 @@ def _action(given: dict[str, Any], argv: tuple[str, ...], *, partial: bool) -> d
         "headers": read_pairs("--header", given.get("headers"), ":"),
         "method": str(given.get("method") or "").upper(),
         **{name: given.get(name) for name in ("batch", "interpreter", "grace", "cwd", "user")},
+        "umask": given.get("umask"),
         "env": read_pairs("--env", given.get("env"), "="),
     }
     settings = {name: value for name, value in settings.items() if value}
+    if given.get("keep_background") is not None:
+        settings["keep_background"] = given["keep_background"]
     if not kinds and settings and not partial:
-        option = next(iter(settings)).replace("headers", "header")
+        option = next(iter(settings)).replace("headers", "header").replace("_", "-")
         hint = "add --http URL, --script FILE or -- COMMAND"
         raise UsageError(f"--{option} needs something to run", hint=hint)
     action: dict[str, Any] = {}

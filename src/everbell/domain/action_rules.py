@@ -53,6 +53,7 @@ _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _HEADER_VALUE = re.compile(r"[\x20-\x7e\t]{0,8192}")
 _STATUS = re.compile(r"([1-5])xx|([1-5][0-9]{2})(?:-([1-5][0-9]{2}))?", re.ASCII)
 _ENV_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_UMASK = re.compile(r"0?[0-7]{3}")
 _BAD_IN_URL = re.compile(r"[\x00-\x20\x7f\\]")
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_-]+)*\.?")
 _NUMERIC_LABEL = re.compile(r"([0-9]+|0[xX][0-9a-fA-F]*)")
@@ -277,6 +278,9 @@ def _process(action: CommandAction | ScriptAction) -> Iterator[FieldProblem]:
     user = action.user
     if user is not None and (not user or not user.isprintable() or len(user) > 64):
         yield FieldProblem("/action/user", "is not a valid user name", hint="such as www-data")
+    if action.umask is not None and not _UMASK.fullmatch(action.umask):
+        hint = 'three octal digits, such as "022"'
+        yield FieldProblem("/action/umask", "is not a valid umask", hint=hint)
     if len(action.env) > 500:
         yield FieldProblem("/action/env", f"has {len(action.env)} variables", hint="at most 500")
     for name, value in list(action.env.items())[:500]:

@@ -60,19 +60,24 @@ class HttpAction(Record, frozen=True, tag_field="kind", tag="http"):
 class CommandAction(Record, frozen=True, tag_field="kind", tag="command"):
     """A program with its arguments, started without a shell.
 
-    ``env`` is added to a small allow-listed environment; ``user`` needs a privileged node.
+    ``env`` is added to a small allow-listed environment; ``user`` needs a privileged node. ``umask``
+    is octal text such as ``022``; null = the node's. ``keep_background``: programs that it starts
+    in the background continue after it exits.
     """
 
     argv: tuple[str, ...]
     cwd: str | None = None
     env: dict[str, str] = {}
     user: str | None = None
+    umask: str | None = None
+    keep_background: bool = False
 
 
 class ScriptAction(Record, frozen=True, tag_field="kind", tag="script"):
     """A script that is stored with the job and run by an interpreter: sh, bash, python or node.
 
-    Without ``interpreter``, the ``#!`` line decides; without such a line, it is sh.
+    Without ``interpreter``, the ``#!`` line decides; without such a line, it is sh. The other
+    fields are those of a command.
     """
 
     text: str
@@ -81,6 +86,8 @@ class ScriptAction(Record, frozen=True, tag_field="kind", tag="script"):
     cwd: str | None = None
     env: dict[str, str] = {}
     user: str | None = None
+    umask: str | None = None
+    keep_background: bool = False
 
 
 class PythonAction(Record, frozen=True, tag_field="kind", tag="python"):

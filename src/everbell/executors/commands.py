@@ -63,6 +63,8 @@ class CommandExecutor:
                         cwd=cwd,
                         user=user,
                         stdin=environment.standard_input(work),
+                        umask=_umask(action, user),
+                        keep_background=action.keep_background,
                     )
                     return await run_group(
                         spawn,
@@ -145,6 +147,12 @@ def _arguments(
             os.chown(file, user.ids[0], user.ids[1])
             directory.chmod(0o711)
         yield (str(file), *action.args)
+
+
+def _umask(action: CommandAction | ScriptAction, user: User | None) -> int:
+    if action.umask is not None:
+        return int(action.umask, 8)
+    return -1 if user is None else user.umask
 
 
 def _process_action(action: Action) -> CommandAction | ScriptAction:

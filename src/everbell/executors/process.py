@@ -54,6 +54,8 @@ class Spawn(Record, frozen=True):
     cwd: str | None
     user: User | None
     stdin: bytes | None
+    umask: int = -1
+    keep_background: bool = False
 
 
 class ChildGroup:
@@ -96,9 +98,10 @@ class ChildGroup:
         self.signal_group(signal.SIGKILL)
         await self.exited.wait()
 
-    async def collect(self) -> int:
+    async def collect(self, *, keep: bool = False) -> int:
         """Kill the rest of the group, read the last output, and return the exit code."""
-        self.signal_group(signal.SIGKILL)
+        if not keep:
+            self.signal_group(signal.SIGKILL)
         code = self._popen.wait()
         await _wait(self._output_ended, DRAIN_GRACE_S)
         self.release()
@@ -216,7 +219,7 @@ def _popen(spawn: Spawn, prefix: tuple[str, ...]) -> subprocess.Popen[bytes]:
             user=uid,
             group=gid,
             extra_groups=groups,
-            umask=-1 if user is None else user.umask,
+            umask=spawn.umask,
             start_new_session=True,
             close_fds=True,
             bufsize=0,
@@ -272,7 +275,7 @@ async def run_group(
         ended = await _first(group.exited, cancel, timeout_s)
         if ended != "exited":
             await group.stop(grace_s, kill)
-        code = await group.collect()
+        code = await group.collect(keep=spawn.keep_background and ended == "exited")
     except BaseException:  # a cancellation or a bug; in either case, no process may be left
         await _finish_or_kill(_end(group, grace_s, kill), group)
         raise

@@ -141,6 +141,12 @@ async def test_own_session_and_directory(command, tmp_path):
     assert session == pid
 
 
+async def test_umask(command):
+    sink = ListSink()
+    await go(command, ScriptAction(text="umask", umask="027"), sink)
+    assert sink.text() == "0027\n"
+
+
 async def test_streams_are_kept_apart(command):
     sink = ListSink()
     await go(command, CommandAction(argv=("sh", "-c", "printf 'a\\0'; printf '\\377' >&2")), sink)
@@ -227,6 +233,14 @@ async def test_a_daemon_with_its_own_session_delays_only_shortly(command, marker
     finally:
         for pid in group_members(marker):
             os.kill(pid, signal.SIGKILL)
+
+
+async def test_a_job_can_keep_its_background_programs(command, marker):
+    text = "sleep 60 > /dev/null 2>&1 &"
+    action = ScriptAction(text=text, env={"MARKER": marker}, keep_background=True)
+    assert (await go(command, action)).state == "succeeded"
+    await settled(lambda: group_members(marker))
+    os.kill(*group_members(marker), signal.SIGKILL)
 
 
 async def test_all_output_before_the_exit_is_read(command):
@@ -350,6 +364,7 @@ async def test_an_exit_code_of_127_of_the_program_itself_is_its_own(command):
         CommandAction(argv=("",)),
         CommandAction(argv=("a\0b",)),
         CommandAction(argv=("true",), cwd="\0"),
+        CommandAction(argv=("true",), umask="18"),
         CommandAction(argv=("true",), env={"": "x"}),
         CommandAction(argv=("true",), env={"A=B": "x"}),
         CommandAction(argv=("true",), env={"A": "\0"}),
