@@ -49,6 +49,8 @@ class Server(Record, frozen=True):
     public_url: Annotated[str, Meta(pattern=r"^(https?://[^\s?#]+)?$")] = ""
     """Address at which other machines reach the API, such as `https://cron.example.com`; empty =
     `host` and `port`. It is part of the ping URLs of jobs that run elsewhere."""
+    name: Annotated[str, Meta(max_length=40)] = ""
+    """Name of this installation in the dashboard, such as `production`."""
     max_connections: Positive = 2000
     """Maximum simultaneous connections; one credential can use half of them. Also limited to half
     of the process's file descriptors."""
@@ -423,6 +425,13 @@ class Log(Record, frozen=True):
     10 MB; 5 old ones are kept."""
 
 
+class SignIn(Record, frozen=True):
+    """Signing in to the dashboard."""
+
+    hours: Annotated[float, Meta(gt=0, le=744)] = 12.0
+    """How long a session lasts."""
+
+
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """All settings of one node."""
 
@@ -438,6 +447,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     python: Python = Python()
     callbacks: Callbacks = Callbacks()
     api: Api = Api()
+    sign_in: SignIn = SignIn()
     bus: Bus = Bus()
     notifications: Notifications = Notifications()
     telemetry: Telemetry = Telemetry()

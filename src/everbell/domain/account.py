@@ -107,7 +107,7 @@ class Account:
 
     ``twice``: times in which a slot may lack a row because the clock was set back.
     ``open_us``: the cursor; slots without a row from there on are undecided, not a gap. ``states``
-    counts the slots so far by the state of their runs.
+    counts the slots so far by the state of their runs, ``resumed`` those of resumed ranges.
     """
 
     def __init__(
@@ -129,6 +129,7 @@ class Account:
         self._gap: Finding | None = None
         self.unreadable: set[int] = set()
         self.states: Counter[str] = Counter()
+        self.resumed: Counter[str] = Counter()
 
     def slots(self, after_us: int, until_us: int, most: int) -> Slots:
         """Return the next slots, about ``most`` of them; the next page starts after these."""
@@ -187,6 +188,8 @@ class Account:
                 )
             covered.update(inside)
             self.states[item.row.state] += len(inside) if item.row.count > 1 else 1
+            if not item.whole:
+                self.resumed[item.row.state] += len(inside)
             item.inside += len(inside)
             item.must += sum(slots.must[slot] for slot in inside)
             if item.until_us > slots.until_us:

@@ -33,7 +33,7 @@ STATES: dict[Mark, tuple[State, ...]] = {
     "running": ("claimed", "running"),
     "waiting": ("queued",),
 }
-_OF_STATE = {state: mark for mark, states in STATES.items() for state in states}
+_OF_STATE: dict[str, Mark] = {state: mark for mark, states in STATES.items() for state in states}
 
 
 class RunCount(Record, frozen=True, gc=False):
@@ -77,6 +77,11 @@ def is_late(run: Run) -> bool:
 def mark_of(run: Run) -> Mark:
     """Return the mark of a run."""
     return _mark(run.state, run.trigger, is_late=is_late(run))
+
+
+def mark_of_state(state: str) -> Mark:
+    """Return the mark of a state, whenever its run started."""
+    return _OF_STATE[state]
 
 
 def _mark(state: State, trigger: Trigger, *, is_late: bool) -> Mark:

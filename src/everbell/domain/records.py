@@ -159,3 +159,8 @@ class Node(Record, frozen=True):
     certain_us: int = 0
     labels: tuple[str, ...] = ()
     format: int = 0
+
+
+def name_scope(node_id: str) -> str:
+    """Return the scope in which the store remembers a node's name, for the runs that outlast it."""
+    return f"node {node_id}"

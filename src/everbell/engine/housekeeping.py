@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
-from everbell.domain.records import LIVING, Node
+from everbell.domain.records import LIVING, Node, name_scope
 from everbell.domain.run import Run, RunKey
 from everbell.domain.settle import Defaults, Settlement, recover
 from everbell.domain.stored import is_readable
@@ -259,10 +259,14 @@ class Retention(Service):
         now_us = self.clock.certain_us()
         before_us = now_us - self._history_us
         deleted = await self._store.purge(before_us - before_us % DAY_US, PURGE_MAX)
+        for node in await self._store.list_nodes():
+            if node.heartbeat_us < now_us - DAY_US:
+                await self._store.remember(name_scope(node.id), node.name, b"", now_us)
         await self._store.prune_nodes(now_us - DAY_US)
         if now_us - self._audit_purged_us >= HOUR_US:
             self._audit_purged_us = now_us
             await self._store.purge_audit(now_us - self._audit_us)
+            await self._store.purge_credentials(now_us)
         return 0.1 if deleted >= PURGE_MAX else self.period_s
 
 

@@ -16,6 +16,7 @@ from everbell.ports.clock import Clock, Entropy
 from everbell.ports.observer import Change, Hints
 from everbell.ports.store import Store
 from everbell.services.offload import InPlace, Offload
+from everbell.services.recent import Recent
 
 
 class VersionMismatch(ConflictError):
@@ -41,7 +42,8 @@ class Services:
     when (monotonic, s) a project's jobs were counted, and how many there are at most.
     ``new_alerts``: how many alerts of each project are being stored.
     ``stored_per_day`` and ``stored_per_second`` count the bytes of jobs that a project's own keys
-    store. ``on_ping`` is called after a ping was stored. ``offload`` runs long computations.
+    store. ``on_ping`` is called after a ping was stored. ``offload`` runs long computations;
+    ``background`` returns one for a step of work that outlasts its request, see ``recent``.
     """
 
     store: Store
@@ -58,6 +60,8 @@ class Services:
     stored_per_day: ProjectUse = field(default_factory=lambda: ProjectUse(DAY_S))
     stored_per_second: ProjectUse = field(default_factory=lambda: ProjectUse(1.0))
     offload: Offload = field(default_factory=InPlace)
+    background: Callable[[], Offload] = InPlace
+    recent: Recent = field(default_factory=Recent)
 
 
 class Actor(Record, frozen=True, kw_only=True):

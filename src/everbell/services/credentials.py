@@ -166,6 +166,18 @@ async def authenticate(services: Services, key: str, secret: str) -> Actor:
     if credential is None or not (current or (old and now_us < credential.old_until_us)):
         raise AuthenticationError(_WRONG, hint=_HINT)
     _check_usable(credential, now_us)
+    return actor_of(services, credential)
+
+
+def accepts(credential: Credential, secret_hash: str, now_us: int) -> bool:
+    """Return whether a key is still valid with the secret that has this hash."""
+    is_old = secret_hash == credential.old_hash and now_us < credential.old_until_us
+    is_usable = not credential.archived and now_us < (credential.expires_us or now_us + 1)
+    return is_usable and (secret_hash == credential.secret_hash or is_old)
+
+
+def actor_of(services: Services, credential: Credential) -> Actor:
+    """Return the rights of a credential that has been checked."""
     scopes = credential.scopes
     if credential.project_id is not None and not services.settings.execution.project_uids:
         # The setting may have been removed since ``exec`` was granted (see ``_check_exec``).
@@ -199,7 +211,7 @@ async def get(services: Services, actor: Actor, key: int | str) -> Credential:
         credential = await services.store.get_credential(as_key(key))
     except NotFoundError:
         raise missing("credential", key) from None
-    if actor.project_id is not None and credential.project_id != actor.project_id:
+    if credential.kind != "key" or actor.project_id not in {None, credential.project_id}:
         raise missing("credential", key)
     return credential
 

@@ -44,8 +44,10 @@ class Subscriber(NamedTuple):
 class RunEvents:
     """Polls the database once for all subscribers, and not at all if there are none."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, *, poll_s: float = POLL_S, pauses: int = PAUSES) -> None:
         self._services = services
+        self._poll_s = poll_s
+        self._pauses = pauses
         self._subscribers: list[Subscriber] = []
         self._polling: asyncio.Task[None] | None = None
         self._states: dict[RunKey, tuple[str, int]] = {}
@@ -85,7 +87,7 @@ class RunEvents:
                     self._remember(run)
                     if run.finished_us is None or run.finished_us >= self._since_us:
                         self._send(run, out)
-            await clock.sleep(max(POLL_S, PAUSES * (clock.monotonic() - began_s)))
+            await clock.sleep(max(self._poll_s, self._pauses * (clock.monotonic() - began_s)))
 
     async def _current(self) -> list[Run]:
         """Return the active and the newest runs, and those that were active until now."""

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
-from everbell.domain.job import US
+from everbell.domain.job import US, Job
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.ports.observer import Change
 from everbell.services import jobs, projects
@@ -67,6 +68,11 @@ async def list_all(services: Services, actor: Actor) -> list[Hold]:
     """Return the holds that affect projects of the actor."""
     actor.require("read")
     return await _visible(services, actor)
+
+
+def held_by(job: Job, holds: Iterable[Hold]) -> Hold | None:
+    """Return the first of the holds that pauses a job."""
+    return next((hold for hold in holds if hold.covers(job)), None)
 
 
 async def _visible(services: Services, actor: Actor) -> list[Hold]:

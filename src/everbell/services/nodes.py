@@ -12,7 +12,7 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.job import Record
 from everbell.domain.machines import given_labels
 from everbell.domain.placement import SHARDS, places, ratio
-from everbell.domain.records import Node
+from everbell.domain.records import Node, name_scope
 from everbell.ports.observer import Change
 from everbell.ports.store import ShardAssignment
 from everbell.services.audit import audited_store
@@ -55,6 +55,21 @@ async def list_nodes(services: Services) -> list[Node]:
     """
     now = services.clock.now_us()
     return [_as_seen(node, now) for node in await services.store.list_nodes()]
+
+
+async def names(services: Services, actor: Actor, ids: Iterable[str]) -> dict[str, str]:
+    """Return the names of nodes by id, also of those that are gone. Raises ForbiddenError.
+
+    An actor of one project gets none, because a name contains that of the machine.
+    """
+    actor.require("read")
+    wanted = set(ids) - {""}
+    if actor.project_id is not None or not wanted:
+        return {}
+    found = {node.id: node.name for node in await services.store.list_nodes()}
+    if gone := {name_scope(node_id): node_id for node_id in wanted - found.keys()}:
+        found |= {gone[scope]: name for scope, name, _ in await services.store.recall(gone)}
+    return found
 
 
 async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 
 from msgspec.structs import replace
 
@@ -64,16 +65,18 @@ class VerifyRequest(Record, frozen=True):
 
 
 class JobFinding(Record, frozen=True):
-    """A finding about a job."""
+    """A finding about a job. ``is_blocked``: the job is held or parked."""
 
     job: Job
     finding: Finding
+    is_blocked: bool = False
 
 
 class Verified(Record, frozen=True):
     """The result for a part of the jobs; if there are more, ``cursor`` says where to continue.
 
-    ``states`` counts the slots by the state of their runs.
+    ``states`` counts the slots by the state of their runs, ``resumed`` only those of ranges that
+    began before ``from_us``.
     """
 
     from_us: int
@@ -85,6 +88,7 @@ class Verified(Record, frozen=True):
     unexplained: int
     explained: int
     cursor: VerifyCursor | None = None
+    resumed: Mapping[str, int] = MappingProxyType({})
 
 
 async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Verified:
@@ -95,7 +99,7 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
     to_us = min(request.to_us or now_us, now_us - look_ahead_us - SETTLE_US)
     cluster = _Cluster(await services.store.list_holds(), await services.store.list_nodes(), now_us)
     work_left, jobs, slots, unexplained, explained = REQUEST_WORK, 0, 0, 0, 0
-    states: Counter[str] = Counter()
+    states, resumed = Counter[str](), Counter[str]()
     findings: list[JobFinding] = []
     cursor, queue, more = request.cursor, list[Job](), True
     while work_left > 0 and jobs < REQUEST_JOBS:
@@ -125,10 +129,14 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         # 3. Add up the results, and remember where to continue.
         work_left, slots = check.work_left, slots + check.slots
         states += check.states
+        resumed += check.resumed
         explained += sum(bool(one.why) for one in check.findings)
         unexplained += sum(not one.why for one in check.findings)
         room = FINDINGS_MAX - len(findings)
-        findings += [JobFinding(job=job, finding=one) for one in check.findings[:room]]
+        findings += [
+            JobFinding(job=job, finding=one, is_blocked=bool(cluster.blocked(job)))
+            for one in check.findings[:room]
+        ]
         unfinished = check.ended_us < to_us
         cursor = VerifyCursor(job_id=job.id, from_us=check.ended_us if unfinished else None)
         if unfinished:
@@ -143,6 +151,7 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         unexplained=unexplained,
         explained=explained,
         cursor=cursor if more else None,
+        resumed=dict(resumed),
     )
 
 
@@ -210,6 +219,7 @@ class _JobCheck:
         self.ended_us = self._to_us
         self.slots = 0
         self.states: Counter[str] = Counter()
+        self.resumed: Counter[str] = Counter()
         self.findings: list[Finding] = []
 
     async def run(self, look_ahead_us: int) -> None:
@@ -243,7 +253,7 @@ class _JobCheck:
             if self.work_left <= 0 and not account.in_range:
                 break
         self._add(account.end())
-        self.states = account.states
+        self.states, self.resumed = account.states, account.resumed
         self._add(_unreadable(account, versions))
         self.ended_us = at_us
 

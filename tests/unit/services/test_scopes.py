@@ -14,11 +14,14 @@ from everbell.services.context import Actor
 NEEDS = {
     "read": """holds.list_all jobs.get jobs.list_all limits.get limits.list_all nodes.survey
         projects.get projects.list_all runs.get runs.list_all secrets.get secrets.list_all
-        simulate.simulate verify.verify""",
+        simulate.simulate verify.verify ledger.count ledger.search nodes.names outlook.herd
+        outlook.outlook overview.group_sizes overview.passed overview.running overview.stalled
+        sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
+        totals.totals versions.history""",
     "run": "backfill.backfill runs.cancel runs.retry runs.trigger stopping.stop_runs",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
-        projects.delete secrets.delete secrets.put secrets.rotate skipping.skip""",
+        projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore""",
     "admin": """audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
         nodes.resume""",
