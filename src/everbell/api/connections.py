@@ -35,6 +35,9 @@ MAX_UNREAD = 67_108_864
 MAX_PIPELINED = 100
 """Maximum requests of one connection that wait while an earlier one is answered."""
 
+ENDLESS = "everbell.endless"
+"""Key of the ASGI scope for a response without an end, which a shutdown doesn't wait for."""
+
 
 class BoundedConnection(HttpToolsProtocol):
     """A connection. It is idle until the head of a request is complete, and after each response.
@@ -168,7 +171,7 @@ class BoundedConnection(HttpToolsProtocol):
 
     def shutdown(self) -> None:
         """Close the connection because the server stops, after the current answer."""
-        if self._handshake is not None:
+        if self._handshake is not None or ENDLESS in (getattr(self, "scope", None) or ()):
             self.leave()
         else:
             super().shutdown()

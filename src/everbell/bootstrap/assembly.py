@@ -34,7 +34,7 @@ from everbell.ports.store import JobFilter, Page, SharedStore
 from everbell.ports.wakeups import HasWakeups
 from everbell.services.context import Services
 from everbell.services.long_runs import long_runs
-from everbell.services.offload import RequestThreads
+from everbell.services.offload import Offload, RequestThreads
 from everbell.services.stalls import stalls
 from everbell.telemetry.clock import SystemClock, SystemEntropy, thread_cpu_s
 from everbell.telemetry.instruments import Instruments, open_instruments
@@ -42,6 +42,7 @@ from everbell.telemetry.load import SystemLoad
 from everbell.telemetry.metrics import Metrics, Reading
 from everbell.telemetry.traces import Traces
 from everbell.telemetry.zone_rules import rules_version
+from everbell.web.app import routes as dashboard_routes
 
 if TYPE_CHECKING:
     from starlette.applications import Starlette
@@ -105,6 +106,7 @@ def assemble(
         transports=lines,
     )
     engine = NodeEngine(settings, world, identity)
+    offload = RequestThreads(thread_cpu_s).request
     services = Services(
         store=requests,
         clock=DatabaseClock(engine.clock),
@@ -115,8 +117,9 @@ def assemble(
         checks={kind: executor.check for kind, executor in executors.items()},
         hints=engine,
         on_ping=external.wake,
+        background=partial(offload, "background"),
     )
-    return engine, _create_api(engine, services, instruments), services
+    return engine, _create_api(engine, services, instruments, offload), services
 
 
 def _transports(store: Store, redis: RedisParts | None) -> Transports:
@@ -127,17 +130,24 @@ def _transports(store: Store, redis: RedisParts | None) -> Transports:
     return Transports(redis.ready, (redis.wakeups, *store_wakeups), redis.registry)
 
 
-def _create_api(engine: NodeEngine, services: Services, instruments: Instruments) -> Starlette:
-    """Return the API of a node, with ``/metrics`` if it is enabled."""
+def _create_api(
+    engine: NodeEngine,
+    services: Services,
+    instruments: Instruments,
+    offload: Callable[[str], Offload],
+) -> Starlette:
+    """Return the API and the dashboard of a node, with ``/metrics`` if it is enabled."""
 
     def ready() -> str:
         return not_ready_reason(engine)
 
-    offload = RequestThreads(thread_cpu_s).request
+    pages = dashboard_routes(services, offload)
     metrics = instruments.metrics
     exposition = instruments.exposition(lambda: _reading(engine, app), __version__)
     if metrics is None or exposition is None:
-        app = create_app(services, ready=ready, notices=engine.notices, offload=offload)
+        app = create_app(
+            services, ready=ready, notices=engine.notices, extra_routes=pages, offload=offload
+        )
         return app
     names = partial(_names_of_jobs, engine, metrics)
 
@@ -160,7 +170,7 @@ def _create_api(engine: NodeEngine, services: Services, instruments: Instruments
         ready=ready,
         notices=engine.notices,
         answered=metrics.answered,
-        extra_routes=[route],
+        extra_routes=[route, *pages],
         offload=offload,
     )
     return app

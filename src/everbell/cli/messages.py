@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from everbell.domain.errors import EverbellError, ScheduleError, UserError
+from everbell.domain.fields import HIDDEN
 
 if TYPE_CHECKING:
     from everbell.client import ApiError, FieldError
@@ -51,14 +52,11 @@ class UsageError(UserError):
 
 # --- text that is safe on a terminal -------------------------------------------------------------
 
-_HIDDEN = "\\x7f-\\x9f\\u061c\\u200e\\u200f\\u202a-\\u202e\\u2066-\\u2069"
-"""DEL, the C1 control characters, and characters that change the writing direction."""
-
 _CONTROL_EXCEPT_COLORS = re.compile(
-    rf"\x1b(?!\[[0-9;:]*m)|[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f{_HIDDEN}]"
+    rf"\x1b(?!\[[0-9;:]*m)|[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f{HIDDEN}]"
 )
-_CONTROL = re.compile(rf"[\x00-\x08\x0b-\x1f{_HIDDEN}]")
-_IN_JSON = re.compile(f"[{_HIDDEN}]")
+_CONTROL = re.compile(rf"[\x00-\x08\x0b-\x1f{HIDDEN}]")
+_IN_JSON = re.compile(f"[{HIDDEN}]")
 
 
 def _escaped(found: re.Match[str]) -> str:

@@ -97,6 +97,12 @@ def read_check(action: Action, outcome: Outcome) -> Literal["work", "nothing", "
     return "work" if outcome.state == "succeeded" else "unsure"
 
 
+def retry_of(definition: Definition, defaults: Defaults) -> Retry:
+    """Return how a job's failed runs are retried."""
+    usual = MESSAGE_RETRY if isinstance(definition.action, NotifyAction) else defaults.retry
+    return definition.retry if definition.retry is not None else usual
+
+
 def retry_delay_s(retry: Retry, run: Run) -> float:
     """Return the wait (s) before the attempt after ``run.attempt``.
 
@@ -124,8 +130,7 @@ def settle(
         return Settlement(state="succeeded", failures="reset")
     if outcome.state in {"cancelled", "skipped"}:
         return Settlement(state=outcome.state)
-    usual = MESSAGE_RETRY if isinstance(definition.action, NotifyAction) else defaults.retry
-    retry = definition.retry if definition.retry is not None else usual
+    retry = retry_of(definition, defaults)
     used = run.attempt - 1 - run.crashes
     again = outcome.retryable and definition.delivery == "at_least_once"
     if again and outcome.state in retry.on and used < retry.max:

@@ -24,7 +24,8 @@ AROUND = 15
 class Outlook:
     """``slots``: their number by (step, project id). ``starts``: jobs by minute; both from 1970.
 
-    ``starts`` leaves out the steps in which a job has many slots: it adds to every minute alike.
+    ``starts`` leaves out a job with several slots in a minute or many in a step: it adds to
+    every minute alike.
     """
 
     step_us: int
@@ -49,8 +50,8 @@ class Outlook:
                 slots = len(found)
                 if slots == COUNTED:
                     slots = count_slots(schedule, at_us - 1, end_us, COUNTED)
-                else:
-                    self.starts.update({slot // MINUTE_US for slot in found})
+                elif len(minutes := {slot // MINUTE_US for slot in found}) == slots:
+                    self.starts.update(minutes)
                 self.slots[step, job.project_id] += slots
                 at_us = schedule.next_us(end_us)
 

@@ -119,6 +119,11 @@ async def create_link(services: Services, actor: Actor) -> str:
     return await _add(services, actor, "link", await _origin(services, actor))
 
 
+def link_url(address: str, token: str) -> str:
+    """Return the link for a token, on the server with this address."""
+    return f"{address.rstrip('/')}/ui/sign-in?link={token}"
+
+
 async def start_with_link(services: Services, caller: Actor, token: str) -> str:
     """Use up a link, and return the token of a new session. Raises AuthenticationError."""
     link = await _find(services, token, "link")

@@ -11,6 +11,7 @@ import msgspec
 
 from everbell.compat.crontab.model import Crontab, Entry
 from everbell.compat.crontab.parse import split_percent
+from everbell.domain.fields import HIDDEN
 from everbell.domain.masking import MASK
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
@@ -80,9 +81,7 @@ _WORDS = frozenset(
     {"@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"}
 )
 _LAST = re.compile(r"\d+[LW]|\bL\b|LW|H\b|\w+L(?:\s|$)")
-_CONTROL = re.compile(
-    "[\\x00-\\x08\\x0a-\\x1f\\x7f-\\x9f\\u061c\\u200e\\u200f\\u202a-\\u202e\\u2066-\\u2069]"
-)
+_CONTROL = re.compile(rf"[\x00-\x08\x0a-\x1f{HIDDEN}]")
 _IMPOSSIBLE = {
     "start_at": "it has a start time",
     "end_at": "it has an end time",

@@ -1,0 +1,28 @@
+"""The proof behind the 0: the schedules, computed again and compared with the ledger."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.services import totals
+from everbell.services.verify import VerifyRequest
+from everbell.web.overview import PERIODS
+from everbell.web.render import page
+from everbell.web.visit import Route, Visit
+
+
+@Route("GET", "account")
+async def show_account(visit: Visit) -> Response:
+    """Show the check of a period, or of the range ``from`` to ``to``."""
+    services, actor = visit.services, visit.actor
+    period = visit.choice("period", PERIODS, "day")
+    request = VerifyRequest(from_us=visit.instant("from", past=True), to_us=visit.instant("to"))
+    if request == VerifyRequest():
+        check = await totals.latest_check(services, actor, period)
+    else:
+        check = await services.recent.get(
+            services.clock,
+            ("check", actor.project_id, visit.zone, visit.here),
+            lambda pause: totals.check(services, actor, request, pause),
+        )
+    return await page(visit, "account.html", check=check, period=period, periods=PERIODS)

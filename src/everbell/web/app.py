@@ -1,0 +1,205 @@
+"""Serves the dashboard under /ui/: who is signed in, limits, CSRF tokens, headers and errors."""
+
+from __future__ import annotations
+
+import dataclasses
+import hmac
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from urllib.parse import parse_qsl, quote
+
+import msgspec
+from msgspec.structs import replace
+from starlette import routing
+from starlette.datastructures import MultiDict
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from everbell.api.auth import address_of
+from everbell.api.bodies import read_body
+from everbell.api.limits import RateLimiter
+from everbell.api.problems import MethodError, answer_error
+from everbell.domain.errors import (
+    AuthenticationError,
+    ForbiddenError,
+    LimitError,
+    NotFoundError,
+    StoreError,
+    UserError,
+)
+from everbell.ports.observer import LOG_SUBJECT
+from everbell.services.context import Actor, Services
+from everbell.services.offload import InPlace, Offload
+from everbell.shapes.records import Problem
+from everbell.web import cookies, live, render, sign_in
+from everbell.web.table import ROUTES
+from everbell.web.visit import Route, Visit
+
+HEADERS = {
+    "content-security-policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self';"
+        " connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+    ),
+    "x-content-type-options": "nosniff",
+    "referrer-policy": "no-referrer",
+    "cache-control": "no-store",
+}
+MAX_FIELDS = 1000
+PUBLIC_BYTES = 16_384
+"""Maximum size of a form from a person who hasn't signed in."""
+_VISITOR = Actor(name="", scopes=())
+
+
+def routes(
+    services: Services, offload: Callable[[str], Offload] = lambda _caller: InPlace()
+) -> list[routing.Route]:
+    """Return the dashboard's routes, for ``api.app.create_app``, whose limits they share."""
+    feed = live.Feed(services)
+    by_path: dict[str, dict[str, Route]] = {}
+    for one in (*ROUTES, feed.route, Route("GET", "{rest:path}")(_not_found)):
+        by_path.setdefault(one.path, {}).update(dict.fromkeys(one.methods.split(), one))
+    return [
+        routing.Route("/", _entrance),
+        routing.Route("/ui", _entrance),
+        routing.Route("/ui/static/{name}", _static),
+        *(
+            routing.Route(f"/ui/{path}", _Resource(services, offload, feed, methods))
+            for path, methods in by_path.items()
+        ),
+    ]
+
+
+async def _entrance(request: Request) -> Response:
+    """Send browsers to the overview. Other clients get the API's answer, as for any unknown URL."""
+    if request.url.path.endswith("/") and "text/html" not in request.headers.get("accept", ""):
+        raise HTTPException(404)
+    return Response(status_code=303, headers={"location": "ui/"})
+
+
+async def _static(request: Request) -> Response:
+    found = render.static_files().get(request.path_params["name"])
+    if found is None:
+        raise HTTPException(404)
+    # During an upgrade, a page of one version may get its files from a node of another.
+    is_current = request.query_params.get("v") == render.static_version()
+    caching = {"cache-control": "max-age=31536000, immutable"} if is_current else {}
+    return Response(found[0], media_type=found[1], headers=HEADERS | caching)
+
+
+async def _not_found(_: Visit) -> Response:
+    raise NotFoundError("there is no such page")
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Resource:
+    """One URL with its methods, as an ASGI application."""
+
+    services: Services
+    offload: Callable[[str], Offload]
+    feed: live.Feed
+    methods: dict[str, Route]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a request. What it holds is released after the response was sent."""
+        request, services = Request(scope, receive, send), self.services
+        request_id = f"req_{services.entropy.token_bytes(8).hex()}"
+        LOG_SUBJECT.set(request_id)
+        params = {name: quote(value) for name, value in request.path_params.items()}
+        path = next(iter(self.methods.values())).path.replace(":path", "").format(**params)
+        async with AsyncExitStack() as held:
+            visit = Visit(
+                request,
+                services,
+                replace(_VISITOR, address=address_of(request), request_id=request_id),
+                request.app.state.limits.share(f"address {address_of(request)}"),
+                held,
+                base="../" * path.count("/") or "./",
+                path=path,
+                is_refresh=request.method == "GET" and "x-everbell-refresh" in request.headers,
+            )
+            try:
+                response = await self._respond(visit)
+            except ClientDisconnect:
+                return
+            except Exception as error:  # noqa: BLE001  (HTTP boundary)
+                response = await _error_page(visit, error)
+            for name, value in (HEADERS | {"x-request-id": request_id}).items():
+                response.headers.setdefault(name, value)
+            await response(scope, receive, send)
+
+    async def _respond(self, visit: Visit) -> Response:
+        request, services = visit.request, self.services
+        route = self.methods.get("GET" if request.method == "HEAD" else request.method)
+        if route is None or route.handler is None:
+            allowed = tuple(self.methods)
+            raise MethodError(f"{request.method} is not allowed here", suggestions=allowed)
+        if route.is_public:
+            cookie = cookies.read(request, cookies.VISITOR)
+        else:
+            person, cookie = await sign_in.identify(visit)
+            visit.actor = actor = replace(
+                person, address=visit.actor.address, request_id=visit.actor.request_id
+            )
+            limits: RateLimiter = request.app.state.limits
+            limits.take(str(actor.credential_id), services.clock.monotonic())
+            visit.share = limits.share(actor.caller)
+            visit.services = dataclasses.replace(services, offload=self.offload(actor.caller))
+        visit.held.enter_context(visit.share.requesting())
+        visit.csrf = cookies.csrf_token(services.secret_key, cookie) if cookie else ""
+        if "\0" in "".join((*request.query_params.values(), *request.path_params.values())):
+            raise UserError("the address has a NUL character")
+        async with visit.share.working:
+            if visit.is_post:
+                most = PUBLIC_BYTES if route.is_public else services.settings.api.max_body
+                visit.form = await _read_form(visit, most)
+            if visit.is_refresh and not route.is_public:
+                return await self.feed.refreshed(visit, route.handler)
+            response = await route.handler(visit)
+        if visit.is_post and response.status_code == 303:
+            services.recent.expire()
+        return response
+
+
+async def _read_form(visit: Visit, most: int) -> MultiDict:
+    """Return the fields of a form of our own. Raises ForbiddenError, LimitError, UserError."""
+    body = await read_body(visit.request, most, visit.services.settings.api.body_timeout)
+    try:
+        pairs = parse_qsl(
+            body.decode(), keep_blank_values=True, errors="strict", max_num_fields=MAX_FIELDS
+        )
+    except UnicodeDecodeError:
+        raise UserError("the form is not UTF-8") from None
+    except ValueError:
+        raise LimitError(f"the form has more than {MAX_FIELDS} fields") from None
+    form = MultiDict([(name, value.replace("\r\n", "\n")) for name, value in pairs])
+    is_foreign = visit.request.headers.get("sec-fetch-site") in {"cross-site", "same-site"}
+    is_known = hmac.compare_digest(form.get("csrf", "").encode(), visit.csrf.encode())
+    if is_foreign or not (visit.csrf and is_known):
+        raise ForbiddenError(
+            "this form is outdated, or came from another site",
+            hint="go back, reload the page, and send it again; cookies must be allowed",
+        )
+    if any("\0" in value for _, value in pairs):
+        raise UserError("the form has a NUL character")
+    return form
+
+
+async def _error_page(visit: Visit, error: Exception) -> Response:
+    """Return the page for an error, with the details that the API would show."""
+    is_script = visit.is_refresh or visit.path == "events"
+    if isinstance(error, AuthenticationError) and not is_script:
+        return visit.go(visit.url("sign-in", back="" if visit.is_post else visit.here))
+    answer = answer_error(error, "", visit.actor.request_id)
+    problem = msgspec.json.decode(answer.body, type=Problem)
+    response = None
+    if isinstance(error, UserError) and visit.actor.has("read") and problem.status != 429:
+        try:
+            response = await render.page(visit, "error.html", problem.status, problem=problem)
+        except StoreError:
+            response = None
+    response = response or render.bare(visit, "error.html", problem.status, problem=problem)
+    for name in set(answer.headers) & {"retry-after", "allow", "connection"}:
+        response.headers[name] = answer.headers[name]
+    return response

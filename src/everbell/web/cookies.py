@@ -1,0 +1,57 @@
+"""The dashboard's cookies, and the token that proves that a form came from its pages."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+from urllib.parse import quote, unquote
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from everbell.domain.secrets import derive_cluster_secret
+
+ZONE, THEME, SAID = "everbell_zone", "everbell_theme", "everbell_said"
+VISITOR = "everbell_visitor"
+"""A random value for the forms of a person who hasn't signed in yet."""
+YEAR_S = 365 * 86_400
+
+
+def session_name(secret_key: bytes) -> str:
+    """Return the name of the session's cookie. Servers on two ports of a host share cookies."""
+    return f"everbell_session_{derive_cluster_secret(secret_key, 'cookie').hex()[:8]}"
+
+
+def read(request: Request, name: str) -> str:
+    """Return the value of a cookie; "" = there is none."""
+    return unquote(request.cookies.get(name, ""))
+
+
+def write(
+    request: Request,
+    response: Response,
+    name: str,
+    value: str,
+    *,
+    lasts_s: float,
+    path: str | None = "/",
+) -> None:
+    """Set a cookie; an empty value removes it.
+
+    Without ``path``, the browser uses the directory of the request as it sees it, with any prefix.
+    """
+    response.set_cookie(
+        name,
+        quote(value, safe="/", errors="replace"),
+        max_age=int(lasts_s) if value else 0,
+        path=path,
+        secure=request.url.scheme == "https",
+        httponly=True,
+        samesite="lax",
+    )
+
+
+def csrf_token(secret_key: bytes, cookie: str) -> str:
+    """Return the token for the forms of the browser with this cookie."""
+    key = derive_cluster_secret(secret_key, "csrf")
+    return hmac.new(key, cookie.encode(errors="replace"), hashlib.sha256).hexdigest()[:32]

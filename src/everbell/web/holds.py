@@ -1,0 +1,81 @@
+"""Holding jobs, and releasing a hold."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import get_args
+
+from starlette.responses import Response
+
+from everbell.domain.job import US
+from everbell.domain.records import ReleaseChoice
+from everbell.services import batches, holds, jobs, overview, projects
+from everbell.services.context import missing
+from everbell.web.job_actions import reason
+from everbell.web.overview import job_row
+from everbell.web.render import page
+from everbell.web.sheets import submit
+from everbell.web.strips import Axis
+from everbell.web.visit import Route, Visit, invalid
+from everbell.web.words import count
+
+CHOICES: tuple[ReleaseChoice, ...] = get_args(ReleaseChoice)
+SCOPES: tuple[holds.HoldScope, ...] = get_args(holds.HoldScope)
+SHOWN, MAX_JOBS = 12, 100
+_RELEASED = {"once": "the latest slot runs", "each": "every slot runs", "skip": "they are skipped"}
+
+
+@Route("GET POST", "holds/new")
+async def hold_jobs(visit: Visit) -> Response:
+    """Hold the jobs ``job`` (ids with commas), their project, or everything."""
+    services, actor = visit.services, visit.actor
+    keys = visit.text("job").split(",")[:MAX_JOBS]
+    found = [await jobs.get(services, actor, key) for key in keys if key]
+    owner = found[0].project_id if found else visit.text("project") or actor.project_id
+    project = await projects.get(services, actor, owner) if owner else None
+
+    async def hold() -> Response:
+        scope, why, end = visit.choice("scope", SCOPES), reason(visit), None
+        if visit.text("ends") == "until":
+            if (until_us := visit.instant("until")) is None:
+                raise invalid("until", "is missing")
+            end = holds.End(until_us, visit.choice("then", CHOICES))
+        if scope != "job" or len(found) == 1:
+            target = {"all": None, "project": owner, "job": keys[0]}[scope]
+            await holds.add(services, actor, scope, target, reason=why, end=end)
+            return visit.done("The hold is on", *(("jobs", keys[0]) if found else ()))
+        results = await batches.perform(services, actor, "hold", keys, reason=why, end=end)
+        errors = [it.error for it in results if it.error is not None]
+        if len(errors) == len(results):
+            raise errors[0]
+        said = f"{count(len(results) - len(errors), 'job')} on hold"
+        return visit.done(said + (f". Not held: {errors[0].message}" if errors else ""), "jobs")
+
+    done = await submit(visit, hold, ("scope", "reason", "until", "then"))
+    return done or await page(visit, "hold.html", jobs=found, project=project)
+
+
+@Route("GET POST", "holds/{id}/release")
+async def release_hold(visit: Visit) -> Response:
+    """Show the slots that passed under a hold, and release it with a choice about them."""
+    services, actor = visit.services, visit.actor
+    held = await holds.list_all(services, actor)
+    hold = next((it for it in held if str(it.id) == visit.key), None)
+    if hold is None:
+        raise missing("hold", visit.key)
+    passed = await overview.passed(services, actor, hold)
+
+    async def release() -> Response:
+        # The form has no choice if no slot had passed. One that passes meanwhile runs.
+        choice = visit.choice("missed", CHOICES, "once" if visit.text("none_passed") else None)
+        await holds.release(services, actor, hold.id, choice)
+        said = f"; of the slots that passed, {_RELEASED[choice]}" if passed.slots else ""
+        where = ("jobs", hold.target_id) if hold.scope == "job" else ()
+        return visit.done(f"Released the hold{said}", *where)
+
+    if done := await submit(visit, release, ("missed",)):
+        return done
+    times = visit.times
+    axis = Axis(times, max(3600 * US, (times.now_us - hold.created_us) * 5 // 4 // US * US))
+    rows = await asyncio.gather(*(job_row(visit, axis, it, held) for it, _ in passed.jobs[:SHOWN]))
+    return await page(visit, "release.html", passed=passed, axis=axis, rows=rows)

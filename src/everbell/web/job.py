@@ -1,0 +1,139 @@
+"""The page of a job: its slots, why one ran or didn't, its settings and its changes."""
+
+from __future__ import annotations
+
+import asyncio
+import difflib
+from collections.abc import Sequence
+from itertools import groupby
+
+from msgspec.structs import replace
+from starlette.responses import Response
+
+from everbell.domain.audit import AuditFilter
+from everbell.domain.errors import NotFoundError
+from everbell.domain.job import US, Job
+from everbell.domain.masking import masked
+from everbell.engine.dependencies import job_defaults
+from everbell.ports.store import JobFilter, Page
+from everbell.services import (
+    audit,
+    explain_run,
+    holds,
+    jobs,
+    nodes,
+    preview,
+    timeline,
+    versions,
+    views,
+)
+from everbell.services.stalls import stall_of
+from everbell.services.timeline import Stretch
+from everbell.shapes.forms import public_name
+from everbell.web import settings_words, strips
+from everbell.web.render import page
+from everbell.web.rows import RunRow, next_start, run_row, took_s
+from everbell.web.visit import Route, Visit
+from everbell.web.words import span
+
+PAST, AHEAD = 60, 12
+HISTORY, VERSIONS = 25, 6
+FOLDED = 3
+"""This many good runs in a row are one line of the history."""
+SEARCHED = 1000
+"""How many jobs are compared with a name that doesn't exist."""
+
+
+@Route("GET", "jobs/{id}")
+async def show_job(visit: Visit) -> Response:
+    """Show a job; ``at`` is the time to explain, by default that of its last slot."""
+    services, actor = visit.services, visit.actor
+    try:
+        job = await visit.job()
+    except NotFoundError:
+        return await _not_found(visit)
+    held, now_us = await holds.list_all(services, actor), services.clock.now_us()
+    at_us = visit.instant("at", past=True)
+    (past, coming), why, [shown], stall, changes = await asyncio.gather(
+        timeline.by_slot(services, actor, job, held, (PAST, AHEAD)),
+        explain_run.why(services, job, at_us),
+        views.jobs(services, actor, [job]),
+        stall_of(services.store, job, now_us),
+        _changes(visit, job),
+    )
+    history = _history(visit, job, past)
+    chosen = why.slot.run if why.slot else None
+    has_slots = job.enabled and timeline.schedule_of(job) is not None
+    return await page(
+        visit,
+        "job.html",
+        job=job,
+        shown=shown,
+        next=next_start(job, held),
+        hold=holds.held_by(job, held),
+        stall=stall,
+        marks=[
+            (
+                PAST - len(past) + number,
+                it,
+                strips.title(visit.times, [it]),
+                it.run and took_s(it.run),
+            )
+            for number, it in enumerate((*past, *coming))
+        ],
+        why=why,
+        chosen=chosen and run_row(chosen, job, length=None),
+        history=history,
+        names=await nodes.names(services, actor, (row.run.node for _, row, _ in history)),
+        slots=(await preview.job_slots(services, job, 5))[1] if has_slots else (),
+        settings=settings_words.of(
+            replace(job.definition, action=masked(job.definition.action)),
+            job_defaults(services.settings),
+        ),
+        changes=changes,
+    )
+
+
+def _history(visit: Visit, job: Job, past: Sequence[Stretch]) -> list[tuple[str, RunRow, bool]]:
+    """Return the runs, newest first: their slots in words, and whether several are one line."""
+    times, found = visit.times, list[tuple[str, RunRow, bool]]()
+    rows = [run_row(it.run, job) for it in reversed(past) if it.run is not None]
+    found += [(times.when(row.run.key.slot_us), row, False) for row in rows[:1]]
+    for is_good, group in groupby(rows[1:], lambda row: row.says == "Ran"):
+        same = list(group)
+        if not is_good or len(same) < FOLDED:
+            found += [(times.when(row.run.key.slot_us), row, False) for row in same]
+            continue
+        took = sorted(took_s(row.run) or 0 for row in same)
+        slots = " to ".join(times.clock(row.run.key.slot_us) for row in (same[-1], same[0]))
+        between = " to ".join(dict.fromkeys((span(took[0]), span(took[-1]))))
+        folded = same[0]._replace(says=f"Ran {len(same)} times", late="", took=between)
+        found.append((slots, folded, True))
+    return found[:HISTORY]
+
+
+async def _changes(visit: Visit, job: Job) -> list[tuple[versions.Version, str, list[str]]]:
+    """Return the latest versions, each with who stored it (for administrators) and its fields."""
+    services, actor = visit.services, visit.actor
+    found = await versions.history(services, actor, job, VERSIONS)
+    where = AuditFilter(kind="job", target=str(job.id))
+    entries = (
+        await audit.list_all(services, actor, VERSIONS, None, where) if actor.has("admin") else []
+    )
+    return [
+        (
+            it,
+            next((one.who for one in entries if abs(one.at_us - it.stored.since_us) < US), ""),
+            [".".join(map(public_name, field.path)) for field in it.fields],
+        )
+        for it in found
+    ]
+
+
+async def _not_found(visit: Visit) -> Response:
+    """Show jobs with a similar name."""
+    where = JobFilter(without_alerts=True)
+    found, _ = await jobs.list_all(visit.services, visit.actor, where, Page(limit=SEARCHED))
+    by_name, name = {job.name: job for job in found}, visit.key[:200]
+    close = await visit.services.offload.run(difflib.get_close_matches, name, list(by_name))
+    return await page(visit, "no-job.html", 404, name=name, close=[by_name[it] for it in close])

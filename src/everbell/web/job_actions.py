@@ -1,0 +1,187 @@
+"""What people do to one job, other than editing it."""
+
+from __future__ import annotations
+
+import shlex
+
+import msgspec
+from starlette.responses import Response
+
+from everbell.domain.job import ExternalAction, Job
+from everbell.domain.run_input import RunInput
+from everbell.services import backfill, jobs, runs, skipping, versions, views
+from everbell.services.referrers import referrers
+from everbell.shapes.job import Draft, to_change
+from everbell.web.job_fields import pairs_of
+from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.visit import Route, Visit, invalid
+from everbell.web.words import count
+
+REASON_LENGTH = 1000
+NAMED = 20
+_REASON = Field("reason", "Reason", hint="Optional. It is stored with the run.")
+
+
+def reason(visit: Visit) -> str:
+    """Return the form's reason. Raises ValidationError if it is too long."""
+    if len(text := visit.text("reason")) > REASON_LENGTH:
+        raise invalid("reason", f"is longer than {REASON_LENGTH} characters")
+    return text
+
+
+def _sheet(visit: Visit, job: Job, words: tuple[str, str, str], *fields: Field) -> Sheet:
+    return Sheet(*words, cancel=visit.url("jobs", job.id), fields=fields)
+
+
+async def _patch(visit: Visit, job: Job, body: dict[str, object]) -> Job:
+    [shown] = await views.jobs(visit.services, visit.actor, [job])
+
+    def edit(current: Job) -> Draft:
+        return to_change(body, current, shown, merge=True)
+
+    return await jobs.change(visit.services, visit.actor, job.id, edit)
+
+
+@Route("GET POST", "jobs/{id}/run")
+async def run_now(visit: Visit) -> Response:
+    """Run a job now; the form has parameters for this run."""
+    job = await visit.job()
+
+    async def start() -> Response:
+        try:
+            data = msgspec.json.decode(visit.text("data")) if visit.text("data") else msgspec.UNSET
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise invalid("data", f"is not JSON: {error}") from None
+        try:
+            args = tuple(shlex.split(visit.text("args")))
+        except ValueError:
+            raise invalid("args", "has a quote that isn't closed") from None
+        try:
+            given = RunInput(data=data, args=args, env=pairs_of(visit.text("env"), "="))
+        except ValueError as error:
+            raise invalid("env", str(error)) from None
+        run = await runs.trigger(
+            visit.services, job, reason=reason(visit), given=given, actor=visit.actor
+        )
+        return visit.done(f"{job.name} started", "runs", run.id)
+
+    fields = [Field("data", "Data", "area", hint="JSON. It replaces the job's own data.")]
+    if hasattr(job.definition.action, "env"):
+        fields.append(Field("args", "More arguments", "code"))
+        fields.append(Field("env", "Variables", "area", hint="One NAME=value on each line."))
+    words = (f"Run {job.name} with parameters", "They apply to this run only.", "Run now")
+    return await ask(visit, _sheet(visit, job, words, *fields, _REASON), start)
+
+
+@Route("GET POST", "jobs/{id}/skip")
+async def skip_slot(visit: Visit) -> Response:
+    """Skip a slot, and optionally run the job at another time instead."""
+    job = await visit.job()
+
+    async def skip() -> Response:
+        at_us = visit.instant("at")
+        request = skipping.SkipRequest(
+            visit.number("slot"), reason(visit), at_us is not None, at_us
+        )
+        done = await skipping.skip(visit.services, visit.actor, job, request)
+        said = f"Skipped {job.name} at {visit.times.clock(done.row.key.slot_us)}"
+        instead = f"; it runs at {visit.times.clock(at_us)} instead" if at_us else ""
+        return visit.done(said + instead, "jobs", job.id)
+
+    words = (f"Skip the next slot of {job.name}", "Later slots run as planned.", "Skip the slot")
+    instead = Field("at", "Run instead at", hint="Optional: now, 18:00, or tomorrow 09:00.")
+    return await ask(visit, _sheet(visit, job, words, instead, _REASON), skip)
+
+
+@Route("GET POST", "jobs/{id}/backfill")
+async def fill_slots(visit: Visit) -> Response:
+    """Run a job for past slots without a successful run."""
+    job = await visit.job()
+
+    async def fill() -> Response:
+        from_us, to_us = visit.instant("from", past=True), visit.instant("to", past=True)
+        if from_us is None or to_us is None:
+            raise invalid("from" if from_us is None else "to", "is missing")
+        request = backfill.BackfillRequest(from_us=from_us, to_us=to_us, reason=reason(visit))
+        done = await backfill.backfill(visit.services, visit.actor, job, request)
+        more = f"; repeat it for {done.more:,} more" if done.more else ""
+        return visit.done(f"Started {count(len(done.slots), 'run')}{more}", "jobs", job.id)
+
+    text = "Each slot in this time that has no successful run gets one, oldest first."
+    fields = (
+        Field("from", "From", "datetime-local"),
+        Field("to", "To", "datetime-local", visit.times.field(visit.times.now_us)),
+    )
+    words = (f"Run past slots of {job.name}", text, "Start the runs")
+    return await ask(visit, _sheet(visit, job, words, *fields, _REASON), fill)
+
+
+@Route("GET POST", "jobs/{id}/override")
+async def override_schedule(visit: Visit) -> Response:
+    """Replace the schedule that a file or a program has set, until the override is cleared."""
+    job = await visit.job()
+
+    async def override() -> Response:
+        await _patch(visit, job, {"override": visit.text("override") or None})
+        return visit.done("Saved the override", "jobs", job.id)
+
+    text = "It replaces the job's schedule, even after a deployment, until you clear it."
+    field = Field("override", "Schedule", "code", job.definition.override or "", "Empty = none.")
+    words = (f"Override the schedule of {job.name}", text, "Save")
+    return await ask(visit, _sheet(visit, job, words, field), override)
+
+
+@Route("GET POST", "jobs/{id}/ping-url")
+async def replace_ping_url(visit: Visit) -> Response:
+    """Give an external job a new ping URL."""
+    job = await visit.job()
+
+    async def renew() -> Response:
+        action = job.definition.action
+        if not isinstance(action, ExternalAction):
+            raise invalid("action", "only a job that runs elsewhere has a ping URL")
+        await _patch(visit, job, {"action": {"url_number": action.url_number + 1}})
+        return visit.done("Replaced the ping URL", "jobs", job.id)
+
+    text = (
+        "The current URL stops working at once. Give the new one to the machine that runs the job."
+    )
+    words = (f"Replace the ping URL of {job.name}", text, "Replace it")
+    return await ask(visit, _sheet(visit, job, words), renew)
+
+
+@Route("GET POST", "jobs/{id}/restore")
+async def restore_version(visit: Visit) -> Response:
+    """Bring back the schedule and policies of an earlier version."""
+    job, version = await visit.job(), visit.number("version") or 0
+
+    async def restore() -> Response:
+        await versions.restore(visit.services, visit.actor, job, version)
+        return visit.done(f"Restored version {version}", "jobs", job.id)
+
+    text = "The job gets the name, schedule and policies of that version. Its action and data stay."
+    words = (f"Restore version {version} of {job.name}", text, "Restore")
+    field = Field("version", "", "hidden", str(version))
+    return await ask(visit, _sheet(visit, job, words, field), restore)
+
+
+@Route("GET POST", "jobs/{id}/delete")
+async def delete_job(visit: Visit) -> Response:
+    """Delete a job and its runs, after a confirmation."""
+    job = await visit.job()
+
+    async def delete() -> Response:
+        await jobs.delete(visit.services, visit.actor, job.id)
+        return visit.done(f"Deleted {job.name}", "jobs")
+
+    text = "Its runs and their output are deleted too. To keep them, disable the job instead."
+    if others := [f"`{it.name}`" for it in await referrers(visit.services.store, job)]:
+        text += f" These jobs and alerts refer to it: {', '.join(others[:NAMED])}."
+    return await ask(visit, _sheet(visit, job, (f"Delete {job.name}?", text, "Delete")), delete)
+
+
+@Route("POST", "jobs/{id}/resolve")
+async def resume_job(visit: Visit) -> Response:
+    """Let a parked job run again."""
+    job = await jobs.resolve(visit.services, visit.actor, visit.key)
+    return visit.done(f"{job.name} resumed", "jobs", job.id)

@@ -1,0 +1,195 @@
+"""Converts between the text fields of the job form and a job as the API takes it.
+
+A field that wasn't touched keeps its stored value, so the form loses nothing that it can't show.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.times import duration_text
+
+Body = dict[str, Any]
+SHELL = ["/bin/sh", "-c"]
+_NEEDS_SHELL = re.compile(r"[|&;<>()$`*?~\n]|\A\w+=")
+_THEN = re.compile(r"(.+?)(?: on (success|failure|always))?(?: after (\d\S*))?")
+_PROCESSES = ("command", "script")
+
+
+def pairs_of(text: str, separator: str) -> dict[str, str]:
+    """Return the name and value of each line. Raises ValueError."""
+    found: dict[str, str] = {}
+    for number, line in enumerate(text.split("\n"), 1):
+        name, has_value, value = line.partition(separator)
+        if line.strip() and not has_value:
+            raise ValueError(f"line {number} has no `{separator}` after the name")
+        if name.strip() in found:
+            raise ValueError(f"line {number} repeats `{name.strip()[:40]}`")
+        if has_value:
+            found[name.strip()] = value.strip()
+    return found
+
+
+def _argv(text: str) -> list[str]:
+    """Return a command's arguments; one with pipes, variables or the like runs in a shell."""
+    if _NEEDS_SHELL.search(text):
+        return [*SHELL, text]
+    try:
+        return shlex.split(text)
+    except ValueError:
+        raise ValueError("has a quote that isn't closed") from None
+
+
+def command_text(argv: Sequence[str]) -> str:
+    """Return a command as people type it."""
+    is_line = len(argv) == 3 and list(argv[:2]) == SHELL and _NEEDS_SHELL.search(argv[2])
+    return argv[2] if is_line else shlex.join(argv)
+
+
+def _json(text: str) -> Any:
+    try:
+        return msgspec.json.decode(text)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"is not JSON ({error}); put a text in double quotes") from None
+
+
+def _whole(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 10):
+        raise ValueError("is not a whole number")
+    return int(text)
+
+
+def _followers(text: str) -> list[Body]:
+    found = (_THEN.fullmatch(line) for line in _lines(text))
+    return [{"job": it[1], "on": it[2] or "success", "delay": it[3] or 0} for it in found if it]
+
+
+def _follower(it: Body) -> str:
+    delay = f" after {duration_text(it['delay'])}" if it["delay"] else ""
+    return f"{it['job']} on {it['on']}{delay}"
+
+
+def _lines(text: str) -> list[str]:
+    return [line.strip() for line in text.split("\n") if line.strip()]
+
+
+def _check(text: str) -> Body:
+    if text.startswith(("http://", "https://")):
+        return {"kind": "http", "url": text, "method": "GET"}
+    return {"kind": "command", "argv": _argv(text)}
+
+
+def _check_text(it: Body) -> str:
+    return command_text(it["argv"]) if "argv" in it else it.get("url") or f"({it['kind']})"
+
+
+class Field(NamedTuple):
+    """A field, its place in the job, and the kinds of action that have it; none = all."""
+
+    path: str
+    read: Callable[[str], Any] = str
+    write: Callable[[Any], str] = str
+    kinds: tuple[str, ...] = ()
+
+
+def _pairs(path: str, separator: str, *kinds: str) -> Field:
+    def write(values: Mapping[str, str]) -> str:
+        return "\n".join(f"{name}{separator}{value}" for name, value in values.items())
+
+    return Field(path, lambda text: pairs_of(text, separator.strip()), write, kinds)
+
+
+def _words(path: str) -> Field:
+    return Field(path, lambda text: _lines(text.replace(",", "\n")), ", ".join)
+
+
+FIELDS = {
+    "name": Field("name"),
+    "description": Field("description"),
+    "argv": Field("action/argv", _argv, command_text, ("command",)),
+    "url": Field("action/url", kinds=("http",)),
+    "method": Field("action/method", kinds=("http",)),
+    "headers": _pairs("action/headers", ": ", "http"),
+    "text": Field("action/text", kinds=("script",)),
+    "function": Field("action/function", kinds=("python",)),
+    "driver": Field("action/driver", kinds=("queue",)),
+    "grace": Field("action/grace", str, duration_text, ("external",)),
+    "cwd": Field("action/cwd", kinds=_PROCESSES),
+    "user": Field("action/user", kinds=_PROCESSES),
+    "env": _pairs("action/env", "=", *_PROCESSES),
+    "data": Field("data", _json, lambda value: msgspec.json.encode(value).decode()),
+    "timezone": Field("timezone"),
+    "overlap": Field("overlap"),
+    "misfire": Field("misfire/policy"),
+    "window": Field("misfire/window", str, duration_text),
+    "retries": Field("retry/max", _whole),
+    "delay": Field("retry/delay", str, duration_text),
+    "park_after": Field("on_failure/park_after", _whole),
+    "timeout": Field("timeout", str, duration_text),
+    "delivery": Field("delivery"),
+    "gap": Field("dst/gap"),
+    "twice": Field("dst/overlap"),
+    "exclude": Field("exclude", _lines, "\n".join),
+    "run_on": Field("run_on"),
+    "check": Field("check", _check, _check_text),
+    "then": Field("then", _followers, lambda found: "\n".join(map(_follower, found))),
+    "limits": _words("limits"),
+    "tags": _words("tags"),
+}
+MAIN = {it.kinds[0]: name for name, it in reversed(FIELDS.items()) if len(it.kinds) == 1}
+"""The first field of each kind of action."""
+
+
+def texts_of(body: Body) -> dict[str, str]:
+    """Return the fields of the form for a job."""
+    found = {"kind": body["action"]["kind"]}
+    for name, field in FIELDS.items():
+        value: Any = body
+        for part in field.path.split("/"):
+            value = (value or {}).get(part)
+        is_its_own = not field.kinds or found["kind"] in field.kinds
+        found[name] = field.write(value) if value is not None and is_its_own else ""
+    return found
+
+
+def changed(body: Body, texts: Mapping[str, str]) -> Body:
+    """Return a job with the fields that differ from its own. Raises ValidationError."""
+    before, problems = texts_of(body), []
+    body, kind = msgspec.json.decode(msgspec.json.encode(body)), texts.get("kind", before["kind"])
+    if kind != before["kind"]:
+        body["action"] = {"kind": kind}
+        before |= {name: "" for name, field in FIELDS.items() if field.kinds}
+    for name, field in FIELDS.items():
+        text = texts.get(name, before[name])
+        # Browsers drop the line ends of a one-line field, and turn CR into LF in the others.
+        is_same = re.sub("[\r\n]", "", text) == re.sub("[\r\n]", "", before[name])
+        if (field.kinds and kind not in field.kinds) or text == before[name]:
+            continue
+        if is_same and ("\n" not in text or "\r" in before[name]) and name != "text":
+            continue
+        *outer, last = field.path.split("/")
+        target = body
+        for part in outer:
+            target[part] = target.get(part) or {}
+            target = target[part]
+        try:
+            target.pop(last, None)
+            if text.strip():
+                target[last] = field.read(text if name == "text" else text.strip())
+        except ValueError as error:
+            problems.append(FieldProblem(f"/{field.path}", str(error)))
+    if problems:
+        raise ValidationError("the job can't be stored", problems=tuple(problems))
+    return body | {"retry": body.get("retry") or None}
+
+
+def field_of(pointer: str) -> str:
+    """Return the field for a place in a job; "" = the form has none."""
+    inside = (name for name, it in FIELDS.items() if f"{pointer}/".startswith(f"/{it.path}/"))
+    return next(inside, "")

@@ -1,0 +1,212 @@
+"""The form that creates and edits a job, with a preview of its schedule."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from msgspec.structs import replace
+from starlette.datastructures import MultiDict
+from starlette.responses import HTMLResponse, Response
+
+from everbell.domain.errors import ConflictError, UserError
+from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.masking import masked
+from everbell.domain.times import duration_text, parse_duration
+from everbell.engine.dependencies import job_defaults
+from everbell.ports.store import Page
+from everbell.services import jobs, outlook, preview, projects, runs
+from everbell.services.outlook import MINUTE_US
+from everbell.shapes.job import Draft, as_body, to_draft
+from everbell.shapes.times import zone_of
+from everbell.web import job_fields, settings_words
+from everbell.web.job_fields import Body
+from everbell.web.render import page, part
+from everbell.web.visit import Route, Visit, invalid
+from everbell.web.words import Times
+
+DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+WHEN = {
+    "times": "At times of day",
+    "every": "At intervals",
+    "cron": "Cron or words",
+    "once": "Once",
+    "none": "Only on request",
+}
+PROJECTS = 200
+_TIME = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
+_NEW = Definition(name="", action=CommandAction(argv=()))
+
+
+def _schedule(visit: Visit) -> str | None:
+    """Return the schedule that the form describes. Raises ValidationError."""
+    when = visit.choice("when", WHEN)
+    text = visit.text(when)
+    if when == "none":
+        return None
+    if not text:
+        raise invalid("schedule", "is missing")
+    if when == "times":
+        return _at_times(text, [day for day in DAYS if day in visit.texts("day")])
+    if when == "every":
+        try:
+            return f"@every {duration_text(parse_duration(text), days=False)}"
+        except ValueError as error:
+            raise invalid("schedule", str(error)) from None
+    return f"@at {text}" if when == "once" else text
+
+
+def _at_times(text: str, days: list[str]) -> str:
+    found = [_TIME.fullmatch(it) for it in text.replace(",", " ").split()]
+    times = sorted({(int(it[1]), int(it[2])) for it in found if it})
+    if not all(found) or not times:
+        raise invalid("schedule", "is not a list of times", "write 02:00, or 02:00, 14:30")
+    if not days:
+        raise invalid("schedule", "has no day", "choose at least one")
+    hours, minutes = (sorted(set(part)) for part in zip(*times, strict=True))
+    if len(hours) * len(minutes) == len(times):
+        fields = (",".join(map(str, part)) for part in (minutes, hours))
+        return f"{' '.join(fields)} * * {'*' if len(days) == 7 else ','.join(days)}"
+    if len(days) < 7:
+        hint = "use the same minutes in each hour, or create a job for each time"
+        raise invalid("schedule", "these times can only be used on all days", hint)
+    return "times " + ",".join(f"{hour:02d}:{minute:02d}" for hour, minute in times)
+
+
+def _shown(visit: Visit, job: Job | None) -> Body:
+    """Return the job that the form starts from, with masked values for headers and variables."""
+    if job is None:
+        times = dict.fromkeys(("version", "created_us", "updated_us", "next_slot_us"), 0)
+        new = replace(_NEW, timezone=visit.zone)
+        body = as_body(Job(id=0, uuid="", project_id=0, definition=new, enabled=True, **times))  # type: ignore[arg-type]
+        return body if visit.actor.has("exec") else body | {"action": {"kind": "http"}}
+    it = job.definition
+    hidden = replace(it, action=masked(it.action), check=it.check and masked(it.check))
+    return as_body(replace(job, definition=hidden))
+
+
+def _draft(visit: Visit, job: Job | None) -> Draft:
+    """Return the job that the form describes. Raises ValidationError with every invalid field."""
+    before = _shown(visit, job)
+    body = job_fields.changed(before, visit.form)
+    if (
+        body["action"]["kind"] == "external" != before["action"]["kind"]
+        and body["overlap"] == "skip"
+    ):
+        del body["overlap"]  # this kind has another default
+    body["schedule"] = _schedule(visit)
+    return to_draft(
+        body | {"name": body.get("name", ""), "project": visit.text("project") or None}
+    )[0]
+
+
+@Route("GET POST", "jobs/new")
+async def create_job(visit: Visit) -> Response:
+    """Create a job; with ``do=run``, also run it once."""
+    if visit.is_post and visit.text("do") != "preview":
+        try:
+            if visit.text("do") == "run":
+                visit.actor.require("run")
+            [job] = await jobs.create(visit.services, visit.actor, [_draft(visit, None)])
+        except UserError as error:
+            _refuse(visit, error)
+        else:
+            if visit.text("do") != "run" or job.definition.on_each:
+                return visit.done(f"Created {job.name}", "jobs", job.id)
+            run = await runs.trigger(visit.services, job, actor=visit.actor)
+            return visit.done(f"Created and started {job.name}", "runs", run.id)
+    return await _form(visit, None)
+
+
+@Route("GET POST", "jobs/{id}/edit")
+async def edit_job(visit: Visit) -> Response:
+    """Change a job, unless another request has changed it since the form was shown."""
+    job = await visit.job()
+    if visit.is_post and visit.text("do") != "preview":
+        try:
+            draft, version = _draft(visit, job), visit.number("version")
+            await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
+            return visit.done(f"Saved {draft.definition.name}", "jobs", job.id)
+        except UserError as error:
+            _refuse(visit, error)
+            if error.code == "version_mismatch":
+                visit.form["version"] = str(job.version)
+                visit.errors[""] = (
+                    "The job was changed while this form was open. To replace that change with"
+                    " what you see here, save again."
+                )
+    return await _form(visit, job)
+
+
+def _refuse(visit: Visit, error: UserError) -> None:
+    if type(error) is ConflictError and "name" in error.hint:
+        error = invalid("name", error.message, error.hint)
+
+    def field_of(pointer: str) -> str:
+        if pointer == "/schedule":
+            return visit.text("when") if visit.text("when") in WHEN else ""
+        if pointer == "/action":  # the node refuses the command or the address
+            return job_fields.MAIN.get(visit.text("kind"), "")
+        return "project" if pointer == "/project" else job_fields.field_of(pointer)
+
+    visit.refuse(error, field_of)
+
+
+async def _form(visit: Visit, job: Job | None) -> Response:
+    services, actor = visit.services, visit.actor
+    definition = _NEW if job is None else job.definition
+    if not visit.is_post:
+        schedule = definition.schedule or ""
+        when = "times" if job is None else "cron" if schedule else "none"
+        first = {"when": when, "times": "02:00", "every": "15 minutes", "cron": schedule}
+        first |= {"version": str(job.version if job else ""), "project": visit.text("project")}
+        texts = job_fields.texts_of(_shown(visit, job)) | first
+        visit.form = MultiDict([*texts.items(), *(("day", day) for day in DAYS)])
+    kinds = settings_words.KINDS
+    offered = {it: kinds[it] for it in kinds if actor.has("exec") or it in {"http", "external"}}
+    if job is not None:
+        offered.setdefault(kind := settings_words.kind_of(definition.action), kinds.get(kind, kind))
+    return await page(
+        visit,
+        "job-form.html",
+        job=job,
+        kinds=offered,
+        when=WHEN,
+        days=DAYS,
+        words=settings_words,
+        policies=settings_words.policies(definition, job_defaults(services.settings)),
+        projects=(await projects.list_all(services, actor, Page(limit=PROJECTS)))[0],
+        **await _preview(visit),
+    )
+
+
+@Route("POST", "jobs/preview")
+async def preview_schedule(visit: Visit) -> Response:
+    """Show only the preview, while someone types. It changes nothing."""
+    return HTMLResponse(str(part(visit, "preview.html", **await _preview(visit))))
+
+
+async def _preview(visit: Visit) -> dict[str, Any]:
+    """Return the schedule's explanation and the starts around its next slot, or its problem."""
+    services = visit.services
+    found: dict[str, Any] = {"seen": None, "herd": None, "problem": None, "zoned": visit.times}
+    try:
+        if (schedule := _schedule(visit)) is None:
+            return found
+        names = ("timezone", "gap", "twice", "exclude")
+        example = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
+        body = job_fields.changed(example, {name: visit.text(name) for name in names})
+        it = to_draft(body)[0].definition
+        request = preview.PreviewRequest(
+            schedule=schedule, timezone=it.timezone, exclude=it.exclude, dst=it.dst
+        )
+        seen = await services.offload.run(preview.preview, services, request)
+    except UserError as error:
+        return found | {"problem": error.problems[0] if error.problems else error}
+    slots, zoned = (
+        seen.explained.slots,
+        Times(zone_of(seen.timezone) or visit.times.zone, visit.times.now_us),
+    )
+    is_rare = len(slots) == 1 or (slots and slots[1].at_us - slots[0].at_us >= 60 * MINUTE_US)
+    herd = await outlook.herd(services, visit.actor, slots[0].at_us) if is_rare else None
+    return found | {"seen": seen, "herd": herd, "zoned": zoned}

@@ -1,0 +1,123 @@
+"""The list of jobs, and what can be done to several at once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from markupsafe import Markup
+from starlette.responses import Response
+
+from everbell.domain.job import Job
+from everbell.domain.long_run import usual_s
+from everbell.domain.records import Hold
+from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder, Page
+from everbell.services import batches, holds, jobs, overview, projects, timeline
+from everbell.services.overview import Group
+from everbell.web import strips
+from everbell.web.render import page
+from everbell.web.rows import Next, RunRow, links, next_start, run_row, took_s
+from everbell.web.visit import Route, Visit, invalid
+from everbell.web.words import count
+
+SHOWN = 20
+PROJECTS = 100
+GROUPS: dict[Group, tuple[str, str]] = {
+    "all": ("All", ""),
+    "failing": ("Failing", "f"),
+    "running": ("Running", "n"),
+    "held": ("On hold", "h"),
+    "parked": ("Parked", ""),
+    "disabled": ("Disabled", ""),
+}
+ORDERS: dict[JobOrder, str] = {"attention": "Problems first", "next": "Next start", "name": "Name"}
+_DONE = {"run": "started", "enable": "enabled", "disable": "disabled"}
+
+
+class Row(NamedTuple):
+    """A job with its last slots."""
+
+    job: Job
+    summary: str
+    strip: Markup
+    last: RunRow | None
+    usual_s: float | None
+    next: Next
+    hold: Hold | None
+
+
+@Route("GET", "jobs")
+async def list_jobs(visit: Visit) -> Response:
+    """List jobs. The copies of a job that runs on each machine are listed with ``copies=ID``."""
+    services, actor = visit.services, visit.actor
+    group, search = visit.choice("show", GROUPS, "all"), visit.text("search")[:200]
+    offset, copy_of = visit.number("offset") or 0, visit.number("copies") or 0
+    where = JobFilter(
+        project_ids=await projects.visible_project_ids(
+            services, actor, visit.text("project") or None
+        ),
+        search="" if search.startswith("#") else search,
+        tag=search[1:] if search.startswith("#") else None,
+        copy_of=copy_of,
+        limit=visit.text("limit") or None,
+        # A copy can fail or be held without its job.
+        without_copies=not copy_of and group == "all",
+        order=visit.choice("sort", ORDERS, "attention"),
+    )
+    part = Page(limit=SHOWN, offset=offset, max_bytes=PAGE_BYTES)
+    (found, total), sizes, held, (known, _) = await asyncio.gather(
+        jobs.list_all(services, actor, overview.in_group(where, group), part),
+        overview.group_sizes(services, actor, where, list(GROUPS)),
+        holds.list_all(services, actor),
+        projects.list_all(services, actor, Page(limit=PROJECTS)),
+    )
+    return await page(
+        visit,
+        "jobs.html",
+        rows=await asyncio.gather(*(row(visit, job, held) for job in found)),
+        owners=await projects.by_ids(services, {job.project_id for job in found}),
+        projects=known,
+        group=group,
+        groups=GROUPS,
+        sizes=sizes,
+        orders=ORDERS,
+        offset=offset,
+        total=total,
+        shown=SHOWN,
+    )
+
+
+async def row(visit: Visit, job: Job, held: Sequence[Hold]) -> Row:
+    """Return a job with its last 24 and next 4 slots."""
+    past, coming = await timeline.by_slot(visit.services, visit.actor, job, held, (24, 4))
+    ran = [it.run for it in past if it.run is not None]
+    took = [took_s(run) for run in ran if run.state == "succeeded"]
+    return Row(
+        job,
+        strips.summary([*past, *coming]),
+        strips.line(visit.times, (past, coming), links(visit, job)),
+        run_row(ran[-1], job) if ran else None,
+        usual_s([it for it in took if it is not None]),
+        next_start(job, held),
+        holds.held_by(job, held),
+    )
+
+
+@Route("POST", "jobs")
+async def change_jobs(visit: Visit) -> Response:
+    """Run, hold, enable or disable the selected jobs; the button ``run`` names one."""
+    keys = visit.texts("run") or visit.texts("job")
+    what = "run" if visit.text("run") else visit.choice("do", (*_DONE, "hold"))
+    if not keys:
+        raise invalid("job", "no job is selected", "tick the box in front of a job")
+    if what == "hold":
+        return visit.go(visit.url("holds", "new", job=",".join(keys), back=visit.text("back")))
+    action = next(it for it in batches.ACTIONS if it == what)
+    results = await batches.perform(visit.services, visit.actor, action, keys)
+    done = [it.job.name for it in results if it.job is not None and it.error is None]
+    said = (
+        [f"{done[0] if len(done) == 1 else count(len(done), 'job')} {_DONE[what]}."] if done else []
+    )
+    said += [f"Not {_DONE[what]}: {it.error.message}." for it in results if it.error is not None]
+    return visit.done(" ".join(said[:4]), "jobs")

@@ -1,0 +1,141 @@
+"""Keeps open pages current: one event stream per tab, and one rendering for all equal tabs."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+
+import msgspec
+from starlette.responses import Response, StreamingResponse
+
+from everbell.api.connections import ENDLESS
+from everbell.domain.errors import EverbellError
+from everbell.domain.run import FINAL, Run
+from everbell.services import runs
+from everbell.services.changes import EVERY_S, Changes
+from everbell.services.context import Services
+from everbell.services.output_lines import Splitter, chunks
+from everbell.web import log, sign_in
+from everbell.web.render import part
+from everbell.web.visit import Handler, Route, Visit
+
+POLL_S = 0.5
+RECHECK_S = 5.0
+"""Interval for checking that the session of a followed output hasn't ended."""
+NAMED_JOBS = 200
+"""If more jobs have changed, an event says that anything may have."""
+PAUSES = 25
+"""A tab waits this many times as long as its page took to render before it asks again."""
+_POSITION = re.compile(r"([0-9]{1,7})-([0-9]{1,18})")
+
+
+class Feed:
+    """The changes that the tabs of one node follow."""
+
+    def __init__(self, services: Services) -> None:
+        self._changes = Changes(services)
+        self._pages: dict[object, asyncio.Task[Response]] = {}
+        self._round: object = None
+        self.route = Route("GET", "events")(self._events)
+
+    async def refreshed(self, visit: Visit, handler: Handler) -> Response:
+        """Return a page for a tab that updates itself; equal tabs get the same until a change.
+
+        It has no CSRF tokens, because they differ by session. The script adds the tab's own.
+        """
+        clock, actor = visit.services.clock, visit.actor
+        visit.csrf = ""
+        if visit.request.headers["x-everbell-refresh"] != "shared":
+            return await handler(visit)
+
+        async def render() -> Response:
+            began_s = clock.monotonic()
+            made = await handler(visit)
+            made.headers["x-everbell-pause"] = f"{PAUSES * (clock.monotonic() - began_s):.2f}"
+            return made
+
+        if (now := (self._changes.number, clock.monotonic() // EVERY_S)) != self._round:
+            self._round, self._pages = now, {}
+        key = (visit.here, visit.zone, actor.project_id, actor.scopes)
+        if key not in self._pages:
+            self._pages[key] = asyncio.ensure_future(render())
+        made = await asyncio.shield(self._pages[key])
+        return Response(made.body, made.status_code, dict(made.headers))
+
+    async def _events(self, visit: Visit) -> Response:
+        """Send what changes; with ``run``, its output first, until it ends."""
+        wanted = visit.text("run")
+        run = await runs.get(visit.services, visit.actor, wanted) if wanted else None
+        visit.held.enter_context(visit.share.following())
+        visit.request.scope[ENDLESS] = True
+        stream = await visit.held.enter_async_context(aclosing(self._stream(visit, run)))
+        headers = {"x-accel-buffering": "no"}
+        return StreamingResponse(stream, media_type="text/event-stream", headers=headers)
+
+    async def _stream(self, visit: Visit, run: Run | None) -> AsyncGenerator[bytes]:
+        yield b"retry: 2000\n\n"
+        try:
+            if run is not None:
+                async for event in _output(visit, run):
+                    yield event
+            checked_s = visit.services.clock.monotonic()
+            async with aclosing(self._changes.follow(visit.actor)) as changes:
+                async for it in changes:
+                    checked_s = await _recheck(visit, checked_s)
+                    is_wide = it.others or not it.jobs or len(it.jobs) > NAMED_JOBS
+                    yield _event("changed", None if is_wide else it.jobs)
+        except EverbellError:
+            return  # the browser connects again, and gets the status of the problem then
+
+
+async def _recheck(visit: Visit, checked_s: float) -> float:
+    """Return when the session was last found valid. Raises AuthenticationError."""
+    now_s = visit.services.clock.monotonic()
+    if now_s - checked_s < RECHECK_S:
+        return checked_s
+    await sign_in.identify(visit)
+    return now_s
+
+
+async def _output(visit: Visit, run: Run) -> AsyncIterator[bytes]:
+    """Yield ``lines`` events until the run has ended, and ``now`` when its page has changed.
+
+    An event's id is the attempt and the offset of the first line that hasn't ended. That line is
+    sent again each time it grows, so a stream resumes at an id without a gap.
+    """
+    services, splitter = visit.services, Splitter()
+    given = _POSITION.fullmatch(visit.request.headers.get("last-event-id") or visit.text("at"))
+    attempt, offset = (int(given[1]), int(given[2])) if given else (run.attempt, 0)
+    shown, checked_s = None, services.clock.monotonic()
+    while True:
+        # Read the state before the output, so that the output of an ended run is complete.
+        run = await runs.get(services, visit.actor, run.id)
+        async for chunk in chunks(services, run, attempt, offset):
+            offset, lines = chunk.offset + len(chunk.data), splitter.feed(chunk)
+            rest = splitter.open
+            for at in range(0, len(lines) or 1, log.LINES):
+                some, later = lines[at : at + log.LINES], lines[at + log.LINES : at + log.LINES + 1]
+                last = None if later else rest
+                html = part(visit, "lines.html", lines=log.shown(some, last))
+                resume = next((it.offset for it in (*later, rest) if it), offset)
+                yield _event("lines", html, f"{attempt}-{resume}")
+        # The next attempt begins with a pause, in which the output of this one is still of use.
+        if run.attempt > attempt and (run.started_us is not None or run.state in FINAL):
+            attempt, offset, splitter = run.attempt, 0, Splitter()
+            yield _event("attempt", attempt, f"{attempt}-0")
+            continue
+        checked_s = await _recheck(visit, checked_s)
+        if (state := (run.state, run.attempt, run.cancel_requested, checked_s)) != shown:
+            shown = state
+            yield _event("now", None)
+        if run.state in FINAL:
+            return
+        await services.clock.sleep(POLL_S)
+
+
+def _event(name: str, data: object, position: str = "") -> bytes:
+    head = f"event: {name}\n" + (f"id: {position}\n" if position else "")
+    text = str(data) if isinstance(data, str) else data
+    return head.encode() + b"data: " + msgspec.json.encode(text) + b"\n\n"

@@ -1,0 +1,62 @@
+"""Shows lines of output as text, with the colors of a terminal."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from everbell.services.output_lines import Line
+
+LINES, BYTES = 300, 12_000
+"""The most that a page shows at once. Escapes can make a byte six times as long."""
+
+_ESCAPE = re.compile(r"\x1b(?:\[([0-9;:]*)m|\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\))")
+_PIECES = 40
+"""A line with more changes of color has none."""
+_EXTENDED = {"5": 1, "2": 3}
+"""How many numbers follow each form of a color from a larger palette."""
+
+
+class Shown(NamedTuple):
+    """A line in pieces, each with its CSS classes. ``is_open``: its end hasn't arrived."""
+
+    line: Line
+    pieces: list[tuple[str, str]]
+    is_open: bool
+
+
+def shown(lines: Sequence[Line], last: Line | None = None) -> list[Shown]:
+    """Return lines for a page; ``last`` is one that hasn't ended."""
+    found, style = [], ("", "")
+    for line in (*lines, *([last] if last else [])):
+        # As in a terminal, a carriage return starts the line again: progress bars use that.
+        text = line.data.decode(errors="replace").rstrip("\r").rpartition("\r")[2]
+        first, *rest = _ESCAPE.split(text)
+        pieces = [(" ".join(style).strip(), first)]
+        for codes, piece in zip(rest[::2], rest[1::2], strict=True):
+            style = style if codes is None else _styled(style, codes)
+            pieces.append((" ".join(style).strip(), piece))
+        pieces = [it for it in pieces if it[1]]
+        if len(pieces) > _PIECES:
+            pieces = [("", "".join(piece for _, piece in pieces))]
+        found.append(Shown(line, pieces, line is last))
+    return found
+
+
+def _styled(style: tuple[str, str], codes: str) -> tuple[str, str]:
+    """Return the classes for color and weight after an SGR sequence."""
+    color, weight = style
+    numbers = iter(codes.split(";"))
+    for text in numbers:
+        code = text.lstrip("0")
+        if code in {"38", "48"}:
+            for _ in range(_EXTENDED.get(next(numbers, ""), 0)):
+                next(numbers, "")
+        if code in {"", "38", "39"}:
+            color = ""
+        if code in {"", "1", "22"}:
+            weight = "bold" if code == "1" else ""
+        if len(code) == 2 and code[0] in "39" and code[1] in "01234567":
+            color = f"a{code[1]}"
+    return color, weight

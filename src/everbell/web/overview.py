@@ -1,0 +1,230 @@
+"""The overview: the sum of a period, and all jobs on one time axis."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from markupsafe import Markup
+from starlette.responses import Response
+
+from everbell.domain.job import US, Job
+from everbell.domain.records import Hold
+from everbell.domain.why import reason_text
+from everbell.ports.store import JobFilter, Page, RunFilter
+from everbell.services import audit, holds, jobs, overview, projects, runs, timeline, totals
+from everbell.services.timeline import Stretch
+from everbell.services.totals import PERIODS_S, Period, Totals
+from everbell.web import strips
+from everbell.web.changes import described
+from everbell.web.render import page
+from everbell.web.rows import TEXT_LENGTH, WRONG, Next, links, next_start
+from everbell.web.strips import Axis, Column
+from everbell.web.visit import Route, Visit
+from everbell.web.words import count
+
+PERIODS: dict[Period, str] = {
+    "hour": "last hour",
+    "day": "last 24 hours",
+    "week": "last 7 days",
+    "month": "last 30 days",
+}
+ATTENTION, NEXT, PROJECTS, LINES = 10, 14, 14, 6
+"""Maximum rows of each part."""
+BY_PROJECT = 500
+"""With more jobs than this, the rows are projects."""
+
+
+class Row(NamedTuple):
+    """A row of the time axis. ``problem`` links to what explains ``says``."""
+
+    key: str
+    name: str
+    link: str
+    summary: str
+    strip: Markup
+    says: Next
+    problem: str = ""
+    slots: Sequence[Stretch] = ()
+
+
+@Route("GET", "")
+async def show_overview(visit: Visit) -> Response:
+    """Show what happened to every slot of a period, and what comes next."""
+    services, actor = visit.services, visit.actor
+    period = visit.choice("period", PERIODS, "day")
+    axis = Axis(visit.times, PERIODS_S[period] * US)
+    everything = JobFilter(without_alerts=True, order="next")
+    sums, held, (soon, total), running, (_, alerts), stalled = await asyncio.gather(
+        totals.totals(services, actor, period),
+        holds.list_all(services, actor),
+        jobs.list_all(services, actor, everything, Page(limit=2 * NEXT + ATTENTION)),
+        overview.running(services, actor, LINES),
+        jobs.list_all(services, actor, JobFilter(notifies=True, enabled=True), Page(limit=0)),
+        overview.stalled(services, actor),
+    )
+    if not total:
+        return await page(visit, "empty.html", axis=axis)
+    problems, failing = await _problems(visit, sums, {it.job.id: it.cause for it in stalled})
+    others = [job for job in soon if job.id not in problems][: NEXT if total <= BY_PROJECT else 0]
+    shown = [*(job for job, _, _ in problems.values()), *others]
+    rows = await asyncio.gather(*(job_row(visit, axis, job, held) for job in shown))
+    attention = [
+        row._replace(says=Next(text=text, is_wrong=True), problem=link)
+        for row, (_, text, link) in zip(rows, problems.values(), strict=False)
+    ]
+    # The most frequent first: unlike the next start, that doesn't change while someone reads.
+    coming = sorted(rows[len(problems) :], key=lambda it: (-_rhythm(it.slots, axis), it.name))
+    changes = await audit.list_all(services, actor, 50) if actor.has("admin") else []
+    return await page(
+        visit,
+        "overview.html",
+        period=period,
+        periods=PERIODS,
+        axis=axis,
+        sums=sums,
+        marks=sums.marks,
+        everything=strips.columns(_columns(axis, sums), 44),
+        peak=sums.outlook and sums.outlook.peak(axis.times.now_us),
+        attention=attention,
+        failing=max(failing, len(attention)),
+        coming=coming,
+        rest=await _rest(visit, axis, sums, rows, total),
+        is_by_project=total > BY_PROJECT,
+        running=running,
+        soon=[job for job in soon if next_start(job, held).at_us][:LINES],
+        changes=await described(visit, [it for it in changes if it.kind not in _QUIET][:LINES]),
+        has_alerts=bool(alerts),
+    )
+
+
+_QUIET = {"session", "link"}
+
+
+def _rhythm(slots: Sequence[Stretch], axis: Axis) -> int:
+    """Return a rough measure of how often a job runs, which a slot more or less doesn't change."""
+    return sum(it.slots for it in slots if it.first_us > axis.times.now_us).bit_length() // 2
+
+
+async def _problems(
+    visit: Visit, sums: Totals, stalls: dict[int, str]
+) -> tuple[dict[int, tuple[Job, str, str]], int]:
+    """Return jobs that need attention by id, with the reason and its link; and how many fail."""
+    services, actor = visit.services, visit.actor
+    lost = sums.check.unaccounted if sums.check else Counter[int]()
+    (parked, _), (failing, total), named = await asyncio.gather(
+        jobs.list_all(services, actor, JobFilter(parked=True), Page(limit=ATTENTION)),
+        jobs.list_all(
+            services,
+            actor,
+            JobFilter(failing=True, enabled=True, order="attention"),
+            Page(limit=ATTENTION),
+        ),
+        services.store.get_jobs([*list(lost)[:ATTENTION], *list(stalls)[:ATTENTION]]),
+    )
+    found: dict[int, tuple[Job, str, str]] = {}
+    for job in [*sorted(named, key=lambda it: it.id not in lost), *failing, *parked]:
+        if job.id in found or len(found) == ATTENTION:
+            continue
+        text, link = next_start(job, ()).text, visit.url("jobs", job.id)
+        if job.id in lost:
+            text, link = f"{count(lost[job.id], 'slot')} without a record", visit.url("account")
+        elif job.id in stalls and not (job.parked or job.quarantined):
+            text = f"Stalled: {stalls[job.id]}"
+        elif not (job.parked or job.quarantined):
+            where = RunFilter(job_id=job.id, states=("failed", "timed_out", "lost"))
+            text = "Failed" + (f" {job.failures} times" if job.failures > 1 else "")
+            for run in await runs.list_all(services, actor, where, 1):
+                text, link = f"{text}: {reason_text(run)[:TEXT_LENGTH]}", visit.url("runs", run.id)
+        found[job.id] = (job, text, link)
+    return found, total
+
+
+async def job_row(visit: Visit, axis: Axis, job: Job, held: Sequence[Hold]) -> Row:
+    """Return the slots of a job on a time axis."""
+    services, actor, now_us = visit.services, visit.actor, axis.times.now_us
+    times = (axis.from_us, axis.to_us)
+    recorded = await services.recent.get(
+        services.clock,
+        ("recorded", job.id, axis.past_us),
+        lambda _: timeline.recorded(services, actor, job, times, axis.step_us),
+    )
+    slots = [it for it in recorded or () if it.last_us >= axis.from_us]
+    slots += timeline.undecided(job, held, (axis.from_us, now_us, axis.to_us), axis.step_us)
+    placed = [(axis.place(it), it) for it in slots]
+    strip = strips.draw(axis.times, placed, links(visit, job), grid="g")
+    link, says = visit.url("jobs", job.id), next_start(job, held)
+    return Row(f"job-{job.id}", job.name, link, strips.summary(slots), strip, says, slots=slots)
+
+
+async def _rest(
+    visit: Visit, axis: Axis, sums: Totals, shown: Sequence[Row], total: int
+) -> list[Row]:
+    """Return rows for the jobs without their own, so that the rows add up to everything."""
+    if total <= BY_PROJECT:
+        name, without = (
+            count(total - len(shown), "more job"),
+            (it for row in shown for it in row.slots),
+        )
+        columns = _columns(axis, sums, without=without)
+        return [_many("rest", name, visit.url("jobs"), columns)] if total > len(shown) else []
+    sizes = Counter[int]()
+    for it in sums.counted.counts if sums.counted else ():
+        sizes[it.project_id] += it.slots
+    ids = [project_id for project_id, _ in sizes.most_common(PROJECTS)]
+    owners = await projects.by_ids(visit.services, set(ids))
+    rows = [
+        _many(
+            f"project-{it.id}",
+            it.name,
+            visit.url("jobs", project=it.id),
+            _columns(axis, sums, {it.id}),
+        )
+        for it in sorted(owners.values(), key=lambda it: it.name)
+    ]
+    if more := sizes.keys() - set(ids):
+        name = count(len(more), "more project")
+        rows.append(_many("rest", name, visit.url("jobs"), _columns(axis, sums, more)))
+    return rows
+
+
+def _many(key: str, name: str, link: str, columns: Sequence[Column]) -> Row:
+    slots, wrong = round(sum(it.slots for it in columns)), round(sum(it.wrong for it in columns))
+    says = Next(text=f"{wrong:,} failed or missed" if wrong else "No failures")
+    return Row(key, name, link, count(slots, "slot"), strips.columns(columns, 30), says)
+
+
+def _columns(
+    axis: Axis,
+    sums: Totals,
+    project_ids: set[int] | None = None,
+    without: Iterable[Stretch] = (),
+) -> list[Column]:
+    """Return the slots of projects (None = all) in each step, less the slots ``without``."""
+    step_us, now_us = sums.step_us, axis.times.now_us
+    steps = range(axis.from_us // step_us + 1, axis.to_us // step_us)
+    cells = {step: [0.0, 0.0, 0.0] for step in steps}
+
+    def add(it: Stretch, sign: int) -> None:
+        """Spread slots evenly over their steps: a range of missed slots can be long."""
+        first, last = it.first_us // step_us, it.last_us // step_us
+        kinds = (2,) if it.first_us > now_us else (0, 1) if it.mark in WRONG else (0,)
+        for step in range(max(first, steps.start), min(last + 1, steps.stop)):
+            for kind in kinds:
+                cells[step][kind] += sign * it.slots / (last - first + 1)
+
+    for row in sums.counted.counts if sums.counted else ():
+        if project_ids is None or row.project_id in project_ids:
+            add(Stretch(row.mark, row.first_us, row.last_us, row.slots), 1)
+    for (step, project_id), slots in sums.outlook.slots.items() if sums.outlook else ():
+        if step in cells and (project_ids is None or project_id in project_ids):
+            cells[step][2] += slots * ((step + 1) * step_us > now_us)
+    for it in without:
+        if it.run is not None or it.first_us > now_us:
+            add(it, -1)
+    return [
+        Column(axis.x(step * step_us + step_us // 2), *(max(0, round(it, 3)) for it in cell))
+        for step, cell in cells.items()
+    ]

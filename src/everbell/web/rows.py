@@ -1,0 +1,113 @@
+"""What the rows of several pages say about a job or a run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from everbell.domain.job import US, ExternalAction, Job
+from everbell.domain.marks import Mark, lateness_us, mark_of
+from everbell.domain.records import Hold
+from everbell.domain.run import Run
+from everbell.domain.why import reason_text, summarize
+from everbell.services.holds import held_by
+from everbell.services.timeline import Stretch
+from everbell.web.strips import WORDS
+from everbell.web.visit import Visit
+from everbell.web.words import count, sentence, span
+
+WRONG: frozenset[Mark] = frozenset({"failed", "missed", "unaccounted"})
+TEXT_LENGTH = 200
+"""Rows show at most this much of a reason; the run's page has all of it."""
+_STATES = {"timed_out": "timed out", "lost": "lost", "cancelled": "cancelled"}
+_TRIGGERS = {
+    "manual": "on request",
+    "retry": "as a retry",
+    "chain": "after another job",
+    "backfill": "as a backfill",
+}
+
+
+class Next(NamedTuple):
+    """When a job starts next, or why it doesn't."""
+
+    at_us: int | None = None
+    text: str = ""
+    is_wrong: bool = False
+
+
+def next_start(job: Job, holds: Sequence[Hold]) -> Next:
+    """Return what happens next to a job."""
+    if job.parked or job.quarantined:
+        why = job.quarantined or job.parked
+        return Next(text=f"Parked: {why[:TEXT_LENGTH]}", is_wrong=True)
+    if not job.enabled:
+        return Next(text="Disabled")
+    if hold := held_by(job, holds):
+        return Next(text=f"On hold by {hold.who}")
+    if job.next_slot_us is not None:
+        return Next(job.next_slot_us)
+    if job.definition.on_each:
+        return Next(text="On each machine")
+    return Next(text="No further slot" if job.definition.active_schedule else "Only on request")
+
+
+class RunRow(NamedTuple):
+    """A run in words. ``late`` and ``took`` are empty if it didn't start, or hasn't ended."""
+
+    run: Run
+    mark: Mark
+    says: str
+    late: str
+    took: str
+
+    @property
+    def is_wrong(self) -> bool:
+        """Whether it needs attention."""
+        return self.mark in WRONG
+
+
+def took_s(run: Run) -> float | None:
+    """Return how long the last attempt of a run took; None = it hasn't run, or hasn't ended."""
+    if run.started_us is None or run.finished_us is None:
+        return None
+    return max(0, run.finished_us - run.started_us) / US
+
+
+def run_row(run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH) -> RunRow:
+    """Return what happened to a run, and why."""
+    mark, why = mark_of(run), reason_text(run)
+    words = [_STATES.get(run.state, WORDS[mark])]
+    if mark == "running" and job is not None and isinstance(job.definition.action, ExternalAction):
+        words = ["waiting for a ping"]
+    elif run.state == "claimed" and run.started_us is None:
+        words = ["about to start" if run.attempt == 1 else "waiting"]
+    if run.count > 1:
+        words.insert(0, count(run.count, "slot"))
+    if run.trigger in _TRIGGERS and mark == "ran":
+        words.append(_TRIGGERS[run.trigger])
+    if run.attempt > 1 and run.finished_us is not None:
+        words.append(f"after {run.attempt} attempts")
+    if mark == "late" and job is not None:
+        why = summarize(run, job.definition).detail.partition("(")[2].rstrip(")")
+    elif mark in {"ran", "late", "caught_up", "running"} and not run.cancel_requested:
+        why = ""
+    late_us, took = None if run.key.trigger_id else lateness_us(run), took_s(run)
+    return RunRow(
+        run,
+        mark,
+        sentence(" ".join(words)) + (f": {why[:length]}" if why else ""),
+        late="" if late_us is None else f"{span(max(late_us, 0) / US)} late",
+        took="" if took is None else span(took),
+    )
+
+
+def links(visit: Visit, job: Job) -> Callable[[Stretch], str]:
+    """Return what gives the link of a mark: its run, or the answer to why it has none."""
+
+    def link(it: Stretch) -> str:
+        if it.run is not None:
+            return visit.url("runs", it.run.id)
+        return visit.url("jobs", job.id, at=visit.times.field(it.first_us))
+
+    return link

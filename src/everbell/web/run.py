@@ -1,0 +1,177 @@
+"""The page of a run: its attempts, its output, and repeating or stopping it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+from starlette.responses import Response, StreamingResponse
+
+from everbell.domain.job import US, Job
+from everbell.domain.long_run import usual_s
+from everbell.domain.run import FINAL, Attempt, Run
+from everbell.domain.run_input import decode_input
+from everbell.ports.store import RunFilter
+from everbell.services import explain_run, holds, jobs, nodes, output_lines, runs, views
+from everbell.services.long_runs import recent_durations
+from everbell.web import log
+from everbell.web.jobs import row
+from everbell.web.render import page
+from everbell.web.rows import run_row
+from everbell.web.sheets import Sheet, ask
+from everbell.web.visit import Route, Visit
+from everbell.web.words import sentence, span
+
+ATTEMPTS, FOLLOWERS = 10, 16
+PARAMETERS_LENGTH = 2000
+_ORIGINS = {
+    "schedule": "Its schedule",
+    "catch_up": "Its schedule, caught up",
+    "manual": "A request",
+    "retry": "A retry",
+    "chain": "Another job",
+    "backfill": "A backfill",
+}
+
+
+class Bar(NamedTuple):
+    """An attempt on the time axis, in percent: where the wait for it began, and its bar."""
+
+    attempt: Attempt
+    says: str
+    kind: str
+    wait: float
+    x: float
+    width: float
+    rest: float
+
+
+@Route("GET", "runs/{id}")
+async def show_run(visit: Visit) -> Response:
+    """Show a run; ``attempt`` and ``before`` (a byte offset) choose a part of its output."""
+    services, actor = visit.services, visit.actor
+    run = await runs.get(services, actor, visit.key)
+    job = await jobs.get(services, actor, run.key.job_id)
+    earlier, durations, held, why, received = await asyncio.gather(
+        runs.attempts(services, run),
+        recent_durations(services.store, run),
+        holds.list_all(services, actor),
+        explain_run.why_run(services, run, job),
+        services.store.read_input(run.key),
+    )
+    is_between = bool(earlier) and run.started_us is None  # the next attempt hasn't begun
+    attempt = min(visit.number("attempt") or run.attempt - is_between, run.attempt)
+    before, excerpt = visit.number("before"), None
+    if not (visit.is_refresh and run.state not in FINAL):  # the stream updates the output
+        excerpt = await output_lines.excerpt(services, run, attempt, before, (log.LINES, log.BYTES))
+    lines = excerpt.lines if excerpt else []
+    is_open = bool(excerpt and lines and lines[-1].offset == excerpt.resume)
+    bars, ticks = _bars(visit, run, earlier[-ATTEMPTS:], usual_s(durations))
+    given = views.run_input(decode_input(received))
+    return await page(
+        visit,
+        "run.html",
+        job=job,
+        it=run_row(run, job, length=None),
+        why=why,
+        is_final=run.state in FINAL,
+        is_followed=run.state not in FINAL and before is None and not visit.text("attempt"),
+        usual_s=usual_s(durations),
+        bars=bars,
+        ticks=ticks,
+        attempt=attempt,
+        excerpt=excerpt,
+        lines=log.shown(lines[:-1], lines[-1]) if is_open else log.shown(lines),
+        names=await nodes.names(services, actor, (run.node, *(it.node for it in earlier))),
+        origin=_ORIGINS[run.trigger],
+        parameters=given and msgspec.json.encode(given).decode()[:PARAMETERS_LENGTH],
+        followers=await _followers(visit, run, job),
+        near=await row(visit, job, held),
+    )
+
+
+async def _followers(visit: Visit, run: Run, job: Job) -> list[tuple[Run, Job]]:
+    """Return the runs that a run has started, with their jobs."""
+    services, found = visit.services, list[tuple[Run, Job]]()
+    if job.definition.then and run.finished_us is not None:
+        # Their slots are at the end of the run, or after their delay.
+        delay_us = int(max(it.delay_s for it in job.definition.then) * US)
+        times = {
+            "from_us": run.finished_us - 60 * US,
+            "to_us": run.finished_us + delay_us + 60 * US,
+        }
+        where = RunFilter(parent=run.id, triggers=("chain",), **times)  # type: ignore[arg-type]
+        started = await runs.list_all(services, visit.actor, where, FOLLOWERS)
+        owners = await services.store.get_jobs([it.key.job_id for it in started])
+        found = [(it, owner) for owner in owners for it in started if it.key.job_id == owner.id]
+    return found
+
+
+def _bars(
+    visit: Visit, run: Run, earlier: Sequence[Attempt], usual: float | None
+) -> tuple[list[Bar], list[tuple[int, str]]]:
+    """Return the attempts that started, and the labels of their axis with their places."""
+    last = msgspec.convert(run, Attempt, from_attributes=True)
+    started = [(it, it.started_us) for it in (*earlier, last) if it.started_us is not None]
+    if not started:
+        return [], []
+    now_us, from_us = visit.times.now_us, started[0][1]
+    ends = [it.finished_us or now_us for it, _ in started]
+    expected_us = (
+        started[-1][1] + int((usual or 0) * US) if started[-1][0].finished_us is None else 0
+    )
+    length_us = max(max(*ends, expected_us) - from_us, 1000) * 1.08
+
+    def x(at_us: int) -> float:
+        return round(max(0, at_us - from_us) / length_us * 100, 1)
+
+    bars = []
+    for (it, start_us), end_us, wait_us in zip(started, ends, (from_us, *ends), strict=False):
+        took = span(max(0, end_us - start_us) / US)
+        result = it.error.partition(": ")[0][:80] or it.state.replace("_", " ")
+        says, kind = f"{sentence(result)}, after {took}", "bad"
+        if it.finished_us is None or it.state == "succeeded":
+            says, kind = f"{'Ran' if it.finished_us else 'Running'} for {took}", "live"
+        rest = max(0, x(expected_us) - x(end_us)) if it.finished_us is None else 0
+        width = max(x(end_us) - x(start_us), 0.4)
+        bars.append(Bar(it, says, kind, x(wait_us), x(start_us), width, rest))
+    ticks = [(at, f"+{span(length_us * at / 100 / US)}") for at in (25, 50, 75)]
+    return bars, [(0, f"{visit.times.local(from_us):%H:%M:%S}"), *ticks]
+
+
+@Route("GET", "runs/{id}/output")
+async def download_output(visit: Visit) -> Response:
+    """Download the output of an attempt, byte for byte."""
+    run = await runs.get(visit.services, visit.actor, visit.key)
+    attempt = min(visit.number("attempt") or run.attempt, run.attempt)
+
+    async def data() -> AsyncIterator[bytes]:
+        async for chunk in output_lines.chunks(visit.services, run, attempt):
+            yield chunk.data
+
+    headers = {"content-disposition": f'attachment; filename="{run.id}-{attempt}.log"'}
+    return StreamingResponse(data(), media_type="text/plain", headers=headers)
+
+
+@Route("POST", "runs/{id}/retry")
+async def retry_run(visit: Visit) -> Response:
+    """Start a run again, with its slot and parameters."""
+    run = await runs.retry(visit.services, visit.actor, visit.key)
+    return visit.done("Started the run again", "runs", run.id)
+
+
+@Route("GET POST", "runs/{id}/cancel")
+async def cancel_run(visit: Visit) -> Response:
+    """Cancel a run, after a confirmation."""
+    run = await runs.get(visit.services, visit.actor, visit.key)
+
+    async def cancel() -> Response:
+        done = await runs.cancel(visit.services, visit.actor, run.id)
+        said = "Run cancelled" if done.state == "cancelled" else "Cancelling the run"
+        return visit.done(said, "runs", run.id)
+
+    text = "If it is running, its node stops it. It isn't retried, and later slots run as planned."
+    sheet = Sheet("Cancel this run?", text, "Cancel the run", visit.url("runs", run.id))
+    return await ask(visit, sheet, cancel)

@@ -1,0 +1,67 @@
+"""The list of runs."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.domain.errors import NotFoundError, UserError
+from everbell.domain.marks import STATES
+from everbell.domain.run import RunKey
+from everbell.ports.store import RunFilter
+from everbell.services import jobs, ledger, nodes
+from everbell.web.render import page
+from everbell.web.rows import run_row
+from everbell.web.visit import Route, Visit
+
+SHOWN = 50
+GROUPS: dict[str, tuple[str, str, RunFilter]] = {
+    "all": ("All", "", RunFilter()),
+    "ran": ("Ran", "r", RunFilter(states=STATES["ran"])),
+    "failed": ("Failed", "f", RunFilter(states=STATES["failed"])),
+    "missed": ("Missed", "m", RunFilter(states=STATES["missed"])),
+    "skipped": ("Skipped", "s", RunFilter(states=STATES["skipped"])),
+    "open": ("Open", "n", RunFilter(states=STATES["running"] + STATES["waiting"])),
+    "late": ("Late", "l", RunFilter(states=STATES["ran"], late=True)),
+    "caught-up": ("Caught up", "c", RunFilter(states=STATES["ran"], triggers=("catch_up",))),
+}
+
+
+@Route("GET", "runs")
+async def list_runs(visit: Visit) -> Response:
+    """List runs, newest slot first. Messages of alerts are listed only with their alert."""
+    services, actor = visit.services, visit.actor
+    group, found = visit.choice("show", GROUPS, "all"), ledger.Found([], None)
+    try:
+        found = await _search(visit, GROUPS[group][2])
+    except NotFoundError as error:
+        visit.errors["job"] = error.message.capitalize()
+    except UserError as error:
+        visit.refuse(error)
+    owners = await services.store.get_jobs([run.key.job_id for run in found.runs])
+    by_id = {job.id: job for job in owners}
+    return await page(
+        visit,
+        "runs.html",
+        rows=[(run_row(it, job), job) for it in found.runs if (job := by_id.get(it.key.job_id))],
+        names=await nodes.names(services, actor, (run.node for run in found.runs)),
+        before=found.before,
+        group=group,
+        groups=GROUPS,
+    )
+
+
+async def _search(visit: Visit, group: RunFilter) -> ledger.Found:
+    services, actor = visit.services, visit.actor
+    key, node, cursor = visit.text("job"), visit.text("node"), visit.text("cursor")
+    where = RunFilter(
+        states=group.states,
+        triggers=group.triggers,
+        late=group.late,
+        job_id=(await jobs.get(services, actor, key)).id if key else None,
+        without_alerts=not key,
+        from_us=visit.instant("from", past=True),
+        to_us=visit.instant("to", past=True),
+        nodes=(node,) if node else (),
+    )
+    before = RunKey.parse(cursor) if cursor else None
+    return await ledger.search(services, actor, where, SHOWN, before)

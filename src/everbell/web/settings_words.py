@@ -1,0 +1,96 @@
+"""The settings of a job in words. The form offers the same words as choices."""
+
+from __future__ import annotations
+
+import msgspec
+
+from everbell.domain.job import Action, Definition
+from everbell.domain.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
+from everbell.web.job_fields import command_text
+from everbell.web.words import count, span
+
+KINDS = {
+    "http": "Web request",
+    "command": "Command",
+    "script": "Script",
+    "python": "Python",
+    "queue": "Queue",
+    "external": "Runs elsewhere",
+}
+OVERLAP = {
+    "skip": "Skip the slot",
+    "queue": "Wait for its end, then run",
+    "allow": "Run beside it",
+    "replace": "Stop it and run",
+}
+MISFIRE = {
+    "latest": "Run the latest missed slot",
+    "all": "Run all missed slots",
+    "skip": "Run none of the missed slots",
+}
+DELIVERY = {
+    "at_least_once": "Start the run again on another node",
+    "at_most_once": "Never start the run twice",
+}
+THEN = {"success": "if it succeeded", "failure": "if it failed", "always": "in any case"}
+SHOWN = 2000
+"""Maximum characters of a script or another long value."""
+
+
+def kind_of(action: Action) -> str:
+    """Return the name of an action's kind in the API."""
+    return str(action.__struct_config__.tag)
+
+
+def target(action: Action) -> str:
+    """Return what an action runs or calls."""
+    fields = msgspec.structs.asdict(action)
+    if "argv" in fields:
+        return command_text(fields["argv"])
+    if "url" in fields:
+        return f"{fields['method']} {fields['url']}"
+    names = ("text", "function", "driver")
+    return next((fields[name] for name in names if name in fields), ", ".join(fields.get("to", ())))
+
+
+def policies(it: Definition, defaults: Defaults) -> dict[str, str]:
+    """Return what a job does if something isn't as planned, by the name of the field."""
+    window = "" if it.misfire.policy == "skip" else f", up to {span(it.misfire.window_s)} late"
+    rule, timeout_s = retry_of(it, defaults), timeout_of(it, defaults)
+    retry = f"Retry {count(rule.max, 'time')}, first after {span(rule.delay_s)}"
+    retry = retry if rule.max else "Don't retry"
+    if park_after := it.on_failure.park_after:
+        retry += f"; park after {count(park_after, 'failure')} in a row"
+    return {
+        "overlap": OVERLAP[it.overlap],
+        "misfire": MISFIRE[it.misfire.policy] + window,
+        "retry": retry,
+        "timeout": f"Stop after {span(timeout_s)}" if timeout_s < NO_LIMIT_S else "No limit",
+        "delivery": DELIVERY[it.delivery],
+    }
+
+
+def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
+    """Return the settings that a job has: a label, a value to show as code, and words."""
+    kind, said = kind_of(it.action), policies(it, defaults)
+    fields = msgspec.structs.asdict(it.action)
+    found = [
+        ("Runs", target(it.action)[:SHOWN], KINDS.get(kind, kind)),
+        ("Directory", fields.get("cwd") or "", ""),
+        ("User", fields.get("user") or "", ""),
+        ("Variables", " ".join(fields.get("env", ()))[:SHOWN], ""),
+        ("Schedule", it.schedule or "", ""),
+        ("Override", it.override or "", ""),
+        ("Leaves out", ", ".join(it.exclude)[:SHOWN], ""),
+        ("Machines", it.run_on, ""),
+        ("Check first", target(it.check)[:SHOWN] if it.check else "", ""),
+        ("Previous run still active", "", said["overlap"]),
+        ("No node was up", "", said["misfire"]),
+        ("Fails", "", said["retry"]),
+        ("Runs too long", "", said["timeout"]),
+        ("Its node dies", "", said["delivery"]),
+        ("Shared limits", ", ".join(it.limits), ""),
+        *(("Then", one.job, THEN[one.on]) for one in it.then),
+        ("From the file", it.owner, ""),
+    ]
+    return [row for row in found if row[1] or row[2]]

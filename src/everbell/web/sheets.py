@@ -1,0 +1,58 @@
+"""Short forms that ask for a few values or a confirmation, as a page or in a dialog."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from starlette.responses import Response
+
+from everbell.domain.errors import ForbiddenError, UserError
+from everbell.web.render import page
+from everbell.web.visit import Visit
+
+
+class Field(NamedTuple):
+    """A field. ``kind``: the type of an input, or ``area``, ``code``, ``radio``, ``checks``.
+
+    ``options``: labels by value, for ``radio``, ``checks`` and ``select``.
+    """
+
+    name: str
+    label: str
+    kind: str = "text"
+    value: str = ""
+    hint: str = ""
+    options: Mapping[str, str] | None = None
+
+
+class Sheet(NamedTuple):
+    """A form. ``button`` says what it does; ``cancel`` is the link that leaves it."""
+
+    title: str
+    text: str
+    button: str
+    cancel: str
+    fields: Sequence[Field] = ()
+
+
+async def submit(
+    visit: Visit, do: Callable[[], Awaitable[Response]], fields: Sequence[str]
+) -> Response | None:
+    """Return the response of ``do`` for a POST; None = show the form, with any errors."""
+    if not visit.is_post:
+        return None
+    try:
+        return await do()
+    except UserError as error:
+        if isinstance(error, ForbiddenError) and not any(map(visit.text, fields)):
+            raise  # nothing was typed that the form could keep
+        parts = set(fields).intersection
+        visit.refuse(error, lambda pointer: min(parts(pointer.split("/")), default=""))
+        return None
+
+
+async def ask(visit: Visit, sheet: Sheet, do: Callable[[], Awaitable[Response]]) -> Response:
+    """Show a form, and call ``do`` when it is sent. After an error, it keeps what was typed."""
+    done = await submit(visit, do, [field.name for field in sheet.fields])
+    return done or await page(visit, "sheet.html", sheet=sheet)

@@ -1,0 +1,140 @@
+// What every page needs. All of it is comfort: links and forms work without scripts.
+(() => {
+  const $ = (q, from = document) => from.querySelector(q), $$ = (q, from = document) => [...from.querySelectorAll(q)];
+  const root = document.documentElement, zone = root.dataset.zone;
+  const make = (tag, properties) => Object.assign(document.createElement(tag), properties);
+  const link = path => new URL(root.dataset.base + path, location.href);
+  root.classList.add("script");
+
+  // Until a zone is chosen, times are in the browser's. This begins with the next page.
+  const own = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  if (zone === "UTC" && own && !document.cookie.includes("everbell_zone=")) {
+    // The browser ignores this if a zone was chosen, because that cookie is HttpOnly.
+    document.cookie = `everbell_zone=${encodeURIComponent(own)}; path=/; max-age=31536000; samesite=lax`;
+  }
+  for (const input of $$("[data-zones], [name=timezone]")) input.addEventListener("focus", () => {
+    if (!$("#zones")) document.body.append(make("datalist", { id: "zones" }));
+    $("#zones").replaceChildren(...["UTC", ...Intl.supportedValuesOf("timeZone")].map(value => make("option", { value })));
+    input.setAttribute("list", "zones");
+  }, { once: true });
+
+  // Time: the server's, not this machine's. One timer for the clock and for "in 5 min".
+  const ahead = root.dataset.now - Date.now();
+  const now = () => Date.now() + ahead;
+  const format = options => {
+    try { return new Intl.DateTimeFormat("en-GB", { timeZone: zone, ...options }); } catch { return null; }
+  };
+  const clock = format({ hour: "2-digit", minute: "2-digit", second: "2-digit" });
+  const units = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]];
+  const span = (s, most) => {
+    const first = units.findIndex(([size]) => s >= size);
+    return units.slice(first, first + most).map(([size, name]) => {
+      const n = Math.floor(s / size); s -= n * size;
+      return n ? `${n} ${name}` : "";
+    }).filter(Boolean).join(" ");
+  };
+  const write = (it, text) => { if (text && it.textContent !== text && !isSelected(it)) it.firstChild.data = text; };
+  const isSelected = node => !getSelection().isCollapsed && getSelection().containsNode(node, true);
+  const tick = (from = document) => {
+    for (const it of $$("[data-clock]", from)) write(it, clock?.format(now()));
+    for (const it of $$("[data-rel]", from)) {
+      const s = Math.round((Date.parse(it.dateTime) - now()) / 1000);
+      write(it, s > 0 ? `in ${span(s, 2)}` : s > -2 ? "now" : `${span(-s, 1)} ago`);
+    }
+  };
+  setInterval(tick, 1000);
+
+  const status = $(".status");
+  let clear;
+  const say = (content, lasts = 8000) => {
+    status.replaceChildren(content);
+    clearTimeout(clear);
+    if (lasts) clear = setTimeout(() => status.replaceChildren(), lasts);
+  };
+  if (status.textContent) say(status.textContent);
+
+  // Without scripts, the form of a dialog is its own page.
+  const openDialog = async href => {
+    const answer = await fetch(href).catch(() => null);
+    const form = answer?.ok && $(".sheet form", new DOMParser().parseFromString(await answer.text(), "text/html"));
+    if (!form) { location.href = href; return; }
+    form.setAttribute("action", new URL(form.getAttribute("action"), answer.url));
+    const title = make("h2", { id: "dialog-h", textContent: $("h1", form).textContent });
+    $("h1", form).replaceWith(title);
+    const box = make("dialog", { onclose: () => box.remove() });
+    box.setAttribute("aria-labelledby", title.id);
+    box.append(form);
+    document.body.append(box);
+    box.showModal();
+  };
+  document.addEventListener("click", event => {
+    const on = selector => event.target.closest(selector);
+    if (event.ctrlKey || event.metaKey || event.shiftKey) return;
+    if (on("[data-dialog]")) { event.preventDefault(); openDialog(on("[data-dialog]").href); }
+    if (on("[data-open]")) document.getElementById(on("[data-open]").dataset.open).showModal();
+    if (on("dialog [data-close]")) { event.preventDefault(); on("dialog").close(); }
+    for (const menu of $$(".menu[open]")) if (!menu.contains(event.target) || on("[data-dialog]")) menu.open = false;
+  });
+
+  // Forms that arrive with an update have no token. A second click must not send a form twice.
+  const token = $("[name=csrf]")?.value;
+  let sent = 0;
+  document.addEventListener("submit", event => {
+    const field = $("[name=csrf]", event.target);
+    if (!field) return;
+    field.value ||= token;
+    if (Date.now() - sent < 1500) event.preventDefault(); else sent = Date.now();
+  });
+  addEventListener("pageshow", () => { sent = 0; });
+
+  // Selection: the bar has its place from the start, so nothing moves.
+  const bar = $("[data-bulk]"), all = $("[data-all]"), rest = $("[data-bulk] output")?.textContent;
+  const count = () => {
+    if (!rest) return;
+    const boxes = $$("[name=job][type=checkbox]"), n = boxes.filter(it => it.checked).length;
+    $("output", bar).textContent = n ? `${n} selected` : rest;
+    for (const it of $$("button", bar)) it.disabled = !n;
+    all.checked = n > 0 && n === boxes.length;
+    all.indeterminate = n > 0 && n < boxes.length;
+  };
+  document.addEventListener("change", event => {
+    if (event.target === all) for (const it of $$("[name=job][type=checkbox]")) it.checked = all.checked;
+    count();
+  });
+  count();
+
+  for (const it of navigator.clipboard ? $$(".copy") : []) {
+    const button = make("button", { type: "button", className: "quiet", textContent: "Copy" });
+    button.onclick = () => navigator.clipboard.writeText($("code", it).textContent).then(() => say("Copied"));
+    it.append(button);
+  }
+
+  // Keys: never while typing, and they can be switched off (WCAG 2.1.4).
+  const keys = $("[data-keys]");
+  keys.checked = localStorage.getItem("keys") !== "off";
+  keys.onchange = () => localStorage.setItem("keys", keys.checked ? "on" : "off");
+  const pages = { o: "", j: "jobs", r: "runs", n: "nodes" };
+  const row = () => document.activeElement.closest("[data-row]");
+  const step = by => {
+    const rows = $$("[data-row]"), next = rows[Math.max(0, Math.min(rows.length - 1, rows.indexOf(row()) + by))];
+    if (next) $("th a", next)?.focus();
+  };
+  const actions = {
+    "/": () => $("[data-key='/']")?.focus(),
+    "?": () => $("#keys").showModal(),
+    j: () => step(1),
+    k: () => step(-1),
+    x: () => row() && $("[type=checkbox]", row())?.click(),
+  };
+  let going = false;
+  document.addEventListener("keydown", event => {
+    const isTyping = event.target.closest("input:not([type=checkbox]), select, textarea, dialog");
+    if (event.key === "Escape") for (const menu of $$(".menu[open]")) menu.open = false;
+    if (event.ctrlKey || event.metaKey || event.altKey || isTyping || !keys.checked) return;
+    if (going && event.key in pages) { location.href = link(pages[event.key]); return; }
+    going = event.key === "g";
+    if (event.key in actions) { event.preventDefault(); actions[event.key](); }
+  });
+
+  window.everbell = { $, $$, make, link, now, format, tick, say, isSelected };
+})();

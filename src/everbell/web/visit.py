@@ -1,0 +1,185 @@
+"""One request for a page: its declaration, what a handler reads, and the responses."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field, replace
+from datetime import UTC
+from typing import TypeVar
+from urllib.parse import quote, urlencode
+
+from starlette.datastructures import MultiDict
+from starlette.requests import Request
+from starlette.responses import Response
+
+from everbell.api.limits import Share
+from everbell.domain.errors import FieldProblem, UserError, ValidationError
+from everbell.domain.job import Job
+from everbell.domain.times import parse_time
+from everbell.services import jobs
+from everbell.services.context import Actor, Services
+from everbell.shapes.times import zone_of
+from everbell.web import cookies
+from everbell.web.words import Times, sentence
+
+Word = TypeVar("Word", bound=str)
+MAX_NUMBER = 10**15
+
+
+@dataclass(slots=True)
+class Visit:
+    """A request of a person, who is signed in unless the page is public.
+
+    ``base``: the relative URL of the overview; all links begin with it, so they work under any
+    prefix. ``form``: the fields of a POST, or those to show. ``errors``: messages by field; ""
+    is the whole form. ``is_refresh``: a script reads the page again, to update it.
+    """
+
+    request: Request
+    services: Services
+    actor: Actor
+    share: Share
+    held: AsyncExitStack
+    base: str
+    path: str
+    csrf: str = ""
+    is_refresh: bool = False
+    form: MultiDict = field(default_factory=MultiDict)
+    errors: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def is_post(self) -> bool:
+        """Whether a form was sent."""
+        return self.request.method == "POST"
+
+    @property
+    def key(self) -> str:
+        """The ``{id}`` of the path."""
+        return str(self.request.path_params["id"])
+
+    @property
+    def zone(self) -> str:
+        """The name of the reader's time zone."""
+        name = cookies.read(self.request, cookies.ZONE)[:64]
+        return name if zone_of(name) else "UTC"
+
+    @property
+    def times(self) -> Times:
+        """Writes times for the reader."""
+        return Times(zone_of(self.zone) or UTC, self.services.clock.now_us())
+
+    @property
+    def here(self) -> str:
+        """This page with its query, from ``base`` on."""
+        query = self.request.url.query
+        return f"{self.path}?{query}" if query else self.path
+
+    def url(self, *parts: object, **query: object) -> str:
+        """Return the link to a page; empty values of the query are left out."""
+        path = "/".join(quote(str(part), safe="") for part in parts)
+        given = {name: value for name, value in query.items() if value not in {None, ""}}
+        return self.base + path + (f"?{urlencode(given)}" if given else "")
+
+    def same(self, **changed: object) -> str:
+        """Return the link to the first page of this list, with other values in its query."""
+        paging = dict.fromkeys(("offset", "cursor"))
+        return self.url(*self.path.split("/"), **{**self.request.query_params, **paging, **changed})
+
+    def text(self, name: str) -> str:
+        """Return a field of the form, or else of the query, without outer spaces."""
+        value: str = self.form.get(name, self.request.query_params.get(name, ""))
+        return value.strip()
+
+    def texts(self, name: str) -> list[str]:
+        """Return all values of a field of the form, or else of the query."""
+        return self.form.getlist(name) or self.request.query_params.getlist(name)
+
+    def choice(self, name: str, known: Collection[Word], default: Word | None = None) -> Word:
+        """Return one of some words. Raises ValidationError; without a default, for none too."""
+        text = self.text(name) or default
+        for word in known:
+            if word == text:
+                return word
+        message = f"is not one of {', '.join(known)}" if text else "needs a choice"
+        raise invalid(name, message)
+
+    def number(self, name: str) -> int | None:
+        """Return a whole number that isn't negative; None = empty. Raises ValidationError."""
+        text = self.text(name)
+        if text and not (text.isascii() and text.isdigit() and int(text[:18]) <= MAX_NUMBER):
+            raise invalid(name, "is not a whole number")
+        return int(text) if text else None
+
+    def instant(self, name: str, *, past: bool = False) -> int | None:
+        """Return a time in the reader's zone (us); None = empty. Raises ValidationError."""
+        times, text = self.times, self.text(name)
+        try:
+            at_us = parse_time(text, times.now_us, times.zone, past=past) if text else None
+        except (ValueError, OverflowError) as error:
+            raise invalid(name, str(error)) from None
+        if at_us is not None and not 0 <= at_us <= 100 * MAX_NUMBER:
+            raise invalid(name, "is too far from now")
+        return at_us
+
+    async def job(self) -> Job:
+        """Return the job of the path. Raises NotFoundError."""
+        return await jobs.get(self.services, self.actor, self.key)
+
+    def refuse(self, error: UserError, field_of: Callable[[str], str] | None = None) -> None:
+        """Show an error in the form. ``field_of`` returns the field of a JSON pointer, or ""."""
+        for problem in error.problems:
+            name = field_of(problem.pointer) if field_of else problem.pointer.split("/")[-1]
+            text = _message(problem.message, problem.hint)
+            self.errors.setdefault(name, text if name else f"{problem.pointer[1:]}: {text}")
+        first = error.problems[0].message if error.problems else ""
+        if not first or (first not in error.message and "" not in self.errors):
+            self.errors.setdefault("", _message(error.message, "" if first else error.hint))
+
+    def done(self, said: str, *parts: object, **query: object) -> Response:
+        """Go to the form's ``back`` if it has one, or else to a page; say what was done there."""
+        back = self.text("back")
+        return self.go(self.base + back if is_page(back) else self.url(*parts, **query), said)
+
+    def go(self, url: str, said: str = "") -> Response:
+        """Go to a page, and say what was done there."""
+        response = Response(status_code=303, headers={"location": url})
+        if said:
+            cookies.write(self.request, response, cookies.SAID, said[:500], lasts_s=30)
+        return response
+
+
+def is_page(back: str) -> bool:
+    """Return whether a text is a page of the dashboard, written from ``Visit.base`` on."""
+    path = back.partition("?")[0]
+    is_plain = all(part.replace("-", "").isalnum() for part in path.split("/")) or not path
+    return bool(back) and back.isascii() and back.isprintable() and is_plain and len(back) < 2000
+
+
+def invalid(name: str, message: str, hint: str = "") -> ValidationError:
+    """Return the error for one field of a form."""
+    return ValidationError.of(FieldProblem(f"/{name}", message, hint=hint))
+
+
+def _message(message: str, hint: str) -> str:
+    return " ".join(f"{sentence(text).rstrip('.')}." for text in (message, hint) if text)
+
+
+Handler = Callable[[Visit], Awaitable[Response]]
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """A page or an action, declared above its handler: ``@Route("GET POST", "jobs/{id}/edit")``.
+
+    A handler checks no rights: the use cases that it calls do. It changes nothing for a GET.
+    """
+
+    methods: str
+    path: str
+    is_public: bool = False
+    handler: Handler | None = None
+
+    def __call__(self, handler: Handler) -> Route:
+        """Return the route with its handler."""
+        return replace(self, handler=handler)

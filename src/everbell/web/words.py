@@ -1,0 +1,124 @@
+"""Times, durations and numbers as the pages write them."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import datetime, tzinfo
+
+from markupsafe import Markup, escape
+
+from everbell.domain.fields import HIDDEN
+from everbell.domain.job import US, Job
+from everbell.domain.times import time_text
+from everbell.services.timeline import schedule_of
+
+_UNITS = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
+_HIDDEN = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIDDEN}\ud800-\udfff]")
+_CODE = re.compile(r"`([^`]+)`")
+
+
+def visible(text: str) -> str:
+    """Return a text with escapes for control characters, and for those that reorder other text."""
+    return _HIDDEN.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def prose(text: str) -> Markup:
+    """Return a message as HTML, with what it has in backticks as code."""
+    return Markup(_CODE.sub(r"<code>\1</code>", str(escape(visible(text)))))  # noqa: S704
+
+
+def sentence(text: str) -> str:
+    """Return a message with a capital first letter."""
+    return text[:1].upper() + text[1:]
+
+
+def count(number: int, one: str, several: str = "") -> str:
+    """Return a number with its noun: ``1 job``, ``1,200 jobs``."""
+    return f"{number:,} {one if number == 1 else several or one + 's'}"
+
+
+def span(seconds: float, units: int = 2) -> str:
+    """Return a duration with its largest units: ``4 ms``, ``2.5 s``, ``1 h 12 min``."""
+    if seconds < 1:
+        return f"{seconds * 1000:.0f} ms"
+    if seconds < 10:
+        return f"{round(seconds, 1):g} s"
+    left, parts = round(seconds), list[str]()
+    for size, name in _UNITS:
+        number, left = divmod(left, size)
+        if number or parts:
+            parts.append(f"{number} {name}" if number else "")
+    return " ".join(filter(None, parts[:units]))
+
+
+def size(number: float) -> str:
+    """Return a number of bytes: ``1.2 KB``."""
+    for unit, factor in (("GB", 1e9), ("MB", 1e6), ("KB", 1e3)):
+        if number >= factor:
+            return f"{number / factor:.1f} {unit}"
+    return count(int(number), "byte")
+
+
+def schedule_words(job: Job) -> str:
+    """Return when a job runs, without its time zone."""
+    definition = job.definition
+    if definition.on_each:
+        return "On each machine"
+    schedule = schedule_of(job)
+    if schedule is None:
+        return definition.active_schedule or "On request"
+    return sentence(schedule.describe().replace(f" ({schedule.tz})", ""))
+
+
+@dataclass(frozen=True, slots=True)
+class Times:
+    """Writes times (us) in the reader's zone, as seen from now."""
+
+    zone: tzinfo
+    now_us: int
+
+    def local(self, at_us: int) -> datetime:
+        """Return a time in the reader's zone."""
+        return datetime.fromtimestamp(at_us // US, self.zone)
+
+    def hour(self, at_us: int) -> str:
+        """Return ``14:03``, with seconds if there are any."""
+        it = self.local(at_us)
+        return f"{it:%H:%M:%S}" if it.second else f"{it:%H:%M}"
+
+    def day(self, at_us: int) -> str:
+        """Return ``Thu 25 Mar``, with the year if it is far from now."""
+        it = self.local(at_us)
+        is_far = abs(at_us - self.now_us) > 300 * 86_400 * US
+        return f"{it:%a} {it.day} {it:%b}" + (f" {it.year}" if is_far else "")
+
+    def when(self, at_us: int) -> str:
+        """Return ``Thu 25 Mar 02:00``."""
+        return f"{self.day(at_us)} {self.hour(at_us)}"
+
+    def clock(self, at_us: int) -> str:
+        """Return the shortest clear form: ``02:00`` today, ``Fri 02:00`` within a week."""
+        days = abs((self.local(at_us).date() - self.local(self.now_us).date()).days)
+        if days >= 7:
+            return self.when(at_us).partition(" ")[2]
+        return f"{self.local(at_us):%a} {self.hour(at_us)}" if days else self.hour(at_us)
+
+    def exact(self, at_us: int) -> str:
+        """Return ``02:00:00.004``."""
+        return f"{self.local(at_us):%H:%M:%S}.{at_us % US // 1000:03d}"
+
+    def full(self, at_us: int) -> str:
+        """Return a time with everything that identifies it."""
+        return f"{self.local(at_us):%a %d %b %Y %H:%M:%S %Z} ({time_text(at_us)})"
+
+    def relative(self, at_us: int) -> str:
+        """Return ``in 5 min 3 s`` or ``2 h ago``, as ``page.js`` continues it."""
+        seconds = round((at_us - self.now_us) / US)
+        if seconds > 0:
+            return f"in {span(seconds)}"
+        return "now" if seconds > -2 else f"{span(-seconds, 1)} ago"
+
+    def field(self, at_us: int) -> str:
+        """Return the value of a ``datetime-local`` field."""
+        return f"{self.local(at_us):%Y-%m-%dT%H:%M:%S}"
