@@ -6,7 +6,6 @@ import json
 import os
 import re
 import signal
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -22,15 +21,19 @@ def test_the_demo_runs_and_cleans_up(tmp_path: Path) -> None:
     with (tmp_path / "said").open("wb") as said:
         demo = program.start(["demo", "--port", "0"], tmp_path, env, said)
     try:
-        until(lambda: b"everbell run list" in _read(tmp_path), 30, "it says where to look")
+        until(lambda: b"everbell open" in _read(tmp_path), 30, "it says where to look")
         text = _read(tmp_path).decode()
         found = re.search(r"export EVERBELL_CONFIG=(\S+)", text)
         assert found is not None
         config = found[1]
         assert text.count("everbell ") >= 8
-        states = dict.fromkeys(("flaky", "hello", "scripted", "own-health"), "succeeded")
-        for job, state in {**states, "broken": "failed", "crowded": "skipped"}.items():
-            until(partial(_has_run, config, job, state), 50, f"a run of {job} is {state}")
+        assert re.search(r"dashboard: http://127.0.0.1:\d+/ui/sign-in\?link=\S+", text)
+        env = {**os.environ, "EVERBELL_CONFIG": config}
+        verified = json.loads(program.run(["verify", "--json"], Path(), env).stdout)["data"]
+        assert (verified["unexplained"], verified["slots"] > 5000) == (0, True)
+        assert _has_run(config, "sync-orders", "missed")
+        for job, code in {"send-order-mails": 0, "probe-checkout": 0, "nightly-report": 3}.items():
+            assert program.run(["job", "run", job, "--wait"], Path(), env).returncode == code
         demo.send_signal(signal.SIGINT)
         assert demo.wait(60) == 0
     finally:

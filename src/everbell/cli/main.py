@@ -57,7 +57,7 @@ def version() -> None:
 
 
 COMMANDS = {
-    "demo": ("everbell.cli.start:demo", "Run a temporary node with sample jobs."),
+    "demo": ("everbell.cli.demo:demo", "Run a temporary node with sample jobs."),
     "init": ("everbell.cli.config:init", "Set up a directory: configuration, secrets, database."),
     "start": ("everbell.cli.start:start", "Start a node: scheduler, workers and API."),
     "stop": ("everbell.cli.start:stop", "Stop the node of this directory."),

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from everbell.cli.demo import _show_demo
 from everbell.cli.main import run as run_cli
-from everbell.cli.start import _show_demo
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def test_jobs_are_listed_by_tag(ready):
 
 def test_the_demo_lists_commands_that_can_be_found(capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", "/nowhere")
-    _show_demo(tmp_path, "http://127.0.0.1:9091", 3)
+    _show_demo(tmp_path, "http://127.0.0.1:9091", 3, "link")
     assert f'export PATH="{Path(sys.executable).parent}:$PATH"' in capsys.readouterr().err
 
 

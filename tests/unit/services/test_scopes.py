@@ -21,10 +21,11 @@ NEEDS = {
     "run": "backfill.backfill runs.cancel runs.retry runs.trigger stopping.stop_runs",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
-        projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore""",
+        projects.delete secrets.delete secrets.put secrets.rotate skipping.skip
+        versions.restore batches.perform""",
     "admin": """audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
-        nodes.resume""",
+        nodes.resume samples.add""",
 }
 STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
     projects.default projects.find projects.named_or_default projects.visible_project_ids
