@@ -255,6 +255,8 @@ class Account:
         than that, the clock was set back after it. A correction of the clock hides that order, but
         it leaves a start before the slot.
         """
+        if row.version in self.unreadable:
+            return "its schedule can't be read here, so it wasn't checked"
         if row.started_us is not None and row.started_us < row.key.slot_us - AHEAD_US:
             return "it ran before the clock was set back"
         since = [one.since_us for one in self._versions.values() if one.version > row.version]

@@ -326,6 +326,6 @@ def _unreadable(account: Account, versions: Sequence[JobVersion]) -> Iterable[Fi
                 first_us=one.since_us,
                 last_us=one.since_us,
                 count=0,
-                detail=f"the schedule of version {one.version} is invalid",
-                why="it has no slots; the job was quarantined then",
+                detail=f"the schedule of version {one.version} can't be read here",
+                why="its slots weren't checked; a node that has its time zone can check them",
             )

@@ -11,6 +11,8 @@ from everbell.domain.schedule import parse, zones
 from everbell.domain.stored import placeholder
 from everbell.executors.alert_message import Report, one_event
 from everbell.ports.store import Decision, NewJob, RunFilter
+from everbell.services.context import LOCAL
+from everbell.services.verify import VerifyRequest, verify
 from support.engine_bench import passes
 from support.memory_store import MemoryStore
 from support.sim.cluster import OWNER
@@ -130,6 +132,21 @@ def test_the_run_of_a_dead_node_is_taken_over_by_a_node_that_reads_its_job(lacki
         small.boot(0)
         [run] = await small.ended(job)
         assert (run.state, run.attempt) == ("succeeded", 2)
+
+    story(tell)
+
+
+def test_verify_does_not_blame_runs_whose_time_zone_it_lacks(monkeypatch):
+    def missing(name):
+        raise ZoneInfoNotFoundError(name)
+
+    async def tell(small):
+        await small.job("a", schedule="@every 5s")
+        await passes(30)
+        monkeypatch.setattr(zones, "_read", missing)
+        monkeypatch.setattr(parse, "_parse", parse._parse.__wrapped__)
+        found = await verify(small.services, LOCAL, VerifyRequest())
+        assert (found.unexplained, found.explained > 1) == (0, True)
 
     story(tell)
 
