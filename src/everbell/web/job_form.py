@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 from starlette.datastructures import MultiDict
 from starlette.responses import HTMLResponse, Response
@@ -17,7 +18,8 @@ from everbell.engine.dependencies import job_defaults
 from everbell.ports.store import Page
 from everbell.services import jobs, outlook, preview, projects, runs
 from everbell.services.outlook import MINUTE_US
-from everbell.shapes.job import Draft, as_body, to_draft
+from everbell.shapes.forms import show
+from everbell.shapes.job import Draft, JobIn, as_body, to_draft
 from everbell.shapes.times import zone_of
 from everbell.web import job_fields, settings_words
 from everbell.web.job_fields import Body
@@ -76,9 +78,7 @@ def _at_times(text: str, days: list[str]) -> str:
 def _shown(visit: Visit, job: Job | None) -> Body:
     """Return the job that the form starts from, with masked values for headers and variables."""
     if job is None:
-        times = dict.fromkeys(("version", "created_us", "updated_us", "next_slot_us"), 0)
-        new = replace(_NEW, timezone=visit.zone)
-        body = as_body(Job(id=0, uuid="", project_id=0, definition=new, enabled=True, **times))  # type: ignore[arg-type]
+        body: Body = msgspec.to_builtins(show(JobIn, _NEW, timezone=visit.zone))
         return body if visit.actor.has("exec") else body | {"action": {"kind": "http"}}
     it = job.definition
     hidden = replace(it, action=masked(it.action), check=it.check and masked(it.check))
