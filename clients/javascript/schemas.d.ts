@@ -307,11 +307,12 @@ export interface JobOut {
   failures: number
 }
 
-/** Why the job is on hold, and until when; `then` decides on missed runs. */
+/** Why the job is on hold, and until when; `then` decides on missed runs. With `pause_retries`, retries of runs that have started wait too. */
 export interface JobHoldIn {
   reason?: string
   until?: string | null
   then?: "each" | "once" | "skip" | null
+  pause_retries?: boolean
 }
 
 /** A hold: no new runs start in its scope. */
@@ -325,6 +326,7 @@ export interface HoldOut {
   /** ISO 8601, UTC, ends with Z */
   created_at: string
   until: string | null
+  pause_retries: boolean
 }
 
 /** A planned time, in UTC and in the schedule's zone. `mark` and `note` say how a clock change affects it. */
@@ -521,7 +523,7 @@ export interface NewValueIn {
   value: string
 }
 
-/** A hold. `target` is an id, uuid or name; `project` is the project of a job's name. With `until` it ends automatically; `then` decides on missed runs (default: skip). */
+/** A hold. `target` is an id, uuid or name; `project` is the project of a job's name. With `until` it ends automatically; `then` decides on missed runs (default: skip). With `pause_retries`, retries of runs that have started wait too. */
 export interface HoldIn {
   scope: "all" | "job" | "project"
   target?: number | string | null
@@ -529,6 +531,7 @@ export interface HoldIn {
   reason?: string
   until?: string | null
   then?: "each" | "once" | "skip" | null
+  pause_retries?: boolean
 }
 
 /** What to do with the runs missed during the hold. */

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Callbacks, Engine, Execution, NodeSettings, Settings
 from everbell.domain.job import US, Action, CommandAction, Definition, Job
-from everbell.domain.records import Project
+from everbell.domain.records import Hold, Project
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.run_rules import Moment
 from everbell.engine.dependencies import NodeDependencies, Transports
@@ -93,6 +93,9 @@ class FakeStore:
 
     async def list_jobs(self, where: JobFilter, page: Page) -> tuple[list[Job], int]:
         return [], 0
+
+    async def list_holds(self) -> list[Hold]:
+        return []
 
     async def get_project(self, key: int) -> Project:
         await self._maybe()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 from starlette.responses import Response
 
@@ -57,8 +58,11 @@ async def create_hold(call: Call) -> Response:
         project=given.project,
         reason=given.reason,
         end=call.hold_end(given.until, given.then),
+        pause_retries=given.pause_retries,
     )
-    return answer(views.hold(hold), 201)
+    notes = await holds.retry_notes(call.services.store, hold)
+    extra: dict[str, Any] = {"notes": notes} if notes else {}
+    return answer(views.hold(hold), 201, **extra)
 
 
 @Endpoint("GET /holds", "holds_list", "read", answer=HoldOut, many=True)

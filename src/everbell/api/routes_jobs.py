@@ -305,8 +305,18 @@ async def hold_job(call: Call) -> Response:
     given = await call.body(JobHoldIn, optional=True)
     job = await _found(call)
     end = call.hold_end(given.until, given.then)
-    hold = await holds.add(call.services, call.actor, "job", job.id, reason=given.reason, end=end)
-    return answer(views.hold(hold), 201)
+    hold = await holds.add(
+        call.services,
+        call.actor,
+        "job",
+        job.id,
+        reason=given.reason,
+        end=end,
+        pause_retries=given.pause_retries,
+    )
+    notes = await holds.retry_notes(call.services.store, hold)
+    extra: dict[str, Any] = {"notes": notes} if notes else {}
+    return answer(views.hold(hold), 201, **extra)
 
 
 @Endpoint(

@@ -10,7 +10,7 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import LazyGroup, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, get_project
-from everbell.cli.messages import say
+from everbell.cli.messages import note, say
 from everbell.cli.output import Column, print_answer, print_record
 from everbell.cli.values import TIME, default_help
 from everbell.client.errors import ApiError
@@ -25,6 +25,7 @@ COLUMNS: list[Column] = [
     ("CREATED", "created_at"),
     ("UNTIL", "until"),
     ("MISSED RUNS", "then"),
+    ("PAUSES RETRIES", "pause_retries"),
 ]
 
 
@@ -38,6 +39,7 @@ def _options(function: Any) -> Any:
             help="With --until: what to do with runs missed during the hold"
             f" {default_help(Hold, 'then')}.",
         ),
+        click.option("--pause-retries", is_flag=True, help="Let retries of started runs wait too."),
     )
     for option in reversed(options):
         function = option(function)
@@ -48,13 +50,13 @@ def _options(function: Any) -> Any:
 def hold() -> None:
     """Pause a job, a project or everything: no new runs start until the hold is released.
 
-    Runs that have started continue, with their retries.
+    Runs that have started continue, with their retries, unless you add --pause-retries.
     """
 
 
 @hold.command("all")
 @_options
-def all_(**given: str | None) -> None:
+def all_(**given: str | bool | None) -> None:
     """Pause all jobs of all projects."""
     _create(connect(state()), {"scope": "all", **given})
 
@@ -62,7 +64,7 @@ def all_(**given: str | None) -> None:
 @hold.command("project")
 @click.argument("key", metavar="PROJECT")
 @_options
-def project(key: str, **given: str | None) -> None:
+def project(key: str, **given: str | bool | None) -> None:
     """Pause the jobs of a project."""
     api = connect(state())
     _create(api, {"scope": "project", "target": get_project(api, key)["id"], **given})
@@ -72,15 +74,19 @@ def project(key: str, **given: str | None) -> None:
 @job_argument
 @project_option
 @_options
-def job(key: str, project: str | None, **given: str | None) -> None:
+def job(key: str, project: str | None, **given: str | bool | None) -> None:
     """Pause a job."""
     api = connect(state())
     _create(api, {"scope": "job", "target": get_job(api, key, project)["id"], **given})
 
 
 def _create(api: Api, body: dict[str, Any]) -> None:
+    if not body["pause_retries"]:
+        del body["pause_retries"]  # an older server refuses the field
     answer = api.call("holds_create", body=body)
     print_record(_shown(answer), COLUMNS)
+    for text in answer.get("notes") or ():
+        note(text)
     say(f"release it with: everbell hold release {answer['data']['id']} --missed once|each|skip")
 
 

@@ -345,6 +345,7 @@ class Hold(Record, frozen=True, kw_only=True):
     who: str = ""
     created_at: datetime
     until: datetime | None = None
+    pause_retries: bool = False
 
 
 class Slot(Record, frozen=True, kw_only=True):

@@ -87,6 +87,7 @@ class Hold(Record, frozen=True):
     """Prevents new runs in its scope until it is released. ``target_id`` is 0 for ``all``.
 
     With ``until_us`` it ends automatically at that time; ``then`` decides on the slots before.
+    With ``pause_retries``, runs that have started wait before their next attempt too.
     """
 
     id: int
@@ -97,6 +98,7 @@ class Hold(Record, frozen=True):
     created_us: int
     until_us: int | None = None
     then: ReleaseChoice = "skip"
+    pause_retries: bool = False
 
     def covers(self, job: Job) -> bool:
         """Return whether the hold applies to the job, or to the job that it is a copy of."""

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from everbell.domain.errors import Bug, RefusedError, UserError
 from everbell.domain.job import Action, Job, NotifyAction
 from everbell.domain.records import Project
-from everbell.domain.run import Outcome
+from everbell.domain.run import Outcome, Run
 from everbell.domain.run_input import with_input
 from everbell.domain.secrets import derive_webhook_secret
 from everbell.domain.settle import (
@@ -58,6 +58,7 @@ class AttemptRunner:
         events: RunEvents,
     ) -> None:
         self._clock = clock
+        self._store = dependencies.store
         self._catalog = catalog
         self._finisher = finisher
         self._executors = dependencies.executors
@@ -164,6 +165,13 @@ class AttemptRunner:
 
     def _has_lease(self, attempt: Attempt) -> bool:
         return attempt.stop_reason != "fenced" and self._events.may_start()
+
+    async def is_paused(self, run: Run, job: Job) -> bool:
+        """Return whether a hold makes this retry wait. Its node claimed it without that check."""
+        if run.attempt == 1:
+            return False
+        holds = await until_available(self._clock, run, self._store.list_holds)()
+        return any(hold.pause_retries and hold.covers(job) for hold in holds)
 
     async def may_continue(self, attempt: Attempt) -> bool:
         """Wait until this node may start runs; return False if the run was stopped meanwhile.

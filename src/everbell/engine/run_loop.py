@@ -448,14 +448,15 @@ class RunLoop(Service):
             job, project = known or await until_available(self.clock, run, self.catalog.read)(run)
             if run.trigger not in PLANNED:
                 attempt.received = await until_available(self.clock, run, receive)(self._store, run)
+            is_paused = job is not None and await self.attempts.is_paused(run, job)
             may_continue = await self.attempts.may_continue(attempt)
             outcome: Outcome | None
             if job is None or project is None:
                 outcome = Outcome(state="cancelled", reason="job_deleted")
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
-            elif not is_readable(job):
-                self.inflight.drop([run.key], "returning")  # another node may be able to read it
+            elif is_paused or not is_readable(job):
+                self.inflight.drop([run.key], "returning")  # for after the hold, or another node
                 self._events.on_unverified()
                 return
             else:

@@ -8,12 +8,17 @@ from typing import Literal, NamedTuple
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold, ReleaseChoice
+from everbell.domain.times import time_text
 from everbell.ports.observer import Change
+from everbell.ports.store import RunFilter, Store
 from everbell.services import jobs, projects
 from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services, missing
+from everbell.services.formats import require_format
 
 LATEST_US = 3_660 * 86_400 * US
+CLAIMS_MAX = 10_000
+"""Maximum claimed runs that are searched for pending retries."""
 HoldScope = Literal["all", "project", "job"]
 
 
@@ -33,11 +38,13 @@ async def add(
     project: int | str | None = None,
     reason: str = "",
     end: End | None = None,
+    pause_retries: bool = False,
 ) -> Hold:
     """Hold everything, a project or a job, until ``end`` or until ``release``.
 
     ``project`` is the project of a job given by name. Raises ForbiddenError, ValidationError,
-    NotFoundError, and ConflictError if this scope is held already.
+    NotFoundError, and ConflictError if this scope is held already, or an older node would ignore
+    ``pause_retries``.
     """
     actor.require("write")
     now_us = services.clock.now_us()
@@ -45,6 +52,8 @@ async def add(
         message = "is in the past" if end.until_us <= now_us else "is more than ten years ahead"
         raise ValidationError.of(FieldProblem("/until", message))
     target_id = await _target(services, actor, scope, target, project)
+    if pause_retries:
+        await require_format(services, actor, "a hold that pauses retries", 1)
     hold = Hold(
         id=0,
         scope=scope,
@@ -54,6 +63,7 @@ async def add(
         created_us=now_us,
         until_us=None if end is None else end.until_us,
         then="skip" if end is None else end.then,
+        pause_retries=pause_retries,
     )
     store = audited_store(
         services, actor, "hold.create", project_id=await _project_of(services, hold)
@@ -62,6 +72,27 @@ async def add(
     touched = (target_id,) if scope == "job" else ()
     services.hints.changed(Change(jobs=touched))
     return stored
+
+
+async def retry_notes(store: Store, hold: Hold) -> list[str]:
+    """Return a warning if retries are pending that start despite a hold."""
+    if hold.pause_retries:
+        return []
+    owners = (hold.target_id,) if hold.scope == "project" else None
+    claimed = await store.list_runs(RunFilter(project_ids=owners, states=("claimed",)), CLAIMS_MAX)
+    retries = [run for run in claimed if run.attempt > 1]
+    found = await store.get_jobs(sorted({run.key.job_id for run in retries}))
+    held = {job.id for job in found if hold.covers(job)}
+    due = [run.due_us for run in retries if run.key.job_id in held]
+    if not due:
+        return []
+    pending = (
+        "1 retry is pending and starts"
+        if len(due) == 1
+        else f"{len(due)} retries are pending and start"
+    )
+    hint = "to prevent that, release it and hold again with --pause-retries (API: pause_retries)"
+    return [f"{pending} despite this hold, from {time_text(min(due))}; {hint}"]
 
 
 async def list_all(services: Services, actor: Actor) -> list[Hold]:

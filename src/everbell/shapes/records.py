@@ -141,7 +141,8 @@ class RunOut(Out, frozen=True, kw_only=True):
 class HoldIn(In, frozen=True, kw_only=True):
     """A hold. ``target`` is an id, uuid or name; ``project`` is the project of a job's name.
 
-    With ``until`` it ends automatically; ``then`` decides on missed runs (default: skip).
+    With ``until`` it ends automatically; ``then`` decides on missed runs (default: skip). With
+    ``pause_retries``, retries of runs that have started wait too.
     """
 
     scope: Literal["all", "project", "job"]
@@ -150,14 +151,19 @@ class HoldIn(In, frozen=True, kw_only=True):
     reason: Reason = ""
     until: TimeIn | None = None
     then: ReleaseChoice | None = None
+    pause_retries: bool = False
 
 
 class JobHoldIn(In, frozen=True, kw_only=True):
-    """Why the job is on hold, and until when; ``then`` decides on missed runs."""
+    """Why the job is on hold, and until when; ``then`` decides on missed runs.
+
+    With ``pause_retries``, retries of runs that have started wait too.
+    """
 
     reason: Reason = ""
     until: TimeIn | None = None
     then: ReleaseChoice | None = None
+    pause_retries: bool = False
 
 
 class ReleaseIn(In, frozen=True, kw_only=True):

@@ -45,7 +45,7 @@ RUN = (
 )
 KEY = "slot_us, job_id, trigger_id"
 ATTEMPT = "attempt, token, node, state, started_us, finished_us, code, error"
-HOLD = "id, scope, target_id, reason, who, created_us, until_us, choice"
+HOLD = "id, scope, target_id, reason, who, created_us, until_us, choice, pause_retries"
 NODE = (
     "id, name, host, pid, version, started_us, heartbeat_us, lease_until_us, state, workers,"
     " running, queued, rss_bytes, cpu_percent, address, reason, roles, cores, machine_cpu,"
@@ -282,6 +282,7 @@ def credential(row: Any) -> Credential:
 def hold(row: Any) -> Hold:
     """Build a hold from the columns of HOLD."""
     values = named(HOLD, row)
+    values["pause_retries"] = bool(values["pause_retries"])
     return Hold(then=values.pop("choice"), **values)
 
 

@@ -160,7 +160,9 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     ),
     "jobs.hold": (
         "jobs_hold",
-        lambda c: c.jobs.hold("nightly", reason="x", until=NOON, then="skip", project="ops"),
+        lambda c: c.jobs.hold(
+            "nightly", reason="x", until=NOON, then="skip", pause_retries=True, project="ops"
+        ),
     ),
     "jobs.next": ("jobs_next", lambda c: c.jobs.next("nightly", n=3, project="ops")),
     "jobs.why": ("jobs_why", lambda c: c.jobs.why("nightly", at=NOON, project="ops")),
@@ -221,7 +223,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "holds.create": (
         "holds_create",
         lambda c: c.holds.create(
-            "job", "nightly", project="ops", reason="x", until=NOON, then="once"
+            "job", "nightly", project="ops", reason="x", until=NOON, then="once", pause_retries=True
         ),
     ),
     "holds.list": ("holds_list", lambda c: c.holds.list()),

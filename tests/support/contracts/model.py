@@ -203,7 +203,15 @@ class Model(RuleBasedStateMachine):
     @rule(scope=st.sampled_from(["job", "project", "all"]), held=st.integers(1, 3))
     def hold(self, scope: Any, held: int) -> None:
         target = 0 if scope == "all" else held
-        hold = Hold(id=0, scope=scope, target_id=target, reason="r", who="w", created_us=self.now)
+        hold = Hold(
+            id=0,
+            scope=scope,
+            target_id=target,
+            reason="r",
+            who="w",
+            created_us=self.now,
+            pause_retries=self.now % 2 == 0,
+        )
         self.both("add_hold", hold)
 
     @precondition(lambda self: done(self.memory.list_holds()))

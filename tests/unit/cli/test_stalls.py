@@ -55,6 +55,18 @@ def test_a_retry_keeps_the_slot_and_fills_it(ready):
     assert data(cli)["done"] == 1
 
 
+def test_a_hold_warns_about_pending_retries_unless_it_pauses_them(ready):
+    assert ready("job", "create", "a", "--", "true") == 0
+    assert ready("job", "run", "a") == 0
+    sql("UPDATE runs SET state = 'claimed', attempt = 2")
+    assert ready("hold", "job", "a") == 0
+    assert "1 retry is pending" in ready.err
+    assert ready("hold", "all", "--pause-retries") == 0
+    assert "pending" not in ready.err
+    assert ready("hold", "list", "--json") == 0
+    assert [one["pause_retries"] for one in data(ready)] == [False, True]
+
+
 @pytest.fixture
 def chain(ready):
     assert ready("job", "create", "load", "--", "true") == 0

@@ -140,14 +140,21 @@ class AsyncHolds:
         reason: str = "",
         until: datetime | str | None = None,
         then: str | None = None,
+        pause_retries: bool | None = None,
     ) -> Hold:
         """Start no new runs of ``all`` jobs, a ``project`` or a ``job`` until the hold is released.
 
         With ``until`` it ends automatically; ``then`` decides on the runs missed by then: once,
-        each or skip.
+        each or skip. With ``pause_retries``, retries of runs that have started wait too.
         """
         body = given(
-            scope=scope, target=target, project=project, reason=reason, until=until, then=then
+            scope=scope,
+            target=target,
+            project=project,
+            reason=reason,
+            until=until,
+            then=then,
+            pause_retries=pause_retries,
         )
         return await self._core.data(Ask("holds_create", body=body), Hold)
 

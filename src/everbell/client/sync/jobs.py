@@ -224,13 +224,15 @@ class Jobs:
         reason: str = "",
         until: datetime | str | None = None,
         then: str | None = None,
+        pause_retries: bool | None = None,
         project: ProjectRef | None = None,
     ) -> Hold:
         """Hold a job until the hold is released, or until a time.
 
-        ``then`` decides on runs missed during the hold: once, each or skip.
+        ``then`` decides on runs missed during the hold: once, each or skip. With ``pause_retries``,
+        retries of runs that have started wait too.
         """
-        body = given(reason=reason, until=until, then=then)
+        body = given(reason=reason, until=until, then=then, pause_retries=pause_retries)
         return self._core.data(Ask("jobs_hold", job, {"project": project}, body), Hold)
 
     def next(

@@ -31,7 +31,7 @@ async def add_hold(sql: Sql, hold: Hold) -> Hold:
     [new_id] = await locks.new_ids(sql, "holds")
     try:
         [row] = await sql.returning(
-            f"INSERT INTO holds ({rows.HOLD}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)"
+            f"INSERT INTO holds ({rows.HOLD}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)"
             f" RETURNING {rows.HOLD}",
             new_id,
             hold.scope,
@@ -41,6 +41,7 @@ async def add_hold(sql: Sql, hold: Hold) -> Hold:
             hold.created_us,
             hold.until_us,
             hold.then,
+            hold.pause_retries,
         )
     except asyncpg.UniqueViolationError as error:
         raise already_held(hold.scope, hold.target_id) from error

@@ -262,8 +262,8 @@ def add_hold(sql: apsw.Cursor, hold: Hold) -> Hold:
     """See DefinitionStore.add_hold."""
     try:
         row = sql.execute(
-            "INSERT INTO holds (scope, target_id, reason, who, created_us, until_us, choice)"
-            f" VALUES (?, ?, ?, ?, ?, ?, ?) RETURNING {rows.HOLD}",
+            "INSERT INTO holds (scope, target_id, reason, who, created_us, until_us, choice,"
+            f" pause_retries) VALUES (?, ?, ?, ?, ?, ?, ?, ?) RETURNING {rows.HOLD}",
             (
                 hold.scope,
                 hold.target_id,
@@ -272,6 +272,7 @@ def add_hold(sql: apsw.Cursor, hold: Hold) -> Hold:
                 hold.created_us,
                 hold.until_us,
                 hold.then,
+                hold.pause_retries,
             ),
         ).fetchone()
     except apsw.ConstraintError as error:

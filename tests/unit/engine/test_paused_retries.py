@@ -1,0 +1,57 @@
+"""Whole nodes on virtual time: a hold can make retries wait."""
+
+from __future__ import annotations
+
+import pytest
+
+from everbell.domain.errors import ConflictError
+from everbell.domain.job import US, Retry
+from everbell.services import holds
+from everbell.services.context import LOCAL
+from support.contracts.making import node
+from support.engine_bench import passes
+from support.small_cluster import DONE, FAILED, story
+
+
+@pytest.mark.parametrize(("scope", "target"), [("job", "a"), ("project", "default"), ("all", None)])
+@pytest.mark.parametrize(("takes_s", "delay_s"), [(0, 10), (10, 0)], ids=["waiting", "running"])
+def test_a_retry_waits_for_the_release(scope, target, takes_s, delay_s):
+    async def tell(small):
+        small.script["a", "work"] = [(takes_s, FAILED), (0, DONE)]
+        job = await small.job("a", retry=Retry(max=1, delay_s=delay_s))
+        await small.start(job)
+        await passes(5)
+        hold = await holds.add(small.services, LOCAL, scope, target, pause_retries=True)
+        assert await holds.retry_notes(small.store, hold) == []
+        await passes(60)
+        assert len(small.calls) == 1
+        await holds.release(small.services, LOCAL, hold.id, "skip")
+        [run] = await small.ended(job, seconds=2)
+        assert (run.state, run.attempt) == ("succeeded", 2)
+
+    story(tell, nodes=2)
+
+
+def test_without_the_option_a_hold_warns_about_its_pending_retries():
+    async def tell(small):
+        for name in "ab":
+            small.script[name, "work"] = [(0, FAILED), (0, DONE)]
+            await small.start(await small.job(name, retry=Retry(max=1, delay_s=10)))
+        await passes(5)
+        hold = await holds.add(small.services, LOCAL, "job", "a")
+        [text] = await holds.retry_notes(small.store, hold)
+        assert text.startswith("1 retry is pending")
+        await passes(10)
+        assert ("a", "work", 2) in small.calls
+
+    story(tell)
+
+
+def test_the_option_is_refused_while_an_older_node_would_ignore_it():
+    async def tell(small):
+        await small.store.heartbeat(node("old", lease=small.clock.now_us() + 5 * US))
+        with pytest.raises(ConflictError, match="node old runs an older version"):
+            await holds.add(small.services, LOCAL, "all", pause_retries=True)
+        assert await small.store.list_holds() == []
+
+    story(tell)
