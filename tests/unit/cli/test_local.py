@@ -239,7 +239,7 @@ def test_ids_only_and_what_is_held(ready):
     assert cli("job", "list", "-o", "wide") == 0
     assert cli.out.splitlines()[0].startswith("id\tname\t")
     assert cli("hold", "all") == 0
-    assert "TARGET       all jobs" in cli.out
+    assert "TARGET          all jobs" in cli.out
     assert cli("hold", "list") == 0
     assert "\tall jobs\t" in cli.out
     assert cli("hold", "list", "--json") == 0
