@@ -37,6 +37,7 @@ from everbell.domain.machines import EXPOSED_HINT, exposed_secrets
 from everbell.engine.node import NodeEngine
 from everbell.executors import users
 from everbell.executors.environment import remove_leftovers
+from everbell.executors.launcher.linux import keep_capabilities
 from everbell.ports.store import Store
 from everbell.services.alerts import watch as watch_alerts
 from everbell.services.context import Services
@@ -216,7 +217,7 @@ async def _prepare_commands(settings: Settings, store: Store) -> None:
         users.named_user(execution.user)
     if execution.project_uids:
         users.check_project_users(execution.project_uids)
-    users.keep_capabilities()
+    keep_capabilities()
     remove_leftovers()
     if exposed:
         log.warning("%s; %s", exposed, EXPOSED_HINT)

@@ -60,9 +60,9 @@ class HttpAction(Record, frozen=True, tag_field="kind", tag="http"):
 class CommandAction(Record, frozen=True, tag_field="kind", tag="command"):
     """A program with its arguments, started without a shell.
 
-    ``env`` is added to a small allow-listed environment; ``user`` needs a privileged node. ``umask``
-    is octal text such as ``022``; null = the node's. ``keep_background``: programs that it starts
-    in the background continue after it exits.
+    ``env`` is added to a small allow-listed environment; ``user`` needs a privileged node.
+    ``umask`` is octal text such as ``022``; null = the node's. ``keep_background``: programs that
+    it starts in the background continue after it exits.
     """
 
     argv: tuple[str, ...]

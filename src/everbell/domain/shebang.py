@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+BYTE_ORDER_MARK = "\ufeff"
+"""Some editors begin a file with it. It is not part of the script."""
+
 _LINE = re.compile(r"#![ \t]*(\S+)[ \t]*(.*)")
 _NAMES = {"python3": "python", "nodejs": "node", "dash": "sh"}
 
@@ -22,7 +25,7 @@ class Shebang(NamedTuple):
 
 def read_shebang(script: str) -> Shebang | None:
     """Return the parsed first line of a script; None if it has no ``#!``."""
-    found = _LINE.match(script.partition("\n")[0].rstrip())
+    found = _LINE.match(script.removeprefix(BYTE_ORDER_MARK).partition("\n")[0].rstrip())
     if found is None:
         return None
     program, argument = found.groups()

@@ -1,4 +1,4 @@
-"""The actions ``command`` and ``script``: each program runs in a separate process group."""
+"""The actions ``command`` and ``script``: each program runs in a separate session."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ from everbell.domain.action_rules import check_action
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, CommandAction, ScriptAction
 from everbell.domain.run import Outcome
-from everbell.domain.shebang import read_shebang
+from everbell.domain.shebang import BYTE_ORDER_MARK, read_shebang
 from everbell.executors import environment
-from everbell.executors.process import Spawn, find_program, run_group
+from everbell.executors.empty_directories import EmptyDirectories
+from everbell.executors.process import ProcessRunner, Spawn
+from everbell.executors.programs import check_format, find_program
 from everbell.executors.users import User, find_user
 from everbell.ports.executor import AttemptRequest, OutputSink
 
@@ -40,12 +42,14 @@ class CommandExecutor:
 
     def __init__(self, settings: Execution) -> None:
         self._settings = settings
+        self._runner = ProcessRunner(settings.kill_grace)
+        self._directories = EmptyDirectories()
 
     def check(self, action: Action) -> None:
         """Raise ValidationError for an invalid field, RefusedError for a missing program."""
         found = _process_action(action)
         check_action(found)
-        self._find(found, find_user(self._settings, found, 0))
+        check_format(self._find(found, find_user(self._settings, found, 0)).file)
 
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Run one attempt. If something is missing on this node, the run fails without a retry."""
@@ -54,7 +58,7 @@ class CommandExecutor:
             check_action(action)
             user = find_user(self._settings, action, work.run.project_id)
             program = self._find(action, user)
-            async with environment.working_directory(action.cwd, sink) as cwd:
+            async with self._directories.use(action, sink) as (cwd, output):
                 with _arguments(action, program, user) as argv:
                     spawn = Spawn(
                         argv=(*program.argv, *argv),
@@ -66,12 +70,11 @@ class CommandExecutor:
                         umask=_umask(action, user),
                         keep_background=action.keep_background,
                     )
-                    return await run_group(
+                    return await self._runner.run(
                         spawn,
-                        sink,
+                        output,
                         cancel,
                         timeout_s=work.timeout_s,
-                        grace_s=self._settings.kill_grace,
                         holds=work.holds,
                         kill=work.kill,
                     )
@@ -82,7 +85,9 @@ class CommandExecutor:
             return Outcome(state="failed", error=message)
 
     async def close(self) -> None:
-        """Do nothing, because nothing is kept between runs."""
+        """End the launcher, and remove the empty directories."""
+        await self._runner.close()
+        self._directories.close()
 
     def _find(self, action: CommandAction | ScriptAction, user: User | None) -> _Program:
         environment.check_directory(action.cwd)
@@ -141,7 +146,8 @@ def _arguments(
         return
     with environment.run_directory() as directory:
         file = directory / f"script{_SUFFIXES.get(program.interpreter, '')}"
-        file.write_text(action.text, encoding="utf-8", errors="surrogateescape", newline="")
+        text = action.text.removeprefix(BYTE_ORDER_MARK)
+        file.write_text(text, encoding="utf-8", errors="surrogateescape", newline="")
         file.chmod(0o600)
         if user is not None and user.ids is not None:
             os.chown(file, user.ids[0], user.ids[1])

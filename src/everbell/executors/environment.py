@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import contextlib
 import fcntl
 import os
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
@@ -21,10 +20,9 @@ from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.run_input import Parent
 from everbell.domain.times import iso
 from everbell.executors.users import User
-from everbell.ports.executor import AttemptRequest, OutputSink
+from everbell.ports.executor import AttemptRequest
 
 ProcessAction = CommandAction | ScriptAction
-_LOST = b"everbell: this job has no `cwd`: what it wrote to its working directory was deleted\n"
 _PREFIX = "everbell-node-"
 
 
@@ -74,37 +72,17 @@ def base_environment(
     return env | action.env
 
 
-@contextlib.asynccontextmanager
-async def working_directory(cwd: str | None, sink: OutputSink) -> AsyncIterator[str]:
-    """Yield the job's directory, or an empty one that exists for this run only.
-
-    Only root can write to the empty one, so that a job that creates files there fails at once: they
-    would be deleted after the run. Raises OSError if it can't be created.
-    """
-    if cwd is not None:
-        yield cwd
-        return
-    empty = _new_directory(0o555)
-    try:
-        yield empty
-    finally:
-        if not _removed(empty):
-            sink.write("err", _LOST)
-            # In a thread, because it may contain many files.
-            await asyncio.to_thread(shutil.rmtree, empty, ignore_errors=True)
-
-
 @contextlib.contextmanager
 def run_directory() -> Iterator[Path]:
     """Yield a directory for the files of one run, and delete it afterwards. Raises OSError."""
-    path = _new_directory(0o700)
+    path = new_directory(0o700)
     try:
         yield Path(path)
     finally:
         shutil.rmtree(path, ignore_errors=True)
 
 
-def _new_directory(mode: int) -> str:
+def new_directory(mode: int) -> str:
     """Create a directory inside the directory of this process (see ``remove_leftovers``)."""
     path: str
     try:
@@ -146,15 +124,6 @@ def remove_leftovers() -> None:
                     shutil.rmtree(path)
             finally:
                 os.close(handle)
-
-
-def _removed(path: str) -> bool:
-    """Remove a directory if it is empty; return whether it was removed."""
-    try:
-        Path(path).rmdir()
-    except OSError:
-        return False
-    return True
 
 
 def check_directory(cwd: str | None) -> None:

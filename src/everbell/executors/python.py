@@ -21,6 +21,7 @@ from everbell.domain.run import Outcome
 from everbell.executors import python_calls as calls
 from everbell.executors import python_process
 from everbell.executors.deadline import NO_LEASE, NOT_STARTED
+from everbell.executors.process import ProcessRunner
 from everbell.executors.python_capture import CAPTURE, HOOKS, Capture
 from everbell.executors.threads import Threads
 from everbell.ports.executor import AttemptRequest, OutputSink
@@ -51,6 +52,7 @@ class PythonExecutor:
         functions: Functions | None = None,
     ) -> None:
         self._settings = settings
+        self._runner = ProcessRunner(settings.execution.kill_grace)
         self._functions = functions if functions is not None else Functions()
         self._threads = Threads(settings.python.threads)
         self._hooked = False
@@ -75,12 +77,13 @@ class PythonExecutor:
                 function, action.args, action.kwargs, _context(work), work.holds, work.kill
             )
             return await python_process.run(
-                self._settings, python_call, work.timeout_s, (cancel, sink)
+                self._runner, self._settings, python_call, work.timeout_s, (cancel, sink)
             )
         return await self._run_in_process(function, action, work, cancel, sink)
 
     async def close(self) -> None:
-        """End idle threads and restore the standard streams."""
+        """End idle threads and the launcher, and restore the standard streams."""
+        await self._runner.close()
         self._threads.close()
         if self._hooked:
             self._hooked = False

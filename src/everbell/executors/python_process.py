@@ -14,7 +14,7 @@ import msgspec
 from everbell.config.schema import Settings
 from everbell.domain.run import Outcome
 from everbell.executors.environment import run_directory
-from everbell.executors.process import Spawn, run_group
+from everbell.executors.process import ProcessRunner, Spawn
 from everbell.executors.python_child import Report
 from everbell.ports.executor import OutputSink
 from everbell.ports.functions import Context, Function
@@ -34,6 +34,7 @@ class PythonCall(NamedTuple):
 
 
 async def run(
+    runner: ProcessRunner,
     settings: Settings,
     python_call: PythonCall,
     timeout_s: float,
@@ -41,7 +42,6 @@ async def run(
 ) -> Outcome:
     """Call the function in a new interpreter with the node's environment and module path."""
     cancel, sink = given
-    limits = settings.execution
     with run_directory() as directory:
         report = directory / "report"
         order = {
@@ -63,12 +63,11 @@ async def run(
             user=None,
             stdin=msgspec.json.encode(order),
         )
-        outcome = await run_group(
+        outcome = await runner.run(
             spawn,
             sink,
             cancel,
             timeout_s=timeout_s,
-            grace_s=limits.kill_grace,
             holds=python_call.holds,
             kill=python_call.kill,
         )

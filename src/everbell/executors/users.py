@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import pwd
 import re
@@ -14,14 +13,10 @@ from everbell.config.schema import Execution
 from everbell.domain.errors import MissingInProcess, MissingOnNode
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.machines import COMMANDS_LABEL, USER_LABEL
-
-Ids = tuple[int, int, tuple[int, ...]]
-"""User id, group id and additional groups."""
+from everbell.executors.launcher.messages import Ids
 
 _CHANGE_USER = 1 << 6 | 1 << 7
 """CAP_SETGID and CAP_SETUID, see capabilities(7)."""
-_PR_CAP_AMBIENT, _CLEAR_ALL = 47, 4
-"""Arguments of prctl(2)."""
 _PRIVATE = 0o077
 
 
@@ -113,16 +108,6 @@ def _has_capabilities(wanted: int) -> bool:
         return False
     found = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
     return found is not None and int(found[1], 16) & wanted == wanted
-
-
-def keep_capabilities() -> None:
-    """Prevent child processes from inheriting the capabilities of this process.
-
-    Service managers set them as ambient capabilities, which every child would inherit, even with a
-    different user.
-    """
-    if hasattr(ctypes.CDLL(None), "prctl"):
-        ctypes.CDLL(None).prctl(_PR_CAP_AMBIENT, _CLEAR_ALL, 0, 0, 0)
 
 
 def user_labels(settings: Execution) -> tuple[str, ...]:

@@ -1,7 +1,5 @@
 import asyncio
 import os
-import signal
-import subprocess
 import sys
 from pathlib import Path
 
@@ -12,10 +10,9 @@ import pytest
 from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import CommandAction, ScriptAction
-from everbell.executors import commands, process
+from everbell.executors import commands
 from everbell.executors.commands import CommandExecutor
 from support.executor_contract import ListSink, assignment, settled
-from support.offline.loopback_only import python_path
 
 STUBBORN = """
 trap '' TERM
@@ -54,28 +51,6 @@ def marker(request):
 
 
 # --- what the process is given ------------------------------------------------------------------
-
-
-async def test_processes_start_one_by_one_so_that_others_get_their_turn(command, monkeypatch):
-    turns, starts = [0], []
-
-    class Noted(process.ChildGroup):
-        def __init__(self, *given):
-            starts.append(turns[0])
-            super().__init__(*given)
-
-    async def turn():
-        while True:
-            turns[0] += 1
-            await asyncio.sleep(0)
-
-    monkeypatch.setattr(process, "ChildGroup", Noted)
-    counting = asyncio.ensure_future(turn())
-    action = CommandAction(argv=("true",))
-    outcomes = await asyncio.gather(*(go(command, action) for _ in range(20)))
-    counting.cancel()
-    assert {outcome.state for outcome in outcomes} == {"succeeded"}
-    assert len(set(starts)) == 20
 
 
 async def test_environment_is_an_allow_list(command, monkeypatch):
@@ -215,34 +190,6 @@ async def test_term_comes_first():
     await command.close()
 
 
-async def test_what_the_leader_leaves_behind_is_killed(command, marker):
-    text = "(trap '' TERM; sleep 60) & echo started; exit 0"
-    action = CommandAction(argv=("sh", "-c", text), env={"MARKER": marker})
-    sink = ListSink()
-    outcome = await go(command, action, sink)
-    assert outcome.state == "succeeded"
-    assert sink.text() == "started\n"
-    await gone(marker)
-
-
-async def test_a_daemon_with_its_own_session_delays_only_shortly(command, marker):
-    action = CommandAction(argv=("sh", "-c", "setsid sleep 60 & echo done"), env={"MARKER": marker})
-    try:
-        outcome = await asyncio.wait_for(go(command, action), 5)
-        assert outcome.state == "succeeded"
-    finally:
-        for pid in group_members(marker):
-            os.kill(pid, signal.SIGKILL)
-
-
-async def test_a_job_can_keep_its_background_programs(command, marker):
-    text = "sleep 60 > /dev/null 2>&1 &"
-    action = ScriptAction(text=text, env={"MARKER": marker}, keep_background=True)
-    assert (await go(command, action)).state == "succeeded"
-    await settled(lambda: group_members(marker))
-    os.kill(*group_members(marker), signal.SIGKILL)
-
-
 async def test_all_output_before_the_exit_is_read(command):
     sink = ListSink()
     await go(command, CommandAction(argv=("head", "-c", "3000000", "/dev/zero")), sink)
@@ -271,53 +218,7 @@ async def test_a_replaced_program_changes_only_the_next_run(command, tmp_path):
     assert (sink.text(), after.text()) == ("ready\nold\n", "new\n")
 
 
-# --- the death of the node ----------------------------------------------------------------------
-
-NODE = """
-import asyncio, sys
-from everbell.config.schema import Execution
-from everbell.domain.job import CommandAction
-from everbell.executors.commands import CommandExecutor
-from support.executor_contract import assignment
-class Sink:
-    def write(self, stream, data):
-        sys.stdout.buffer.write(data); sys.stdout.flush()
-action = CommandAction(argv=("sh", "-c", "echo ready; exec sleep 60"), env={"MARKER": sys.argv[1]})
-asyncio.run(CommandExecutor(Execution()).run(assignment(action), asyncio.Event(), Sink()))
-"""
-
-
-async def test_the_child_dies_with_a_killed_node(marker):
-    path = (Path(process.__file__).parents[2], Path(__file__).parents[2])
-    node = subprocess.Popen(
-        [sys.executable, "-c", NODE, marker],
-        stdout=subprocess.PIPE,
-        env=os.environ | {"PYTHONPATH": python_path(*path)},
-    )
-    try:
-        assert await asyncio.to_thread(node.stdout.readline) == b"ready\n"
-        assert group_members(marker)
-    finally:
-        node.kill()
-        node.wait()
-        node.stdout.close()
-    await gone(marker)
-
-
-async def test_without_the_wrapper(command, monkeypatch):
-    monkeypatch.setattr(process, "death_signal_prefix", lambda: ())
-    sink = ListSink()
-    assert (await go(command, CommandAction(argv=("echo", "a")), sink)).state == "succeeded"
-    assert sink.text() == "a\n"
-
-
 # --- what can't be started ----------------------------------------------------------------------
-
-
-@pytest.fixture(params=["wrapped", "plain"])
-def started(request, monkeypatch):
-    if request.param == "plain":
-        monkeypatch.setattr(process, "death_signal_prefix", lambda: ())
 
 
 async def test_what_is_missing_is_said_before_it_is_started(command, tmp_path):
@@ -339,7 +240,6 @@ async def test_what_is_missing_is_said_before_it_is_started(command, tmp_path):
         assert (outcome.state, outcome.error, outcome.retryable) == ("failed", words, False)
 
 
-@pytest.mark.usefixtures("started")
 @pytest.mark.parametrize("text", ["#!/no/such/interpreter\n", "\x7fELF broken", "echo hi"])
 async def test_a_file_that_the_kernel_refuses(command, tmp_path, text):
     broken = tmp_path / "broken"
@@ -351,7 +251,6 @@ async def test_a_file_that_the_kernel_refuses(command, tmp_path, text):
     assert "can't be started" in outcome.error
 
 
-@pytest.mark.usefixtures("started")
 async def test_an_exit_code_of_127_of_the_program_itself_is_its_own(command):
     outcome = await go(command, CommandAction(argv=("sh", "-c", "exit 127")))
     assert (outcome.code, outcome.retryable) == (127, True)
@@ -443,6 +342,12 @@ async def test_the_first_line_chooses_the_interpreter(script):
     sink = ListSink()
     await go(script, ScriptAction(text=python), sink)
     assert sink.text() == "line\n"
+
+
+async def test_a_byte_order_mark_is_not_part_of_the_script(script):
+    sink = ListSink()
+    await go(script, ScriptAction(text="\ufeff" + BASH), sink)
+    assert sink.chunks == [("out", b"bash\n")]
 
 
 async def test_a_named_interpreter_wins_over_the_first_line(script):

@@ -16,6 +16,7 @@ from everbell.domain.errors import RefusedError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors import environment, users
 from everbell.executors.commands import CommandExecutor
+from everbell.executors.empty_directories import HINT
 from support.executor_contract import ListSink, assignment, settled
 
 
@@ -90,17 +91,36 @@ async def test_without_a_directory_a_process_starts_in_an_empty_one(command, scr
         assert where != str(Path.cwd())
         assert files == "0"
         assert writable == (["writable"] if os.geteuid() == 0 else [])
+        await executor.close()
         assert not Path(where).exists()
 
 
-async def test_files_are_not_lost_without_a_word(command):
+ORDINARY = "nobody" if os.geteuid() == 0 else None
+
+
+@pytest.mark.parametrize("user", [None, ORDINARY])
+async def test_files_are_not_lost_without_a_word(command, user):
     sink = ListSink()
-    outcome = await go(command, CommandAction(argv=("sh", "-c", "pwd; echo x > dump")), sink)
-    if os.geteuid() != 0:
-        assert outcome.state == "failed"
-        return
-    assert "`cwd`" in sink.text("err")
-    assert not Path(sink.text().split()[0]).exists()
+    outcome = await go(command, ScriptAction(text="echo x > dump", user=user), sink)
+    assert (outcome.state == "succeeded") == (user is None and os.geteuid() == 0)
+    assert sink.text("err").endswith(HINT.decode())
+    sink = ListSink()
+    await go(command, CommandAction(argv=("ls", "-A")), sink)
+    assert sink.chunks == []
+
+
+async def test_no_hint_about_the_directory_for_a_full_path(command):
+    sink = ListSink()
+    await go(command, ScriptAction(text="echo x > /dump", user=ORDINARY), sink)
+    assert "denied" in sink.text("err")
+    assert "`cwd`" not in sink.text("err")
+
+
+async def test_every_user_can_open_the_standard_streams(command):
+    sink = ListSink()
+    action = ScriptAction(text="cat /dev/stdin > /dev/stdout; echo b > /dev/stderr", user=ORDINARY)
+    await command.run(assignment(action, data=1), asyncio.Event(), sink)
+    assert sorted(sink.chunks) == [("err", b"b\n"), ("out", b"1")]
 
 
 KILLED = """

@@ -1,0 +1,113 @@
+"""Working directories for jobs without a ``cwd``, and the hint for those that write there."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import shutil
+from collections.abc import AsyncIterator
+
+from everbell.executors.environment import ProcessAction, new_directory
+from everbell.ports.executor import OutputSink
+
+HINT = (
+    b"everbell: this job has no `cwd`, so it can't keep files in its working directory;"
+    b" set one with --cwd, or use full paths\n"
+)
+SEARCHED = 4096
+"""Bytes at the end of standard error that are searched for a refused write."""
+
+_DENIED = re.compile(
+    rb"^.*permission denied(?! \(publickey|, please).*$", re.IGNORECASE | re.MULTILINE
+)
+_FULL_PATH = re.compile(rb"[ '\"`\x98]/")
+"""An absolute path after the name of the program; 0x98 ends a typographic quote."""
+
+_Stamp = tuple[int, ...]
+
+
+class _LastErrors:
+    """Passes output on, and keeps the end of standard error."""
+
+    def __init__(self, sink: OutputSink) -> None:
+        self._sink = sink
+        self._text = b""
+
+    def write(self, stream: str, data: bytes) -> None:
+        if stream == "err":
+            self._text = (self._text + data[-SEARCHED:])[-SEARCHED:]
+        self._sink.write(stream, data)
+
+    def has_refused_write(self, directory: str) -> bool:
+        lines = _DENIED.findall(self._text) if b"denied" in self._text.lower() else ()
+        return any(os.fsencode(directory) in it or not _FULL_PATH.search(it) for it in lines)
+
+
+class EmptyDirectories:
+    """Lends each run an empty directory. One that is unchanged afterwards is used again.
+
+    Only root can write there, so that a job that creates files fails at once: they would be deleted
+    after the run.
+    """
+
+    def __init__(self) -> None:
+        self._free: list[tuple[str, _Stamp]] = []
+
+    @contextlib.asynccontextmanager
+    async def use(
+        self, action: ProcessAction, sink: OutputSink
+    ) -> AsyncIterator[tuple[str, OutputSink]]:
+        """Yield the directory of a run, and the sink for its output. Raises OSError."""
+        if action.cwd is not None:
+            yield action.cwd, sink
+            return
+        path, stamp = self._take()
+        errors = _LastErrors(sink)
+        try:
+            yield path, errors
+        finally:
+            has_files = False
+            if not action.keep_background and _stamp(path) == stamp:
+                self._free.append((path, stamp))
+            else:
+                has_files = not _remove_if_empty(path)
+            if has_files or errors.has_refused_write(path):
+                sink.write("err", HINT)
+            if has_files:  # in a thread, because there may be many
+                await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
+
+    def close(self) -> None:
+        """Remove the directories that are not in use."""
+        while self._free:
+            _remove_if_empty(self._free.pop()[0])
+
+    def _take(self) -> tuple[str, _Stamp]:
+        while self._free:
+            path, stamp = self._free.pop()
+            if _stamp(path) == stamp:
+                return path, stamp
+        path = new_directory(0o555)
+        # File times are coarse: without this, a write right now might not change the time.
+        earlier_s = os.stat(path).st_mtime - 2  # noqa: PTH116
+        os.utime(path, (earlier_s, earlier_s))
+        return path, _stamp(path)
+
+
+def _stamp(path: str) -> _Stamp:
+    """Return values that change when a directory or its content does."""
+    try:
+        found = os.lstat(path)
+    except OSError:
+        return ()
+    return found.st_ino, found.st_mode, found.st_uid, found.st_mtime_ns, found.st_ctime_ns
+
+
+def _remove_if_empty(path: str) -> bool:
+    """Return whether the directory is gone."""
+    try:
+        os.rmdir(path)  # noqa: PTH106
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return True

@@ -1,0 +1,174 @@
+"""The node's side of the launcher: starts it when it is needed, and exchanges messages with it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import logging
+import secrets
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+
+from everbell.executors.launcher import linux, main, messages
+from everbell.executors.launcher.members import Descendants
+from everbell.executors.launcher.messages import Order, Report
+from everbell.ports.executor import OutputSink
+
+log = logging.getLogger(__name__)
+
+READ_SIZE = 256 * 1024
+EXIT_S = 5.0
+"""How long the launcher may take to end after its socket was closed."""
+KILL_ROUNDS = 5
+"""Searches for the processes of a dead launcher, which may start others meanwhile."""
+PROGRAM = f"import sys; sys.path += sys.argv[1:]; from {main.__name__} import main; main()"
+
+
+class Launch:
+    """A program that the launcher was asked to start.
+
+    When ``ended`` is set, it has a ``report``, or it ``is_lost`` with its launcher, or else it was
+    not started.
+    """
+
+    def __init__(self, sink: OutputSink) -> None:
+        self.mark = messages.MARKS[secrets.randbelow(len(messages.MARKS))]
+        self.sink = sink
+        self.ended = asyncio.Event()
+        self.report: Report | None = None
+        self.is_lost = False
+
+
+class _Connection:
+    """One launcher process. It ends with ``task``, so also with the event loop."""
+
+    def __init__(self) -> None:
+        """Start the process. Raises OSError."""
+        self._loop = asyncio.get_running_loop()
+        self._socket, theirs = socket.socketpair()
+        paths = (str(Path(__file__).parents[3]), str(Path(psutil.__file__).parents[1]))
+        try:
+            with theirs, linux.passing_capabilities():
+                self._process = subprocess.Popen(
+                    (_interpreter(), "-I", "-S", "-c", PROGRAM, *paths),
+                    stdin=theirs.fileno(),
+                    stdout=subprocess.DEVNULL,
+                    cwd="/",
+                    start_new_session=True,  # signals for the node's group must not reach it
+                )
+        except OSError:
+            self._socket.close()
+            raise
+        self._socket.setblocking(False)
+        self._received, self._unsent = bytearray(), bytearray()
+        self.launches: dict[int, Launch] = {}
+        self.is_closed = False
+        # The context of the first run has its secrets and its fields for the log.
+        context = contextvars.Context()
+        context.run(self._loop.add_reader, self._socket.fileno(), self._read)
+        self.task = self._loop.create_task(asyncio.Event().wait(), context=context)
+        self.task.add_done_callback(lambda _: self.close(), context=context)
+
+    def send(self, message: bytes) -> None:
+        """Send a message without blocking."""
+        is_waiting = bool(self._unsent)
+        self._unsent += message
+        if not is_waiting and not self._write():
+            self._loop.add_writer(self._socket.fileno(), self._on_writable)
+
+    def close(self) -> None:
+        """End the launcher and the processes of its runs. May be called twice."""
+        if self.is_closed:
+            return
+        self.is_closed = True
+        self.task.cancel()
+        self._loop.remove_reader(self._socket.fileno())
+        self._loop.remove_writer(self._socket.fileno())
+        with self._socket, contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)  # a fork of the node may have a copy
+        try:
+            self._process.wait(EXIT_S)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+        if code := self._process.wait():
+            log.error("the launcher of programs ended with code %d", code)
+            for _ in range(KILL_ROUNDS if sys.platform == "linux" else 0):
+                if not Descendants().kill_marked(self.launches):
+                    break
+        while self.launches:
+            launch = self.launches.popitem()[1]
+            launch.is_lost = True
+            launch.ended.set()
+
+    def _write(self) -> bool:
+        """Send as much as fits; return whether nothing is left."""
+        try:
+            del self._unsent[: self._socket.send(self._unsent)]
+        except BlockingIOError:
+            pass
+        except OSError:  # the launcher has died, which `_read` handles
+            self._unsent.clear()
+        return not self._unsent
+
+    def _on_writable(self) -> None:
+        if self._write():
+            self._loop.remove_writer(self._socket.fileno())
+
+    def _read(self) -> None:
+        try:
+            data = self._socket.recv(READ_SIZE)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if not data:
+            self.close()
+        self._received += data
+        for kind, mark, value in messages.take_messages(self._received):
+            if kind in {messages.OUT, messages.ERR}:
+                self.launches[mark].sink.write(kind, value)
+            else:
+                launch = self.launches.pop(mark)
+                launch.report = Report(*value) if kind == messages.ENDED else None
+                launch.ended.set()
+
+
+class Launcher:
+    """Starts and stops programs through a launcher process, and replaces one that has died."""
+
+    def __init__(self) -> None:
+        self._connection: _Connection | None = None
+
+    def start(self, order: Order, sink: OutputSink) -> Launch:
+        """Request the start of a program. Raises OSError if no launcher can be started."""
+        if self._connection is None or self._connection.is_closed:
+            self._connection = _Connection()
+        launch = Launch(sink)
+        self._connection.launches[launch.mark] = launch
+        self._connection.send(messages.encode(messages.START, launch.mark, order))
+        return launch
+
+    def stop(self, launch: Launch, *, kill: bool = False) -> None:
+        """Stop all processes of a launch: after their grace period, or at once with ``kill``."""
+        if self._connection is not None and launch.mark in self._connection.launches:
+            kind = messages.KILL if kill else messages.STOP
+            self._connection.send(messages.encode(kind, launch.mark))
+
+    async def close(self) -> None:
+        """End the launcher. May be called twice."""
+        if self._connection is not None and not self._connection.is_closed:
+            self._connection.close()
+            await asyncio.wait([self._connection.task])
+
+
+def _interpreter() -> str:
+    """Return this Python's program. In uWSGI or Apache, ``sys.executable`` is the web server."""
+    if Path(sys.executable or "").name.lower().startswith("python"):
+        return sys.executable
+    installed = Path(sys.base_exec_prefix, "bin", "python{}.{}".format(*sys.version_info))
+    return str(installed) if installed.exists() else sys.executable

@@ -1,0 +1,58 @@
+"""The calls that only Linux has."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+from collections.abc import Iterator
+
+_LIBC = ctypes.CDLL(None)
+_PR_SET_CHILD_SUBREAPER = 36
+_PR_CAP_AMBIENT, _IS_SET, _RAISE, _LOWER, _CLEAR_ALL = 47, 1, 2, 3, 4
+_CAPABILITIES = range(64)
+
+
+def _prctl(*arguments: int) -> int:
+    if not hasattr(_LIBC, "prctl"):
+        return -1
+    return int(_LIBC.prctl(*map(ctypes.c_ulong, (*arguments, 0, 0, 0, 0)[:5])))
+
+
+def adopt_orphans() -> bool:
+    """Become the parent of all descendants that lose theirs; return False if that's impossible."""
+    lists_children = os.access(f"/proc/self/task/{os.getpid()}/children", os.R_OK)
+    return lists_children and _prctl(_PR_SET_CHILD_SUBREAPER, 1) == 0
+
+
+def keep_capabilities() -> None:
+    """Prevent child processes from inheriting the capabilities of this process.
+
+    Service managers set them as ambient capabilities, which every child would inherit, even with a
+    different user.
+    """
+    _prctl(_PR_CAP_AMBIENT, _CLEAR_ALL)
+
+
+@contextlib.contextmanager
+def passing_capabilities() -> Iterator[None]:
+    """Suspend ``keep_capabilities`` for the processes that this thread starts."""
+    unset = [one for one in _CAPABILITIES if _prctl(_PR_CAP_AMBIENT, _IS_SET, one) == 0]
+    raised = [one for one in unset if _prctl(_PR_CAP_AMBIENT, _RAISE, one) == 0]
+    try:
+        yield
+    finally:
+        for one in raised:
+            _prctl(_PR_CAP_AMBIENT, _LOWER, one)
+
+
+@contextlib.contextmanager
+def reading_as(uid: int, gid: int) -> Iterator[None]:
+    """Open files as another user, whose processes ``/proc`` may hide (``ProtectProc``)."""
+    _LIBC.setfsgid(gid)
+    _LIBC.setfsuid(uid)
+    try:
+        yield
+    finally:
+        _LIBC.setfsuid(os.geteuid())
+        _LIBC.setfsgid(os.getegid())

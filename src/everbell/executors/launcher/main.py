@@ -1,0 +1,270 @@
+"""The loop of the launcher. Its standard input is a socket to the node."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import selectors
+import signal
+import time
+from collections import deque
+
+from everbell.executors.launcher import linux, messages, spawning
+from everbell.executors.launcher.members import Descendants, Member, Sessions
+from everbell.executors.launcher.messages import Order, Report, encode, now_s
+
+NODE = 0
+READ_SIZE = 64 * 1024
+STARTS_IN_A_ROW = 8
+"""Programs started between two checks of the running ones, whose ends free workers of the node."""
+POLL_S = 0.05
+"""Pause between checks of runs that are ending."""
+PARENT_POLL_S = 1.0
+"""A fork of the node may keep the socket open, so the launcher also checks its parent."""
+WORKING_MAX_S = 300.0
+"""How long processes that keep working can continue after their program has exited."""
+WORKING_CPU_S = 0.015
+"""Processes that use less CPU time in one grace period are idle."""
+KILL_MAX_S = 3.0
+"""How long to wait for processes that survive SIGKILL, as with a hung disk or another user."""
+LAST_READS = 16
+"""Reads that empty the largest pipe."""
+
+
+class Run:
+    """The processes of one run.
+
+    ``phase``: ``running``; ``finishing`` after the program has exited; ``stopping`` after SIGTERM;
+    ``killing`` after SIGKILL. The phase ends at ``until_s``.
+    """
+
+    def __init__(self, mark: int, order: Order, child: spawning.Child) -> None:
+        self.mark = mark
+        self.child = child
+        self.grace_s = order.grace_s
+        self.keep_background = order.keep_background
+        self.pipes = {child.out: messages.OUT, child.err: messages.ERR}
+        self.phase = "running"
+        self.until_s = math.inf
+        self.exited_s: float | None = None
+        self.cpu_s: float | None = None
+        self.report = Report()
+
+
+class Launcher:
+    """Follows the orders of one node until it closes the socket or dies."""
+
+    def __init__(self, processes: Sessions) -> None:
+        self._processes = processes
+        self._parent = os.getppid()
+        self._selector = selectors.DefaultSelector()
+        self._received = bytearray()
+        self._replies: list[bytes] = []
+        self._orders: deque[tuple[int, Order]] = deque()
+        self._runs: dict[int, Run] = {}
+        self._by_pid: dict[int, Run] = {}
+        self._ending: dict[int, Run] = {}
+        self._kept_pipes: set[int] = set()
+
+    def serve(self) -> None:
+        """Run the loop, then kill the processes of all runs that haven't ended."""
+        signals, writer = os.pipe()
+        os.set_blocking(writer, False)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+        for number in spawning.CAUGHT:
+            signal.signal(number, lambda *_: None)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        self._selector.register(NODE, selectors.EVENT_READ)
+        self._selector.register(signals, selectors.EVENT_READ)
+        try:
+            while os.getppid() == self._parent:
+                wait_s = 0 if self._orders else POLL_S if self._ending else PARENT_POLL_S
+                for key, _ in self._selector.select(wait_s):
+                    if key.fd == NODE:
+                        self._receive()
+                    elif key.fd == signals:
+                        os.read(signals, READ_SIZE)
+                    else:
+                        self._read(key.fd, key.data)
+                self._reap()
+                self._advance()
+                self._send()
+                for _ in range(min(len(self._orders), STARTS_IN_A_ROW)):
+                    self._start(*self._orders.popleft())
+                self._send()
+        except (EOFError, ConnectionError):
+            pass
+        finally:
+            self._shut_down()
+
+    def _receive(self) -> None:
+        if not (data := os.read(NODE, READ_SIZE)):
+            raise EOFError
+        self._received += data
+        for kind, mark, value in messages.take_messages(self._received):
+            if kind == messages.START:
+                self._orders.append((mark, Order(*value)))
+            elif run := self._runs.get(mark):
+                self._reap()  # its program may have exited in time
+                self._interrupt(run, kill=kind == messages.KILL)
+            elif waiting := [one for one in self._orders if one[0] == mark]:
+                self._orders.remove(waiting[0])
+                self._replies.append(encode(messages.LATE, mark))
+
+    def _send(self) -> None:
+        """Write to the node. If it reads slowly, this blocks, and so do programs that write."""
+        data = memoryview(b"".join(self._replies))
+        self._replies.clear()
+        while data:
+            data = data[os.write(NODE, data) :]
+
+    def _start(self, mark: int, order: Order) -> None:
+        if now_s() > order.expires_s:
+            self._replies.append(encode(messages.LATE, mark))
+            return
+        self._processes.prepare(mark)
+        try:
+            child = spawning.start(order)
+        except spawning.StartError as error:
+            self._replies.append(encode(messages.ENDED, mark, Report(0, *error.args)))
+            return
+        self._runs[mark] = self._by_pid[child.pid] = run = Run(mark, order, child)
+        self._processes.on_started(mark, child.pid, order.ids)
+        for pipe in run.pipes:
+            self._selector.register(pipe, selectors.EVENT_READ, run)
+
+    def _read(self, pipe: int, run: Run) -> bool:
+        """Pass output on, or discard it after the run; return whether there may be more."""
+        try:
+            data = os.read(pipe, READ_SIZE)
+        except BlockingIOError:
+            return False
+        if not data:
+            self._selector.unregister(pipe)
+            os.close(pipe)
+            run.pipes.pop(pipe)
+            self._kept_pipes.discard(pipe)
+        elif pipe not in self._kept_pipes:
+            self._replies.append(encode(run.pipes[pipe], run.mark, data))
+        return bool(data)
+
+    def _reap(self) -> None:
+        with contextlib.suppress(ChildProcessError):
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                self._processes.on_reaped(ended[0])
+                if run := self._by_pid.pop(ended[0], None):
+                    step, number = spawning.read_failure(run.child)
+                    code = os.waitstatus_to_exitcode(ended[1])
+                    run.report = run.report._replace(code=code, failed_step=step, errno=number)
+                    run.exited_s = now_s()
+                    if run.phase == "running":
+                        self._enter(run, "finishing", run.grace_s)
+
+    def _enter(self, run: Run, phase: str, seconds: float) -> None:
+        run.phase, run.until_s = phase, now_s() + seconds
+        self._ending[run.mark] = run
+
+    def _advance(self) -> None:
+        """End the runs that have no process left, and move the others to their next phase."""
+        if not self._ending:
+            return
+        occupied, at_s = self._processes.occupied(self._ending), now_s()
+        for run in list(self._ending.values()):
+            is_over = at_s >= run.until_s
+            if run.exited_s is not None and run.mark not in occupied:
+                self._end(run)
+            elif run.phase == "finishing" and run.keep_background:
+                if is_over or not run.pipes:
+                    self._end(run)
+            elif run.phase == "finishing":
+                if is_over or run.cpu_s is None:
+                    self._wait_or_stop(run, may_wait=at_s - (run.exited_s or 0) < WORKING_MAX_S)
+            elif run.phase == "killing" and is_over:
+                names = _names(self._processes.members(run.mark))
+                run.report = run.report._replace(survivors=names)
+                self._end(run)
+            elif run.phase == "killing" or is_over:
+                self._kill(run)
+
+    def _wait_or_stop(self, run: Run, *, may_wait: bool) -> None:
+        """Give the processes that a program left more time if they are working, or stop them."""
+        members = self._processes.members(run.mark)
+        before_s, run.cpu_s = run.cpu_s, sum(one.cpu_s for one in members)
+        is_working = any(one.is_runnable for one in members)
+        is_working |= before_s is not None and abs(run.cpu_s - before_s) > WORKING_CPU_S
+        if may_wait and (is_working or before_s is None):
+            self._enter(run, "finishing", run.grace_s)
+            return
+        is_working &= bool(members)
+        run.report = run.report._replace(stopped=_names(members), were_working=is_working)
+        self._terminate(run)
+
+    def _interrupt(self, run: Run, *, kill: bool) -> None:
+        if run.phase == "running":
+            run.report = run.report._replace(interrupted=True)
+            self._terminate(run)
+        elif run.phase == "finishing" and run.keep_background:
+            self._end(run)
+            return
+        elif run.phase == "finishing":
+            self._wait_or_stop(run, may_wait=False)
+        if kill:
+            self._kill(run)
+
+    def _terminate(self, run: Run) -> None:
+        # Without SIGCONT, a suspended process couldn't handle the SIGTERM.
+        self._signal(run, signal.SIGTERM, signal.SIGCONT)
+        self._enter(run, "stopping", run.grace_s)
+
+    def _kill(self, run: Run) -> None:
+        self._signal(run, signal.SIGKILL)
+        if run.phase != "killing":
+            self._enter(run, "killing", KILL_MAX_S)
+
+    def _signal(self, run: Run, *numbers: int) -> None:
+        members = self._processes.members(run.mark)
+        for number in numbers:
+            group = None
+            if run.exited_s is None:  # not reaped, so no other group can have its id
+                with contextlib.suppress(OSError):
+                    os.killpg(run.child.pid, number)
+                    group = run.child.pid
+            for member in members:
+                if member.group != group:
+                    self._processes.send(member, number)
+
+    def _end(self, run: Run) -> None:
+        for pipe in list(run.pipes):
+            for _ in range(LAST_READS):
+                if not self._read(pipe, run):
+                    break
+        self._kept_pipes.update(run.pipes)
+        self._processes.forget(run.mark)
+        del self._runs[run.mark], self._ending[run.mark]
+        self._replies.append(encode(messages.ENDED, run.mark, run.report))
+
+    def _shut_down(self) -> None:
+        """Kill at once: another node may start the same runs again."""
+        self._reap()
+        for run in list(self._runs.values()):
+            if run.phase == "finishing" and run.keep_background:
+                self._end(run)
+            else:
+                self._kill(run)
+        while self._runs:
+            time.sleep(POLL_S / 10)  # noqa: TID251 - this process has no event loop
+            self._reap()
+            self._advance()
+        for pipe in self._kept_pipes:
+            spawning.discard_output(pipe)
+
+
+def _names(members: list[Member]) -> tuple[str, ...]:
+    return tuple(one.name for one in members)
+
+
+def main() -> None:
+    """Run the launcher."""
+    linux.keep_capabilities()
+    Launcher(Descendants() if linux.adopt_orphans() else Sessions()).serve()

@@ -1,0 +1,224 @@
+"""Finds and signals the processes of a run, and no others."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import resource
+import signal
+from collections.abc import Collection
+from typing import NamedTuple
+
+from everbell.executors.launcher import linux
+from everbell.executors.launcher.messages import MARKS, Ids
+
+_RLIMIT_LOCKS = 10
+"""A limit that Linux no longer applies. It holds the mark of the run, because a process inherits it
+even with another session, user or environment."""
+_LIMIT_NAME = b"Max file locks"
+
+
+class Member(NamedTuple):
+    """A living process. ``born`` distinguishes it from a later one with the same ``pid``."""
+
+    pid: int
+    born: float
+    name: str
+    group: int
+    cpu_s: float
+    is_runnable: bool
+
+
+class Sessions:
+    """Finds a run's processes by their sessions and parents, on any system.
+
+    It misses a process that has both left its session and lost its parent.
+    """
+
+    def __init__(self) -> None:
+        self._sessions: dict[int, int] = {}
+        self._own_session = os.getsid(0)
+
+    def prepare(self, mark: int) -> None:
+        """Prepare for the start of a run's program."""
+
+    def on_started(self, mark: int, pid: int, ids: Ids | None) -> None:  # noqa: ARG002
+        """Note the program of a run, which leads a new session."""
+        self._sessions[pid] = mark
+
+    def on_reaped(self, pid: int) -> None:
+        """Note that a child has ended, so that its id is free."""
+
+    def forget(self, mark: int) -> None:
+        """Forget a run that has ended."""
+        self._sessions = {one: of for one, of in self._sessions.items() if of != mark}
+
+    def occupied(self, marks: Collection[int]) -> set[int]:
+        """Return those of the runs that still have a process."""
+        return {mark for mark in marks if self.members(mark)}
+
+    def members(self, mark: int) -> list[Member]:
+        """Return the living processes of a run."""
+        import psutil  # imported here, because Linux doesn't need it
+
+        found: dict[int, Member] = {}
+        pending = [pid for pid in psutil.pids() if self._owner_by_session(pid) == mark]
+        # The id of an empty session is free for any process of the machine.
+        self.forget(mark)
+        while pending:
+            pid = pending.pop()
+            with contextlib.suppress(psutil.Error, OSError):
+                one = psutil.Process(pid)
+                if pid not in found and (status := one.status()) != psutil.STATUS_ZOMBIE:
+                    self._add_session(os.getsid(pid), mark)
+                    cpu_s, runs = sum(one.cpu_times()[:4]), status == psutil.STATUS_RUNNING
+                    born, group = one.create_time(), os.getpgid(pid)
+                    found[pid] = Member(pid, born, one.name(), group, cpu_s, runs)
+                    pending += [child.pid for child in one.children()]
+        return list(found.values())
+
+    def send(self, member: Member, number: int) -> None:
+        """Send a signal to a process, unless it has ended or belongs to a protected user."""
+        import psutil
+
+        with contextlib.suppress(psutil.Error):
+            if (one := psutil.Process(member.pid)).create_time() == member.born:
+                one.send_signal(number)
+
+    def _owner_by_session(self, pid: int) -> int:
+        try:
+            return self._sessions.get(os.getsid(pid), 0) if pid else 0
+        except OSError:
+            return 0
+
+    def _add_session(self, session: int, mark: int) -> None:
+        if session != self._own_session:
+            self._sessions[session] = mark
+
+
+class Descendants(Sessions):
+    """Finds a run's processes on Linux, where the launcher adopts all orphans.
+
+    Only descendants of the launcher are considered. Each of its children belongs to one run, with
+    all processes below it. The id of a child can't be reused until the launcher has reaped it.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._owners: dict[int, int] = {}
+        self._users: dict[int, tuple[int, int]] = {}
+        self._hard_limit = resource.getrlimit(_RLIMIT_LOCKS)[1]
+
+    def prepare(self, mark: int) -> None:
+        """Set the mark that the next program inherits. Without it, only sessions count."""
+        if self._hard_limit == resource.RLIM_INFINITY:
+            resource.setrlimit(_RLIMIT_LOCKS, (mark, self._hard_limit))
+
+    def on_started(self, mark: int, pid: int, ids: Ids | None) -> None:
+        """Note the program of a run, and its user."""
+        super().on_started(mark, pid, ids)
+        self._owners[pid] = mark
+        if ids is not None:
+            self._users[mark] = ids[:2]
+
+    def on_reaped(self, pid: int) -> None:
+        """Note that a child has ended, so that its id is free."""
+        self._owners.pop(pid, None)
+
+    def forget(self, mark: int) -> None:
+        """Forget a run that has ended."""
+        super().forget(mark)
+        self._users.pop(mark, None)
+
+    def occupied(self, marks: Collection[int]) -> set[int]:
+        """Return those of the runs that still have a process."""
+        self._find_orphans()
+        return set(self._owners.values()).intersection(marks)
+
+    def members(self, mark: int) -> list[Member]:
+        """Return the living processes of a run."""
+        self._find_orphans()
+        pending = [(pid, os.getpid()) for pid, owner in self._owners.items() if owner == mark]
+        found = []
+        while pending:
+            pid, parent = pending.pop()
+            name, stat = self._stat(pid)
+            if not stat and parent == os.getpid():  # hidden, but certainly ours
+                found.append(Member(pid, 0, f"process {pid}", 0, 0, is_runnable=False))
+            if not stat or int(stat[1]) not in {parent, os.getpid()}:
+                continue
+            self._add_session(int(stat[3]), mark)
+            if stat[0] != b"Z" or int(stat[17]) > 1:  # its other threads may still run
+                cpu_s = sum(map(int, stat[11:15])) / os.sysconf("SC_CLK_TCK")
+                runs = stat[0] in b"RD"
+                found.append(Member(pid, int(stat[19]), name, int(stat[2]), cpu_s, runs))
+            pending += [(child, pid) for child in self._children(pid)]
+        return found
+
+    def send(self, member: Member, number: int) -> None:
+        """Send a signal to a process, unless it has ended or belongs to a protected user."""
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            if member.pid in self._owners:
+                os.kill(member.pid, number)
+                return
+            handle = None  # old kernels and some containers have no such handles
+            with contextlib.suppress(AttributeError, OSError):
+                handle = os.pidfd_open(member.pid)
+                stack.callback(os.close, handle)
+            stat = self._stat(member.pid)[1]
+            if not stat or int(stat[19]) != member.born:
+                return
+            if handle is None:
+                os.kill(member.pid, number)
+            else:
+                signal.pidfd_send_signal(handle, number)
+
+    def kill_marked(self, marks: Collection[int]) -> bool:
+        """Kill the processes of runs whose launcher has died; return whether there were any."""
+        found = False
+        for pid in [int(name) for name in os.listdir("/proc") if name.isdigit()]:  # noqa: PTH208
+            name, stat = self._stat(pid)
+            if stat and stat[0] != b"Z" and self._mark_of(pid) in marks:
+                self.send(Member(pid, int(stat[19]), name, 0, 0, False), signal.SIGKILL)
+                found = True
+        return found
+
+    def _find_orphans(self) -> None:
+        own = os.getpid()
+        for pid in map(int, _read(f"/proc/{own}/task/{own}/children").split()):
+            if pid not in self._owners:
+                # `su` and `sudo` may reset the limits.
+                self._owners[pid] = self._mark_of(pid) or self._owner_by_session(pid)
+
+    def _mark_of(self, pid: int) -> int:
+        words = self._read(f"/proc/{pid}/limits").partition(_LIMIT_NAME)[2].split(maxsplit=1)
+        return int(words[0]) if words and words[0].isdigit() and int(words[0]) in MARKS else 0
+
+    def _stat(self, pid: int) -> tuple[str, list[bytes]]:
+        """Return the name of a process, and the fields after it in proc_pid_stat(5)."""
+        head, _, rest = self._read(f"/proc/{pid}/stat").rpartition(b")")
+        return head.partition(b"(")[2].decode(errors="replace"), rest.split()
+
+    def _children(self, pid: int) -> list[int]:
+        try:
+            threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
+        except OSError:
+            threads = [str(pid)]
+        lists = (self._read(f"/proc/{pid}/task/{thread}/children") for thread in threads)
+        return [int(child) for children in lists for child in children.split()]
+
+    def _read(self, path: str) -> bytes:
+        data = _read(path)
+        for user in () if data else set(self._users.values()):
+            with linux.reading_as(*user):
+                if data := _read(path):
+                    break
+        return data
+
+
+def _read(path: str) -> bytes:
+    try:
+        with open(path, "rb", buffering=0) as file:  # noqa: PTH123 - pathlib is slow to import
+            return file.read()
+    except OSError:
+        return b""

@@ -1,0 +1,72 @@
+"""What a node and its launcher send each other: tuples of a kind, a run's mark and a value."""
+
+from __future__ import annotations
+
+import marshal
+import time
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+Ids = tuple[int, int, tuple[int, ...]]
+"""User id, group id and additional groups."""
+
+MARKS = range(2**61, 2**62)
+"""Each run has a random number of this range, its mark."""
+
+START, STOP, KILL = "start", "stop", "kill"
+"""From the node. ``START`` has an ``Order``."""
+OUT, ERR, LATE, ENDED = "out", "err", "late", "ended"
+"""From the launcher. ``OUT`` and ``ERR`` have bytes, ``ENDED`` a ``Report``. ``LATE``: the order
+has expired, and nothing was started."""
+
+
+class Order(NamedTuple):
+    """A program to start before ``expires_s``, a time of ``now_s``."""
+
+    program: bytes
+    argv: list[bytes]
+    env: dict[bytes, bytes]
+    cwd: bytes
+    ids: Ids | None
+    umask: int
+    stdin: bytes | None
+    keep_background: bool
+    grace_s: float
+    expires_s: float
+
+
+class Report(NamedTuple):
+    """How a run ended. ``code`` is the program's exit code, or minus the number of a signal.
+
+    ``failed_step`` (``enter`` or ``start``) and ``errno``: the program could not be started.
+    ``interrupted``: it was still running when the node stopped it. ``stopped``: names of the
+    processes that were stopped after it exited; ``were_working``: they were not idle.
+    ``survivors``: names of the processes that could not be killed.
+    """
+
+    code: int = 0
+    failed_step: str = ""
+    errno: int = 0
+    interrupted: bool = False
+    stopped: tuple[str, ...] = ()
+    were_working: bool = False
+    survivors: tuple[str, ...] = ()
+
+
+def now_s() -> float:
+    """Return the time of a monotonic clock that all processes of the machine share."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
+
+
+def encode(kind: str, mark: int, value: object = None) -> bytes:
+    """Return a message with its length in front."""
+    data = marshal.dumps((kind, mark, tuple(value) if isinstance(value, tuple) else value))  # type: ignore[arg-type]
+    return len(data).to_bytes(4) + data
+
+
+def take_messages(buffer: bytearray) -> Iterator[tuple[str, int, Any]]:
+    """Remove the complete messages from a buffer, and yield them."""
+    while len(buffer) >= (end := 4 + int.from_bytes(buffer[:4])):
+        message = marshal.loads(buffer[4:end])  # noqa: S302 - from our own process
+        del buffer[:end]
+        yield message

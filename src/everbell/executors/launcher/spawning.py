@@ -1,0 +1,145 @@
+"""Starts a program in a new session, with pipes for its output."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import signal
+import sys
+from typing import NamedTuple, NoReturn
+
+from everbell.executors.launcher.messages import Order
+
+CAUGHT = (signal.SIGCHLD, signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+"""The launcher survives these signals: it ends when its node does."""
+_IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
+
+
+class StartError(Exception):
+    """A program could not be started. The arguments are the step and the error number."""
+
+
+class Child(NamedTuple):
+    """A started program. After it has ended, ``read_failure`` reads ``failure``, if it has one."""
+
+    pid: int
+    out: int
+    err: int
+    failure: int | None
+
+
+def start(order: Order) -> Child:
+    """Start a program. Raises StartError."""
+    ours: list[int] = []
+    theirs: list[int] = []
+    is_direct = order.ids is None and sys.platform == "linux"
+    umask = os.umask(order.umask) if order.umask >= 0 else None
+    try:
+        theirs.append(_standard_input(order.stdin))
+        for _ in range(2 if is_direct else 3):
+            reader, writer = os.pipe()
+            ours.append(reader)
+            theirs.append(writer)
+            os.set_blocking(reader, False)
+            if sys.platform == "linux":
+                # Opening /dev/stdout checks the mode. Only /proc of its holders leads to a pipe.
+                os.fchmod(writer, 0o622)
+        if is_direct:
+            return Child(_spawn(order, theirs), ours[0], ours[1], None)
+        return Child(_fork(order, theirs), *ours)
+    except (OSError, ValueError, StartError) as error:
+        for fd in ours:
+            os.close(fd)
+        if isinstance(error, StartError):
+            raise
+        raise StartError("start", getattr(error, "errno", errno.EINVAL)) from None
+    finally:
+        if umask is not None:
+            os.umask(umask)
+        for fd in theirs:
+            os.close(fd)
+
+
+def read_failure(child: Child) -> tuple[str, int]:
+    """Return the step and the error number if an ended child never became its program."""
+    if child.failure is None:
+        return "", 0
+    step, number = "", "0"
+    with contextlib.suppress(OSError, ValueError):
+        step, number = os.read(child.failure, 100).decode().split()
+    os.close(child.failure)
+    return step, int(number)
+
+
+def discard_output(pipe: int) -> None:
+    """Leave a reader on a pipe, so that a background program isn't killed when it writes."""
+    os.set_blocking(pipe, True)
+    nowhere = [(os.POSIX_SPAWN_OPEN, fd, os.devnull, os.O_WRONLY, 0) for fd in (1, 2)]
+    with contextlib.suppress(OSError):
+        os.posix_spawnp("cat", ["cat"], {}, file_actions=[(os.POSIX_SPAWN_DUP2, pipe, 0), *nowhere])
+
+
+def _standard_input(data: bytes | None) -> int:
+    """Return a file, not a pipe, because a program that never reads a pipe would block us."""
+    if data is None:
+        return os.open(os.devnull, os.O_RDONLY)
+    import tempfile  # imported here, because most programs have no input
+
+    with tempfile.TemporaryFile() as file:
+        file.write(data)
+        file.seek(0)
+        os.fchmod(file.fileno(), 0o644)  # for /dev/stdin; the file has no name
+        return os.dup(file.fileno())
+
+
+def _spawn(order: Order, files: list[int]) -> int:
+    """Start a program as the node's user, without the cost of copying this process."""
+    try:
+        os.chdir(order.cwd)
+    except OSError as error:
+        raise StartError("enter", error.errno) from None
+    try:
+        return os.posix_spawn(
+            order.program,
+            order.argv,
+            order.env,
+            file_actions=[(os.POSIX_SPAWN_DUP2, fd, number) for number, fd in enumerate(files)],
+            setsid=True,
+            setsigdef=_IGNORED_BY_PYTHON,
+        )
+    finally:
+        os.chdir("/")
+
+
+def _fork(order: Order, files: list[int]) -> int:
+    # Blocked, so that the launcher's handlers don't swallow a signal for the child.
+    signal.pthread_sigmask(signal.SIG_BLOCK, CAUGHT)
+    try:
+        return os.fork() or _become(order, files)
+    finally:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, CAUGHT)
+
+
+def _become(order: Order, files: list[int]) -> NoReturn:
+    """Replace a forked child with the program, or write why not to the last of ``files``."""
+    step, failure = "start", files[3]
+    try:
+        os.setsid()
+        for number, fd in enumerate(files[:3]):
+            os.dup2(fd, number)
+        for number in (*CAUGHT, *_IGNORED_BY_PYTHON):
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        if order.ids is not None:
+            os.setgroups(order.ids[2])
+            os.setgid(order.ids[1])
+            os.setuid(order.ids[0])
+        step = "enter"  # as the job's user: root may enter any directory
+        os.chdir(order.cwd)
+        step = "start"
+        os.execve(order.program, order.argv, order.env)  # noqa: S606
+    except (OSError, ValueError) as error:
+        os.write(failure, f"{step} {getattr(error, 'errno', errno.EINVAL)}".encode())
+    finally:
+        os._exit(127)
