@@ -22,6 +22,9 @@ Mark = Literal[
 ]
 """The last three are slots without a row: in the future, undecided, and findings of ``verify``."""
 
+WRONG: frozenset[Mark] = frozenset({"failed", "missed", "unaccounted"})
+"""The marks that need attention."""
+
 LATE_US = US
 """A run that starts more than this after its time is late."""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -22,14 +22,14 @@ AROUND = 15
 
 @dataclass(slots=True)
 class Outlook:
-    """``slots``: their number by (step, project id). ``starts``: jobs by minute; both from 1970.
+    """``slots``: their number by project id and step. ``starts``: jobs by minute; both from 1970.
 
     ``starts`` leaves out a job with several slots in a minute or many in a step: it adds to
     every minute alike.
     """
 
     step_us: int
-    slots: Counter[tuple[int, int]] = field(default_factory=Counter)
+    slots: dict[int, Counter[int]] = field(default_factory=lambda: defaultdict(Counter))
     starts: Counter[int] = field(default_factory=Counter)
 
     def peak(self, after_us: int) -> tuple[int, int] | None:
@@ -52,7 +52,7 @@ class Outlook:
                     slots = count_slots(schedule, at_us - 1, end_us, COUNTED)
                 elif len(minutes := {slot // MINUTE_US for slot in found}) == slots:
                     self.starts.update(minutes)
-                self.slots[step, job.project_id] += slots
+                self.slots[job.project_id][step] += slots
                 at_us = schedule.next_us(end_us)
 
 

@@ -24,8 +24,8 @@ log = logging.getLogger(__name__)
 
 REST = 50
 WAIT_S = 0.1
-"""How long a caller waits for a new result."""
-FULL_SPEED_S = 2.0
+"""Callers wait for a new result until this long after its start, unless it is known to be slow."""
+FULL_SPEED_S = 0.5
 """A computation pauses only after it has worked for this long."""
 FIRST_PAUSES, LATER_PAUSES = 3, 30
 """The length of a pause, in multiples of the step before it: without a result, and with one."""
@@ -39,6 +39,7 @@ class _Entry:
     wanted_s: float
     value: Any = None
     cost_s: float = 0.0
+    started_s: float = 0.0
     fresh_until_s: float = float("-inf")
     task: asyncio.Task[None] | None = None
 
@@ -59,12 +60,13 @@ class Recent:
         self._entries.move_to_end(key)
         if len(self._entries) > KEPT and (oldest := self._entries.popitem(last=False)[1].task):
             oldest.cancel()
-        is_new = entry.task is None and now_s >= entry.fresh_until_s
-        if is_new:
+        if entry.task is None and now_s >= entry.fresh_until_s:
+            entry.started_s = now_s
             entry.task = asyncio.get_running_loop().create_task(_refresh(entry, clock, compute))
             entry.task.add_done_callback(_log_failure)
-        if (task := entry.task) is not None and (is_new or entry.value is None):
-            await asyncio.wait([task], timeout=WAIT_S)
+        left_s = entry.started_s + WAIT_S - now_s
+        if (task := entry.task) is not None and left_s > 0 and entry.cost_s <= WAIT_S:
+            await asyncio.wait([task], timeout=left_s)
             if task.done() and not task.cancelled():
                 task.result()
         value: T | None = entry.value

@@ -73,6 +73,9 @@ class _Earlier:
     def monotonic(self) -> float:
         return self.clock.monotonic()
 
+    def is_synchronized(self) -> bool:
+        return self.clock.is_synchronized()
+
     async def sleep(self, seconds: float) -> None:
         await self.clock.sleep(seconds)
 

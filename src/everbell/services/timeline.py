@@ -17,6 +17,7 @@ from everbell.ports.store import RunFilter
 from everbell.services import ledger
 from everbell.services.context import Actor, Services
 from everbell.services.holds import held_by
+from everbell.services.recent import Pause
 
 
 class Stretch(NamedTuple):
@@ -97,13 +98,20 @@ async def by_slot(
 
 
 async def recorded(
-    services: Services, actor: Actor, job: Job, times: tuple[int, int], step_us: int
+    services: Services,
+    actor: Actor,
+    job: Job,
+    times: tuple[int, int],
+    step_us: int,
+    *,
+    pause: Pause | None = None,
 ) -> list[Stretch]:
     """Return a job's slots with a row between two times, merged by step. Raises ForbiddenError."""
     actor.require("read")
     from_us, to_us = times
     where = RunFilter(job_id=job.id, from_us=from_us, to_us=to_us)
-    found = [_stretch(job, it) for it in await ledger.count(services, actor, where, step_us)]
+    counts = await ledger.count(services, actor, where, step_us, pause)
+    found = [_stretch(job, it) for it in counts]
     where = RunFilter(
         project_ids=actor.project_ids, job_id=job.id, to_us=from_us - 1, triggers=tuple(PLANNED)
     )

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from everbell.domain.job import US
-from everbell.domain.marks import Mark, RunCount, mark_of_state
+from everbell.domain.marks import WRONG, Mark, RunCount, mark_of_state
 from everbell.ports.store import RunFilter
 from everbell.services import ledger
 from everbell.services.context import Actor, Services
 from everbell.services.outlook import Outlook, outlook
 from everbell.services.recent import Pause
+from everbell.services.timeline import Stretch
 from everbell.services.verify import JobFinding, Verified, VerifyRequest, verify
 
 Period = Literal["hour", "day", "week", "month"]
@@ -69,11 +70,28 @@ class Check:
 
 
 class Counted(NamedTuple):
-    """The rows of a period that ended at ``at_us``."""
+    """The rows of a period that ended at ``at_us``: by mark, and by project."""
 
     at_us: int
-    counts: list[RunCount]
     marks: Counter[Mark]
+    projects: dict[int, Steps]
+
+
+@dataclass(slots=True)
+class Steps:
+    """Slots by step of time, from 1970: all, and those that failed or were missed."""
+
+    slots: Counter[int] = field(default_factory=Counter)
+    wrong: Counter[int] = field(default_factory=Counter)
+
+    def add(self, it: RunCount | Stretch, step_us: int) -> None:
+        """Spread slots evenly over their steps: a range of missed slots can be long."""
+        first, steps = it.first_us // step_us, it.last_us // step_us - it.first_us // step_us + 1
+        for number in range(min(steps, 2 * STEPS)):
+            share = it.slots * (number + 1) // steps - it.slots * number // steps
+            step = first + steps - 1 - number
+            self.slots[step] += share
+            self.wrong[step] += share * (it.mark in WRONG)
 
 
 class Totals(NamedTuple):
@@ -116,19 +134,24 @@ async def latest_check(services: Services, actor: Actor, period: Period) -> Chec
     )
 
 
+def _counted(at_us: int, counts: list[RunCount], step_us: int) -> Counted:
+    found = Counted(at_us, Counter(), defaultdict(Steps))
+    for one in counts:
+        found.marks[one.mark] += one.slots
+        found.projects[one.project_id].add(one, step_us)
+    return found
+
+
 async def totals(services: Services, actor: Actor, period: Period) -> Totals:
     """Return what is known about a period within a moment. Raises ForbiddenError."""
     actor.require("read")
     clock, length_us = services.clock, PERIODS_S[period] * US
     now_us, step_us = clock.now_us(), length_us // STEPS
 
-    async def count(_: Pause) -> Counted:
+    async def count(pause: Pause) -> Counted:
         where = RunFilter(from_us=now_us - length_us, to_us=now_us)
-        counts = await ledger.count(services, actor, where, step_us)
-        marks = Counter[Mark]()
-        for one in counts:
-            marks[one.mark] += one.slots
-        return Counted(now_us, counts, marks)
+        counts = await ledger.count(services, actor, where, step_us, pause)
+        return await services.background().run(_counted, now_us, counts, step_us)
 
     async def look_ahead(pause: Pause) -> Outlook:
         # Further than a chart shows, because the result is used for a while.

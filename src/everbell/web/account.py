@@ -25,4 +25,5 @@ async def show_account(visit: Visit) -> Response:
             ("check", actor.project_id, visit.zone, visit.here),
             lambda pause: totals.check(services, actor, request, pause),
         )
+    visit.is_pending = check is None
     return await page(visit, "account.html", check=check, period=period, periods=PERIODS)

@@ -16,11 +16,11 @@ from everbell.domain.why import reason_text
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.services import audit, holds, jobs, overview, projects, runs, timeline, totals
 from everbell.services.timeline import Stretch
-from everbell.services.totals import PERIODS_S, Period, Totals
+from everbell.services.totals import PERIODS_S, Period, Steps, Totals
 from everbell.web import strips
 from everbell.web.changes import described
 from everbell.web.render import page
-from everbell.web.rows import TEXT_LENGTH, WRONG, Next, links, next_start
+from everbell.web.rows import TEXT_LENGTH, Next, links, next_start
 from everbell.web.strips import Axis, Column
 from everbell.web.visit import Route, Visit
 from everbell.web.words import count
@@ -67,6 +67,7 @@ async def show_overview(visit: Visit) -> Response:
     )
     if not total:
         return await page(visit, "empty.html", axis=axis)
+    visit.is_pending = None in sums
     problems, failing = await _problems(visit, sums, {it.job.id: it.cause for it in stalled})
     others = [job for job in soon if job.id not in problems][: NEXT if total <= BY_PROJECT else 0]
     shown = [*(job for job, _, _ in problems.values()), *others]
@@ -149,8 +150,9 @@ async def job_row(visit: Visit, axis: Axis, job: Job, held: Sequence[Hold]) -> R
     recorded = await services.recent.get(
         services.clock,
         ("recorded", job.id, axis.past_us),
-        lambda _: timeline.recorded(services, actor, job, times, axis.step_us),
+        lambda pause: timeline.recorded(services, actor, job, times, axis.step_us, pause=pause),
     )
+    visit.is_pending |= recorded is None
     slots = [it for it in recorded or () if it.last_us >= axis.from_us]
     slots += timeline.undecided(job, held, (axis.from_us, now_us, axis.to_us), axis.step_us)
     placed = [(axis.place(it), it) for it in slots]
@@ -170,9 +172,8 @@ async def _rest(
         )
         columns = _columns(axis, sums, without=without)
         return [_many("rest", name, visit.url("jobs"), columns)] if total > len(shown) else []
-    sizes = Counter[int]()
-    for it in sums.counted.counts if sums.counted else ():
-        sizes[it.project_id] += it.slots
+    by_project = sums.counted.projects if sums.counted else {}
+    sizes = Counter({key: steps.slots.total() for key, steps in by_project.items()})
     ids = [project_id for project_id, _ in sizes.most_common(PROJECTS)]
     owners = await projects.by_ids(visit.services, set(ids))
     rows = [
@@ -191,7 +192,7 @@ async def _rest(
 
 
 def _many(key: str, name: str, link: str, columns: Sequence[Column]) -> Row:
-    slots, wrong = round(sum(it.slots for it in columns)), round(sum(it.wrong for it in columns))
+    slots, wrong = sum(it.slots for it in columns), sum(it.wrong for it in columns)
     says = Next(text=f"{wrong:,} failed or missed" if wrong else "No failures")
     return Row(key, name, link, count(slots, "slot"), strips.columns(columns, 30), says)
 
@@ -204,27 +205,25 @@ def _columns(
 ) -> list[Column]:
     """Return the slots of projects (None = all) in each step, less the slots ``without``."""
     step_us, now_us = sums.step_us, axis.times.now_us
-    steps = range(axis.from_us // step_us + 1, axis.to_us // step_us)
-    cells = {step: [0.0, 0.0, 0.0] for step in steps}
-
-    def add(it: Stretch, sign: int) -> None:
-        """Spread slots evenly over their steps: a range of missed slots can be long."""
-        first, last = it.first_us // step_us, it.last_us // step_us
-        kinds = (2,) if it.first_us > now_us else (0, 1) if it.mark in WRONG else (0,)
-        for step in range(max(first, steps.start), min(last + 1, steps.stop)):
-            for kind in kinds:
-                cells[step][kind] += sign * it.slots / (last - first + 1)
-
-    for row in sums.counted.counts if sums.counted else ():
-        if project_ids is None or row.project_id in project_ids:
-            add(Stretch(row.mark, row.first_us, row.last_us, row.slots), 1)
-    for (step, project_id), slots in sums.outlook.slots.items() if sums.outlook else ():
-        if step in cells and (project_ids is None or project_id in project_ids):
-            cells[step][2] += slots * ((step + 1) * step_us > now_us)
+    past, shown, planned, shown_planned = Steps(), Steps(), Counter[int](), Steps()
+    for project_id, steps in sums.counted.projects.items() if sums.counted else ():
+        if project_ids is None or project_id in project_ids:
+            past.slots.update(steps.slots)
+            past.wrong.update(steps.wrong)
+    for project_id, slots in sums.outlook.slots.items() if sums.outlook else ():
+        if project_ids is None or project_id in project_ids:
+            planned.update(slots)
     for it in without:
         if it.run is not None or it.first_us > now_us:
-            add(it, -1)
+            (shown_planned if it.run is None else shown).add(it, step_us)
+    slots, wrong = past.slots - shown.slots, past.wrong - shown.wrong
+    planned -= shown_planned.slots
     return [
-        Column(axis.x(step * step_us + step_us // 2), *(max(0, round(it, 3)) for it in cell))
-        for step, cell in cells.items()
+        Column(
+            axis.x(step * step_us + step_us // 2),
+            slots[step],
+            min(wrong[step], slots[step]),
+            planned[step] if (step + 1) * step_us > now_us else 0,
+        )
+        for step in range(axis.from_us // step_us + 1, axis.to_us // step_us)
     ]

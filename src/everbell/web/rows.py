@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from everbell.domain.job import US, ExternalAction, Job
-from everbell.domain.marks import Mark, lateness_us, mark_of
+from everbell.domain.marks import WRONG, Mark, lateness_us, mark_of
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.domain.why import reason_text, summarize
@@ -16,7 +16,6 @@ from everbell.web.strips import WORDS
 from everbell.web.visit import Visit
 from everbell.web.words import count, sentence, span
 
-WRONG: frozenset[Mark] = frozenset({"failed", "missed", "unaccounted"})
 TEXT_LENGTH = 200
 """Rows show at most this much of a reason; the run's page has all of it."""
 _STATES = {"timed_out": "timed out", "lost": "lost", "cancelled": "cancelled"}

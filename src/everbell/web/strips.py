@@ -15,7 +15,7 @@ from typing import NamedTuple
 from markupsafe import Markup
 
 from everbell.domain.job import US
-from everbell.domain.marks import Mark
+from everbell.domain.marks import WRONG, Mark
 from everbell.services.timeline import Stretch
 from everbell.web.words import Times, count, visible
 
@@ -178,7 +178,7 @@ def draw(
     over = Markup()
     for mark, sign in SIGNS.items():  # too many for a link each: one path for each kind
         plain = [group for kind, group in groups[:-LINKED] if kind == mark]
-        length = 21 if mark in {"failed", "missed", "unaccounted"} else 9
+        length = 21 if mark in WRONG else 9
         paths[f"x x{sign}"] = "".join(
             f"M{x} {middle - length // 2}v{length}"
             for it in plain
@@ -218,9 +218,9 @@ class Column(NamedTuple):
     """The slots of many jobs in one step of time: all, those that went wrong, and planned ones."""
 
     x: float
-    slots: float
-    wrong: float
-    planned: float
+    slots: int
+    wrong: int
+    planned: int
 
 
 def columns(found: Sequence[Column], height: int) -> Markup:

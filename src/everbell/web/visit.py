@@ -34,6 +34,7 @@ class Visit:
     ``base``: the relative URL of the overview; all links begin with it, so they work under any
     prefix. ``form``: the fields of a POST, or those to show. ``errors``: messages by field; ""
     is the whole form. ``is_refresh``: a script reads the page again, to update it.
+    ``is_pending``: a part of the page is still being computed, so it should do that soon.
     """
 
     request: Request
@@ -45,6 +46,7 @@ class Visit:
     path: str
     csrf: str = ""
     is_refresh: bool = False
+    is_pending: bool = False
     form: MultiDict = field(default_factory=MultiDict)
     errors: dict[str, str] = field(default_factory=dict)
 

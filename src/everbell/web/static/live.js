@@ -54,7 +54,12 @@
     if (isBehind && !wasBehind) say(make("button", { textContent: "Show the updates", onclick: () => { getSelection().empty(); show(latest, true); } }), 0);
     if (!isBehind && wasBehind) say("");
     wasBehind = isBehind;
+    askAgain(page);
   };
+
+  // While the server still computes a part of the page, ask for it at growing intervals.
+  let wait = 500;
+  const askAgain = page => { if ("pending" in page.body.dataset && wait < 15000) setTimeout(refresh, wait *= 2); };
 
   let isReading = false, pending = "", restUntil = 0, timer;
   const refresh = async (how = "shared") => {
@@ -116,6 +121,7 @@
   });
   addEventListener("beforeunload", () => { stream?.close(); again = setTimeout(connect, 2000); });
   if (!document.hidden) connect();
+  askAgain(document);
 
   window.everbell.refresh = refresh;
 })();
