@@ -18,4 +18,4 @@ if [ ! -e .first-job ]; then
     : >.first-job
 fi
 echo "for commands: cd $dir, and put $bin into your PATH"
-exec everbell start
+exec everbell start --link

@@ -83,6 +83,13 @@ export interface Credentials {
   rotate (credential: Key, body?: schemas.RotateIn): Promise<schemas.CredentialOut>
 }
 
+export interface Sessions {
+  /** A link that signs in to the dashboard once, with the rights of this client's key. */
+  link (): Promise<schemas.SignInLinkOut>
+  list (query?: Slice): Pages<schemas.SessionOut>
+  revoke (session: Key): Promise<void>
+}
+
 export interface Jobs {
   create (body: NewJob, options?: Repeatable): Promise<Job>
   create (body: readonly NewJob[], options?: Repeatable): Promise<Job[]>
@@ -186,6 +193,7 @@ export class Everbell {
   readonly url: string
   readonly projects: Projects
   readonly credentials: Credentials
+  readonly sessions: Sessions
   readonly jobs: Jobs
   readonly runs: Runs
   readonly holds: Holds

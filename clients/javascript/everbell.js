@@ -39,6 +39,9 @@ export const OPERATIONS = {
   credentials_change: ['PATCH', '/credentials/{id}'],
   credentials_revoke: ['DELETE', '/credentials/{id}'],
   credentials_rotate: ['POST', '/credentials/{id}/rotate'],
+  sessions_link: ['POST', '/sign-in-links'],
+  sessions_list: ['GET', '/sessions'],
+  sessions_revoke: ['DELETE', '/sessions/{id}'],
   jobs_create: ['POST', '/jobs', 'key'],
   jobs_apply: ['POST', '/apply', 'again'],
   jobs_list: ['GET', '/jobs'],
@@ -458,6 +461,12 @@ class Credentials extends Group {
   rotate (id, body = {}) { return this._data('credentials_rotate', { id, body }) }
 }
 
+class Sessions extends Group {
+  link () { return this._data('sessions_link', {}) }
+  list (query) { return this._list('sessions_list', query) }
+  revoke (id) { return this._data('sessions_revoke', { id }) }
+}
+
 class Jobs extends Group {
   create (body, { idempotencyKey } = {}) {
     return this._data('jobs_create', { body, idempotencyKey })
@@ -624,6 +633,7 @@ export class Everbell {
     this.url = core.url
     this.projects = new Projects(core)
     this.credentials = new Credentials(core)
+    this.sessions = new Sessions(core)
     this.jobs = new Jobs(core)
     this.runs = new Runs(core)
     this.holds = new Holds(core)

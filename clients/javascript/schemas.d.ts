@@ -98,6 +98,28 @@ export interface RotateIn {
   grace?: number
 }
 
+/** A link that signs in once. `path` is the part of `url` after the server's address. */
+export interface SignInLinkOut {
+  url: string
+  path: string
+  /** ISO 8601, UTC, ends with Z */
+  expires_at: string
+}
+
+/** A session of the dashboard, or a link that can start one. `method`: how the person was identified: `key`, `local`, `oidc` or `proxy`. */
+export interface SessionOut {
+  id: number
+  uuid: string
+  name: string
+  method: string
+  scopes: Array<"admin" | "exec" | "read" | "run" | "write">
+  project_id: number | null
+  /** ISO 8601, UTC, ends with Z */
+  created_at: string
+  expires_at: string | null
+  kind: "key" | "link" | "session"
+}
+
 /** A job. The field names of other schedulers are accepted too. */
 export interface JobIn {
   /** Printable, no surrounding spaces, and not like an id */

@@ -106,6 +106,7 @@ def make_run(tmp_path: Path) -> list[str]:
             if "Ctrl-C to stop" in line:
                 break
         assert any(f"http://127.0.0.1:{port}" in line for line in said), said
+        assert any(f"127.0.0.1:{port}/ui/sign-in?link=" in line for line in said), said
         assert node.poll() is None, said
     finally:
         node.terminate()

@@ -15,6 +15,7 @@ from everbell.api import (
     routes_projects,
     routes_runs,
     routes_secrets,
+    routes_sessions,
 )
 from everbell.api.call import Call, Endpoint, raw_answer
 from everbell.api.openapi import document
@@ -28,6 +29,7 @@ async def openapi(_: Call) -> Response:
 
 _MODULES = (
     routes_projects,
+    routes_sessions,
     routes_jobs,
     routes_apply,
     routes_runs,

@@ -61,7 +61,7 @@ class Program(NamedTuple):
     ``mail``: how the program sends mail; None = through the mail server in the settings.
     """
 
-    functions: Functions
+    functions: Functions | None
     prepare: Callable[[Services], Awaitable[None]]
     mail: ProgramMail | None = None
 

@@ -9,8 +9,9 @@ import os
 import signal
 import sys
 import traceback
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -22,11 +23,17 @@ from everbell.cli.config import (
 )
 from everbell.cli.connection import connect
 from everbell.cli.messages import EXIT_PENDING, UsageError, note, say
+from everbell.cli.sign_in import browser_address
 from everbell.config.addresses import CLUSTER_LOCK
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import permission_note, require_secrets
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import NotFoundError, StoreError
 from everbell.domain.machines import MAX_PORT
+
+if TYPE_CHECKING:
+    from everbell.bootstrap.assembly import Program
+    from everbell.config.secrets import Secrets
+    from everbell.services.context import Services
 
 STOP_EXTRA_S = 15.0
 """How much longer than ``execution.shutdown_grace`` a node may take to stop."""
@@ -51,6 +58,11 @@ def other_flags(function: Any) -> Any:
 @click.option(
     "--database-only", is_flag=True, help="In a cluster: no jobs and no API, to migrate or restore."
 )
+@click.option(
+    "--link/--no-link",
+    default=None,
+    help="Print a link that signs in to the dashboard (default: only on a terminal).",
+)
 @set_option
 @other_flags
 def start(
@@ -62,6 +74,7 @@ def start(
     *,
     prepare: bool,
     database_only: bool,
+    link: bool | None,
     **others: str | None,
 ) -> int:
     """Start a node: scheduler, workers and API. Stop it with Ctrl-C or `everbell stop`."""
@@ -83,11 +96,16 @@ def start(
         from everbell.cli.config import set_up as set_up_directory
 
         set_up_directory(at, Path(at.config).expanduser().parent if at.config else Path())
-    return serve(at.load(), program, database_only=database_only)
+    return serve(at.load(), program, database_only=database_only, link=link)
 
 
-def serve(loaded: Loaded, program: Any = None, *, database_only: bool = False) -> int:
-    """Run a node until it is stopped, and return the exit code."""
+def serve(
+    loaded: Loaded, program: Any = None, *, database_only: bool = False, link: bool | None = None
+) -> int:
+    """Run a node until it is stopped, and return the exit code.
+
+    ``link``: whether to print a link that signs in; None = on a terminal, so that no log gets it.
+    """
     if database_only and not loaded.settings.cluster.members:
         raise UsageError("--database-only needs a cluster", hint="set cluster.members")
     scheme, _, file = loaded.settings.database.url.partition(":///")
@@ -107,7 +125,37 @@ def serve(loaded: Loaded, program: Any = None, *, database_only: bool = False) -
         asyncio.run(serve_database(loaded, secrets, lambda: say(text)))
         return 0
     runs = program.program() if program is not None else None
-    return run_node(loaded, secrets, lambda address: _show_ready(loaded, address), runs)
+    if not (sys.stderr.isatty() if link is None else link):
+        return run_node(loaded, secrets, partial(_show_ready, loaded), runs)
+    return _serve_with_link(loaded, secrets, runs)
+
+
+def _serve_with_link(loaded: Loaded, secrets: Secrets, program: Program | None) -> int:
+    """Run a node, and print a link that signs an administrator in when it is ready."""
+    from everbell.bootstrap.assembly import Program
+    from everbell.bootstrap.running import run_node
+    from everbell.services import sessions
+    from everbell.services.context import LOCAL
+
+    tokens: list[str] = []
+
+    async def prepare(services: Services) -> None:
+        if program is not None:
+            await program.prepare(services)
+        try:
+            tokens.append(await sessions.create_link(services, LOCAL))
+        except StoreError as error:
+            note(f"can't create a link to the dashboard: {error}")
+
+    def ready(address: str) -> None:
+        for token in tokens:
+            link = sessions.link_url(browser_address(loaded.settings.server, address), token)
+            say(f"dashboard: {link}")
+            say("this link signs in once, within ten minutes; `everbell open` prints another one")
+        _show_ready(loaded, address)
+
+    extended = program._replace(prepare=prepare) if program else Program(None, prepare)
+    return run_node(loaded, secrets, ready, extended)
 
 
 def _program(target: str) -> Any:

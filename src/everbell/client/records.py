@@ -56,6 +56,31 @@ class Credential(Record, frozen=True, kw_only=True):
         return f"Credential(id={self.id}, name={self.name!r}, api_key={self.api_key!r})"
 
 
+class SignInLink(Record, frozen=True, kw_only=True):
+    """A link that signs in once. ``path`` is the part of ``url`` after the server's address."""
+
+    url: str = ""
+    path: str = ""
+    expires_at: datetime
+
+
+class Session(Record, frozen=True, kw_only=True):
+    """A session of the dashboard, or a link that can start one.
+
+    ``method``: how the person was identified: ``key``, ``local``, ``oidc`` or ``proxy``.
+    """
+
+    id: int
+    uuid: str = ""
+    name: str = ""
+    method: str = ""
+    scopes: tuple[str, ...] = ()
+    project_id: int | None = None
+    created_at: datetime
+    expires_at: datetime | None = None
+    kind: str = ""
+
+
 class JobIn(Record, frozen=True, kw_only=True):
     """A job. The field names of other schedulers are accepted too."""
 

@@ -76,6 +76,7 @@ class Message(NamedTuple):
     output: str = ""
     commands: Sequence[tuple[str, str]] = ()
     events: Sequence[dict[str, Any]] = ()
+    link: str = ""
 
     def text(self) -> str:
         """Return the message as plain text."""
@@ -83,6 +84,8 @@ class Message(NamedTuple):
         parts = [self.title]
         if self.facts:
             parts.append("\n".join(f"{name:{width}}{value}" for name, value in self.facts))
+        if self.link:
+            parts.append(self.link)
         if self.output:
             lines = "\n".join(f"    {line}" for line in self.output.splitlines())
             parts.append(f"The end of the output:\n\n{lines}")
@@ -91,7 +94,7 @@ class Message(NamedTuple):
         return "\n\n".join(parts) + "\n"
 
     def html(self) -> str:
-        """Return the message as HTML, without images, scripts or links."""
+        """Return the message as HTML, without images or scripts."""
         mono = "font-family:ui-monospace,Menlo,Consolas,monospace;font-size:13px"
         page = "margin:0;padding:24px;color:#223;font:15px/1.5 system-ui,sans-serif"
         cell = "padding:3px 16px 3px 0;vertical-align:top"
@@ -115,11 +118,25 @@ class Message(NamedTuple):
                 f'<body style="{page}"><div style="max-width:640px;padding-top:16px;{line}">',
                 f'<h1 style="font-size:20px;margin:0">{escape(self.title)}</h1>',
                 table(self.facts) if self.facts else "",
+                f'<p><a href="{escape(self.link)}">Open in Everbell</a></p>' if self.link else "",
                 f'<pre style="{box}">{escape(self.output)}</pre>' if self.output else "",
                 table(self.commands, mono) if self.commands else "",
                 "</div></body></html>",
             )
         )
+
+
+def with_links(message: Message, pages: str) -> Message:
+    """Return a message that links to its run, or else to the overview, which is at ``pages``."""
+    events = [event | {"url": _page_of(event, pages)} for event in message.events]
+    return message._replace(events=events, link=events[0]["url"] if len(events) == 1 else pages)
+
+
+def _page_of(event: dict[str, Any], pages: str) -> str:
+    """Return the page of an event's run; that of its job if the run is not stored."""
+    if "state" in event:
+        return f"{pages}runs/{event['run']}"
+    return f"{pages}jobs/{RunKey.parse(event['run']).job_id}"
 
 
 def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:

@@ -32,7 +32,14 @@ from everbell.domain.errors import NotFoundError, RefusedError, StoreError, Vali
 from everbell.domain.job import US, Action, HttpAction, NotifyAction
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.executors import chat, mail
-from everbell.executors.alert_message import LISTED, Message, Report, one_event, several_events
+from everbell.executors.alert_message import (
+    LISTED,
+    Message,
+    Report,
+    one_event,
+    several_events,
+    with_links,
+)
 from everbell.executors.deadline import Deadline
 from everbell.executors.http import HttpExecutor
 from everbell.ports.alerts import close_period
@@ -53,7 +60,8 @@ class NotifyExecutor:
     """Reads what happened from the database, and sends it to each address once.
 
     Implements ``ports.executor.Executor``. ``store`` None = it can only check actions. Mail goes
-    through the ``program``, or through the mail server in the settings.
+    through the ``program``, or through the mail server in the settings. With a ``public_url``,
+    messages link to the dashboard.
     """
 
     def __init__(
@@ -63,6 +71,8 @@ class NotifyExecutor:
         http: HttpExecutor,
         store: Store | None,
         program: ProgramMail | None = None,
+        *,
+        public_url: str = "",
     ) -> None:
         smtp = settings.smtp
         self._send_mail: SendMail | None = partial(mail.send, smtp) if smtp.host else None
@@ -72,6 +82,7 @@ class NotifyExecutor:
             self._place = "the program's mail"
         self._recipients = settings.recipients
         self._sender = settings.sender or f"everbell@{socket.gethostname()}"
+        self._pages = f"{public_url.rstrip('/')}/ui/" if public_url else ""
         self._clock = clock
         self._http = http
         self._store = store
@@ -108,6 +119,7 @@ class NotifyExecutor:
                 return Outcome(state="skipped", reason="nothing_else")
             commands = [(name, self._prefix + line) for name, line in message.commands]
             message = message._replace(commands=commands)
+            message = with_links(message, self._pages) if self._pages else message
             sink.write("out", message.text().encode())
             return await self._send(work, message, cancel, sink)
         except ValidationError as error:

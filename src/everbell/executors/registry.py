@@ -41,5 +41,7 @@ def build_executors(
         "python": PythonExecutor(settings, functions),
         "queue": QueueExecutor(settings, clock, queues),
         "external": ExternalExecutor(clock, store),
-        "notify": NotifyExecutor(settings.notifications, clock, http, store, mail),
+        "notify": NotifyExecutor(
+            settings.notifications, clock, http, store, mail, public_url=settings.server.public_url
+        ),
     }

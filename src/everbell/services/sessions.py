@@ -14,13 +14,14 @@ from everbell.domain.secrets import derive_cluster_secret, hash_secret
 from everbell.ports.store import Page
 from everbell.services import credentials
 from everbell.services.audit import audited_store
-from everbell.services.context import Actor, Services
+from everbell.services.context import Actor, Services, as_key, missing
 from everbell.services.ids import api_key, api_secret, uuid7
 
 LINK_S = 600
 PER_PERSON = 20
 """Maximum sessions of one person; a further one ends the oldest."""
 _ALL = Page(limit=1_000_000)
+_KINDS: tuple[CredentialKind, ...] = ("session", "link")
 
 
 class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -153,3 +154,37 @@ async def end(services: Services, caller: Actor, token: str) -> None:
     """End the session of a token, if it has one."""
     if session := await _find(services, token, "session"):
         await _archive(services, caller, session)
+
+
+async def list_all(services: Services, actor: Actor) -> list[Credential]:
+    """Return the valid sessions and unused links that the actor can see, newest first."""
+    actor.require("admin")
+    now_us = services.clock.now_us()
+    found = [
+        it
+        for kind in _KINDS
+        for it in (await services.store.list_credentials(_ALL, kind))[0]
+        if not it.archived and now_us < (it.expires_us or 0)
+        if actor.project_id in {None, it.project_id}
+    ]
+    valid = [it for it in found if await _person(services, it) is not None]
+    return sorted(valid, key=lambda it: -it.id)
+
+
+async def revoke(services: Services, actor: Actor, key: int | str) -> Credential:
+    """End a session or a link, given by its id or uuid. Raises NotFoundError."""
+    actor.require("admin")
+    try:
+        found = await services.store.get_credential(as_key(key))
+    except NotFoundError:
+        raise missing("session", key) from None
+    if found.kind == "key" or actor.project_id not in {None, found.project_id}:
+        raise missing("session", key)
+    if not found.archived:
+        await _archive(services, actor, found)
+    return found
+
+
+def method_of(it: Credential) -> str:
+    """Return how a session began: ``key``, or ``local`` for a command on a node's machine."""
+    return "key" if msgspec.json.decode(it.origin, type=Origin).key else "local"

@@ -20,6 +20,7 @@ from everbell.ports.observer import LOG_HIDES, LOG_SUBJECT
 ROTATE_BYTES = 10_000_000
 ROTATE_FILES = 5
 _PING_TOKEN = re.compile(r"(/[0-9]{1,18}-)[0-9a-f]{32}")
+_SIGN_IN_TOKEN = re.compile(r"([?&](?:link|code|state)=)[\w.%~+/=-]+")
 _LEVELS = {
     "ERROR": logging.ERROR,
     "WARN": logging.WARNING,
@@ -120,8 +121,10 @@ def _add_subject(
 
 
 def _hide_secrets(_logger: object, _method: str, line: str) -> str:
-    """Remove the secrets of the run that logs, also from its traceback, and ping tokens."""
+    """Remove the secrets of the run that logs, also from its traceback, and tokens in URLs."""
     line = _PING_TOKEN.sub(r"\1***", line)
+    if "/sign-in" in line:
+        line = _SIGN_IN_TOKEN.sub(r"\1***", line)
     hide = LOG_HIDES.get()
     return line if hide is None else hide(line)
 

@@ -36,6 +36,8 @@ STEPS = [
     ("credentials_change", "PATCH", "/credentials/2", {"scopes": ["read"]}, "credential.change"),
     ("credentials_rotate", "POST", "/credentials/2/rotate", None, "credential.rotate"),
     ("credentials_revoke", "DELETE", "/credentials/2", None, "credential.revoke"),
+    ("sessions_link", "POST", "/sign-in-links", None, "link.create"),
+    ("sessions_revoke", "DELETE", "/sessions/3", None, "link.end"),
     ("limits_set", "PUT", "/limits/db?project=q", {"most": 2}, "limit.set"),
     ("limits_delete", "DELETE", "/limits/db?project=q", None, "limit.delete"),
     ("secrets_set", "PUT", "/secrets/key?project=q", {"value": "x"}, "secret.set"),

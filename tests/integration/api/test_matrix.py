@@ -45,7 +45,10 @@ async def stocked(memory_world):
     key = (await world.local.post("/credentials", {"project": "yours"})).data
     await world.local.put("/limits/hidden?project=yours", {"most": 7})
     await world.local.put("/secrets/hidden?project=yours", {"value": "marlin"})
+    await world.local.post("/sign-in-links")
+    [link] = (await world.local.get("/sessions")).data
     world.keys = {
+        "sessions": [link["id"], link["uuid"]],
         "limits": ["hidden?project=yours"],
         "secrets": ["hidden?project=yours"],
         "projects": [yours["id"], yours["uuid"], "yours"],

@@ -112,6 +112,9 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     ),
     "credentials.revoke": ("credentials_revoke", lambda c: c.credentials.revoke(1)),
     "credentials.rotate": ("credentials_rotate", lambda c: c.credentials.rotate(1, grace=60)),
+    "sessions.link": ("sessions_link", lambda c: c.sessions.link()),
+    "sessions.list": ("sessions_list", lambda c: c.sessions.list(limit=2, offset=1)),
+    "sessions.revoke": ("sessions_revoke", lambda c: c.sessions.revoke(1)),
     "jobs.create": ("jobs_create", lambda c: c.jobs.create(JOB, idempotency_key="k")),
     "jobs.apply": (
         "jobs_apply",

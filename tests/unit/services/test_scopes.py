@@ -25,7 +25,7 @@ NEEDS = {
         versions.restore batches.perform""",
     "admin": """audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
-        nodes.resume samples.add""",
+        nodes.resume samples.add sessions.list_all sessions.revoke""",
 }
 STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
     projects.default projects.find projects.named_or_default projects.visible_project_ids

@@ -1,4 +1,4 @@
-"""Projects, credentials, nodes, the audit log and health."""
+"""Projects, credentials, sessions, nodes, the audit log and health."""
 
 from __future__ import annotations
 
@@ -11,7 +11,16 @@ import msgspec
 from everbell.client.aio.core import AsyncCore, AsyncPages
 from everbell.client.aio.jobs import ProjectRef
 from everbell.client.errors import AnswerUnreadable
-from everbell.client.records import AuditEntry, Cluster, Credential, Health, Node, Project
+from everbell.client.records import (
+    AuditEntry,
+    Cluster,
+    Credential,
+    Health,
+    Node,
+    Project,
+    Session,
+    SignInLink,
+)
 from everbell.client.wire import Ask, given
 
 
@@ -121,6 +130,26 @@ class AsyncCredentials:
         """Give a credential a new secret; the old one stays valid for ``grace`` seconds."""
         ask = Ask("credentials_rotate", credential, body=given(grace=grace))
         return await self._core.data(ask, Credential)
+
+
+class AsyncSessions:
+    """``client.sessions``: people who are signed in to the dashboard."""
+
+    def __init__(self, core: AsyncCore) -> None:
+        self._core = core
+
+    async def link(self) -> SignInLink:
+        """Return a link that signs in once, with the rights of this client's key."""
+        return await self._core.data(Ask("sessions_link"), SignInLink)
+
+    def list(self, *, limit: int | None = None, offset: int | None = None) -> AsyncPages[Session]:
+        """List sessions and unused links, newest first; needs the scope ``admin``."""
+        ask = Ask("sessions_list", query={"limit": limit, "offset": offset})
+        return AsyncPages(self._core, ask, Session)
+
+    async def revoke(self, session: int | str) -> None:
+        """End a session; needs the scope ``admin``."""
+        await self._core.nothing(Ask("sessions_revoke", session))
 
 
 class AsyncNodes:

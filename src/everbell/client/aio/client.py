@@ -12,6 +12,7 @@ from everbell.client.aio.admin import (
     AsyncHealthChecks,
     AsyncNodes,
     AsyncProjects,
+    AsyncSessions,
 )
 from everbell.client.aio.core import AsyncCore
 from everbell.client.aio.jobs import AsyncJobs, AsyncSchedules
@@ -45,6 +46,7 @@ class AsyncClient:
         self._core = AsyncCore(at, transport or AsyncTransport(timeout, tls))
         self.projects = AsyncProjects(self._core)
         self.credentials = AsyncCredentials(self._core)
+        self.sessions = AsyncSessions(self._core)
         self.jobs = AsyncJobs(self._core)
         self.runs = AsyncRuns(self._core)
         self.holds = AsyncHolds(self._core)

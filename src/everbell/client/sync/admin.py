@@ -1,5 +1,5 @@
 # Generated from everbell/client/aio by scripts/gen_client.py; change that instead.
-"""Projects, credentials, nodes, the audit log and health."""
+"""Projects, credentials, sessions, nodes, the audit log and health."""
 
 from __future__ import annotations
 
@@ -10,7 +10,16 @@ from typing import Any
 import msgspec
 
 from everbell.client.errors import AnswerUnreadable
-from everbell.client.records import AuditEntry, Cluster, Credential, Health, Node, Project
+from everbell.client.records import (
+    AuditEntry,
+    Cluster,
+    Credential,
+    Health,
+    Node,
+    Project,
+    Session,
+    SignInLink,
+)
 from everbell.client.sync.core import Core, Pages
 from everbell.client.sync.jobs import ProjectRef
 from everbell.client.wire import Ask, given
@@ -120,6 +129,26 @@ class Credentials:
         """Give a credential a new secret; the old one stays valid for ``grace`` seconds."""
         ask = Ask("credentials_rotate", credential, body=given(grace=grace))
         return self._core.data(ask, Credential)
+
+
+class Sessions:
+    """``client.sessions``: people who are signed in to the dashboard."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    def link(self) -> SignInLink:
+        """Return a link that signs in once, with the rights of this client's key."""
+        return self._core.data(Ask("sessions_link"), SignInLink)
+
+    def list(self, *, limit: int | None = None, offset: int | None = None) -> Pages[Session]:
+        """List sessions and unused links, newest first; needs the scope ``admin``."""
+        ask = Ask("sessions_list", query={"limit": limit, "offset": offset})
+        return Pages(self._core, ask, Session)
+
+    def revoke(self, session: int | str) -> None:
+        """End a session; needs the scope ``admin``."""
+        self._core.nothing(Ask("sessions_revoke", session))
 
 
 class Nodes:

@@ -13,6 +13,7 @@ from everbell.client.sync.admin import (
     HealthChecks,
     Nodes,
     Projects,
+    Sessions,
 )
 from everbell.client.sync.core import Core
 from everbell.client.sync.jobs import Jobs, Schedules
@@ -46,6 +47,7 @@ class Client:
         self._core = Core(at, transport or Transport(timeout, tls))
         self.projects = Projects(self._core)
         self.credentials = Credentials(self._core)
+        self.sessions = Sessions(self._core)
         self.jobs = Jobs(self._core)
         self.runs = Runs(self._core)
         self.holds = Holds(self._core)

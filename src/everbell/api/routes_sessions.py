@@ -1,0 +1,38 @@
+"""Sessions of the dashboard, and links that start one."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.api.call import PAGED, Call, Endpoint, answer, listing, no_content
+from everbell.domain.job import US
+from everbell.services import sessions
+from everbell.shapes.forms import show
+from everbell.shapes.sessions import SessionOut, SignInLinkOut
+from everbell.shapes.times import iso
+
+
+@Endpoint("POST /sign-in-links", "sessions_link", "read", answer=SignInLinkOut, status=201)
+async def create_link(call: Call) -> Response:
+    """Create a link that signs in to the dashboard once, with the caller's rights."""
+    services = call.services
+    expires_us = services.clock.now_us() + sessions.LINK_S * US
+    path = sessions.link_url("", await sessions.create_link(services, call.actor))
+    url = services.settings.server.url + path
+    return answer(SignInLinkOut(url=url, path=path, expires_at=iso(expires_us)), 201)
+
+
+@Endpoint("GET /sessions", "sessions_list", "admin", query=PAGED, answer=SessionOut, many=True)
+async def list_sessions(call: Call) -> Response:
+    """List the sessions of the dashboard and unused links, newest first."""
+    page, found = call.page(), await sessions.list_all(call.services, call.actor)
+    part = found[page.offset : page.offset + page.limit]
+    shown = [show(SessionOut, it, method=sessions.method_of(it)) for it in part]
+    return listing(shown, page, len(found))
+
+
+@Endpoint("DELETE /sessions/{id}", "sessions_revoke", "admin")
+async def revoke_session(call: Call) -> Response:
+    """End a session, or invalidate a link."""
+    await sessions.revoke(call.services, call.actor, call.key)
+    return no_content()
