@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs what the tests need besides Python: node and some packages for the JavaScript program
-# of the Scheduler0 page, rqlite, PostgreSQL, Redis, openssl, Go, nginx, Caddy, Chromium, systemd
-# and a C compiler (for scripts/on_dates.py).
+# of the Scheduler0 page, rqlite, PostgreSQL, Redis, openssl, Go, nginx, Caddy, Chromium, systemd,
+# Tinyproxy and a C compiler (for scripts/on_dates.py).
 # Skips what is already installed.
 set -eu
 cd "$(dirname "$0")/.."
@@ -35,6 +35,7 @@ need systemd-nspawn "systemd-container dbus"
 need start-stop-daemon dpkg
 need nginx nginx-light
 need caddy caddy
+need tinyproxy tinyproxy-bin
 need chromium chromium
 
 for folder in tests/e2e/seed_client tests/support/rqlite; do

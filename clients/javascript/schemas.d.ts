@@ -160,7 +160,7 @@ export interface JobIn {
   run_on?: string
 }
 
-/** An HTTP request. `success` lists the successful statuses, such as `2xx` or `404`. `batch`: runs that start together and have the same request share one, with an array as body. `format`: what the body, or each element of the array, contains: `scheduler0` = the fields that Scheduler0 sends. */
+/** An HTTP request. `success` lists the successful statuses, such as `2xx` or `404`. `batch`: runs that start together and have the same request share one, with an array as body. `format`: what the body, or each element of the array, contains: `scheduler0` = the fields that Scheduler0 sends. `body` is sent instead of Everbell's own body. */
 export interface HttpAction {
   kind: "http"
   url: string
@@ -169,6 +169,7 @@ export interface HttpAction {
   success?: Array<string>
   batch?: boolean
   format?: "everbell" | "scheduler0"
+  body?: string | null
 }
 
 /** A program with its arguments, started without a shell. `env` is added to a small allow-listed environment; `user` needs a privileged node. `umask` is octal text such as `022`; null = the node's. `keep_background`: programs that it starts in the background continue after it exits. */

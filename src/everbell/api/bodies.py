@@ -11,6 +11,7 @@ import msgspec
 from starlette.requests import Request
 
 from everbell.api.problems import JsonError, MediaTypeError, SlowBody
+from everbell.domain.body_text import BodyText
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import LimitError, ValidationError
 from everbell.shapes.job import Draft
@@ -35,14 +36,19 @@ async def read_body(request: Request, limit: int, timeout_s: float) -> bytes:
     return await _with_timeout(_whole(request, limit), timeout_s)
 
 
-async def read_end(request: Request, size: int, timeout_s: float) -> bytes:
-    """Return the last ``size`` bytes of a body. Raises SlowBody as ``read_body`` does."""
+async def read_end(request: Request, size: int, limit: int, timeout_s: float) -> bytes:
+    """Return the last ``size`` bytes of a body's text, of which up to ``limit`` are unpacked.
+
+    Raises SlowBody as ``read_body`` does.
+    """
+    header = request.headers.get
+    text = BodyText(header("content-type", ""), header("content-encoding", ""), limit)
 
     async def end() -> bytes:
         kept = b""
         async for part in request.stream():
-            kept = (kept + part)[-size:]
-        return kept
+            kept = (kept + text.feed(part))[-size:]
+        return (kept + text.finish())[-size:]
 
     return await _with_timeout(end(), timeout_s)
 

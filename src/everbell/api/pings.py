@@ -6,6 +6,9 @@ they belong to single jobs and are called with curl.
 
 from __future__ import annotations
 
+import re
+
+from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from everbell.api.auth import address_of
@@ -17,7 +20,10 @@ from everbell.domain.pings import MAX_TEXT, Kind
 from everbell.services import pings
 
 EVENTS: dict[str, Kind] = {"": "success", "start": "start", "fail": "fail", "log": "log"}
-MAX_CODE = 255
+MAX_UNPACKED = 4 * 1024 * 1024
+"""Bytes of a compressed body that are unpacked."""
+_CODE = re.compile(r"-?[0-9]{1,15}")
+"""Exit codes on Windows can be negative, or have 10 digits."""
 
 
 async def _ping(call: Call) -> Response:
@@ -25,15 +31,16 @@ async def _ping(call: Call) -> Response:
     job = await _find_job(call)
     call.request.app.state.limits.take_ping(job.id, call.services.clock.monotonic())
     event = str(call.request.path_params.get("event", ""))
-    code = int(event) if event.isascii() and event.isdigit() and len(event) <= 3 else None
-    if code is not None and code <= MAX_CODE:
+    code = int(event) if _CODE.fullmatch(event) else None
+    if code is not None:
         kind: Kind = "fail" if code else "success"
     elif event in EVENTS:
         kind, code = EVENTS[event], None
     else:
         hint = "end the address with /start, /log, /fail or an exit code, or with the token"
         raise NotFoundError(f"unknown event {event[:40]!r}", hint=hint)
-    text = await read_end(call.request, MAX_TEXT, call.services.settings.api.body_timeout)
+    timeout_s = call.services.settings.api.body_timeout
+    text = await read_end(call.request, MAX_TEXT, MAX_UNPACKED, timeout_s)
     rid = (call.query("rid") or "")[:100]
     key = await pings.receive(call.services, job, kind, code=code, text=text, rid=rid)
     headers = {"cache-control": "no-store", "location": f"/api/v1/runs/{key.id}"}
@@ -52,12 +59,15 @@ async def _find_job(call: Call) -> Job:
             raise
 
 
-_QUERY = (
-    Param("rid", "Any text that names the run; it connects a start with its end."),
-    Param("create", "Ignored; accepted for compatibility."),
-)
+class _PingEndpoint(Endpoint):
+    def check_query(self, request: Request) -> None:
+        """Accept any parameters: other monitors have their own, and callers add some for caches."""
+
+
+_RID = Param("rid", "Any text that names the run; it connects a start with its end.")
 PINGS = tuple(
-    Endpoint(f"{method} /ping/{{id}}{event}", "ping", None, query=_QUERY)(_ping)
-    for event in ("", "/{event}")
+    _PingEndpoint(f"{method} /ping/{{id}}{event}", "ping", None, query=(_RID,))(_ping)
+    # A final slash isn't redirected, because `curl -f` takes a redirect for success.
+    for event in ("", "/", "/{event}", "/{event}/")
     for method in ("GET", "POST")
 )

@@ -242,7 +242,7 @@ def _watch(engine: NodeEngine, services: Services) -> list[asyncio.Task[None]]:
     """Start what every node does besides running jobs."""
     loop = asyncio.get_running_loop()
     url = services.settings.notifications.heartbeat_url
-    ping = partial(call_monitor, url) if url else None
+    ping = partial(call_monitor, url, services.settings.callbacks) if url else None
     watches = [
         loop.create_task(keep_copies(services)),
         loop.create_task(watch_alerts(services, lambda: not not_ready_reason(engine), ping)),

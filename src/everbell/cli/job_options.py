@@ -14,6 +14,7 @@ import click
 
 from everbell.cli.base import Command, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job
+from everbell.cli.input_files import PART_OF_JOB, read_text
 from everbell.cli.job import show_changed
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.values import (
@@ -95,6 +96,7 @@ _ACTION = (
         "--method", metavar="METHOD", help=f"HTTP method {default_help(HttpAction, 'method')}."
     ),
     click.option("--header", "headers", metavar="NAME:VALUE", multiple=True, help="Repeatable."),
+    click.option("--body", metavar="TEXT|@FILE", help="Send this instead of Everbell's body."),
     click.option("--batch", is_flag=True, help="Send simultaneous runs in one request."),
     click.option("--script", metavar="FILE", help="Run this script; - reads it from stdin."),
     click.option("--interpreter", help="Interpreter (default: the #! line, or sh)."),
@@ -462,6 +464,8 @@ def _action(given: dict[str, Any], argv: tuple[str, ...], *, partial: bool) -> d
         "env": read_pairs("--env", given.get("env"), "="),
     }
     settings = {name: value for name, value in settings.items() if value}
+    if (body := given.get("body")) is not None:
+        settings["body"] = read_text(body[1:], PART_OF_JOB) if body.startswith("@") else body
     if given.get("keep_background") is not None:
         settings["keep_background"] = given["keep_background"]
     if not kinds and settings and not partial:

@@ -6,11 +6,9 @@ import contextlib
 import os
 import re
 import secrets
-import signal
-import subprocess
 import sys
 from threading import Thread
-from typing import IO, TYPE_CHECKING
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
@@ -19,6 +17,7 @@ from everbell.cli.base import project_option, state
 from everbell.cli.connection import connect, get_job
 from everbell.cli.job_options import TakesCommand
 from everbell.cli.messages import EXIT_OK, UsageError, say
+from everbell.cli.ping_command import execute
 from everbell.domain.errors import EverbellError
 from everbell.domain.pings import MAX_TEXT
 
@@ -29,8 +28,8 @@ TOKEN = re.compile(r"[0-9]+-[0-9a-f]{32}")
 TIMEOUT_S = 10.0
 PAUSES_S = (1.0, 2.0, 4.0, 8.0, 16.0)
 """Pauses between attempts to reach the server."""
-NOT_FOUND, NOT_EXECUTABLE = 127, 126
-"""Exit codes of a command that can't be started, as in a shell."""
+LOCAL = frozenset({"localhost", "127.0.0.1", "::1"})
+"""Hosts that are never called through a proxy."""
 
 
 @click.command("ping", cls=TakesCommand)
@@ -53,7 +52,7 @@ def ping(target: str, command: tuple[str, ...], project: str | None, event: str 
     text = b""
     while event == "log" and (more := sys.stdin.buffer.read(MAX_TEXT)):
         text = (text + more)[-MAX_TEXT:]
-    if error := _send(f"{url}/{event}" if event else url, text):
+    if error := _send(_with_event(url, event or ""), text):
         raise error
     return EXIT_OK
 
@@ -64,7 +63,7 @@ def _url(target: str, project: str | None) -> str:
         with contextlib.suppress(ValueError):
             parts = urlsplit(target)
             if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
-                return target.rstrip("/")
+                return target
         hint = "`everbell job get NAME` shows it"
         raise UsageError(f"`{target}` is not a valid ping URL", hint=hint)
     if TOKEN.fullmatch(target):
@@ -75,6 +74,40 @@ def _url(target: str, project: str | None) -> str:
         hint = f"`everbell job edit {target} --external` changes that"
         raise UsageError(f"job `{target}` does not run elsewhere", hint=hint)
     return str(found["ping_url"])
+
+
+def _with_event(url: str, event: str, rid: str = "") -> str:
+    """Return a ping URL with an event in its path; ``rid`` replaces the one in its query."""
+    parts = urlsplit(url)
+    query = [it for it in parts.query.split("&") if it and not (rid and it.startswith("rid="))]
+    query += [f"rid={rid}"] if rid else []
+    path = f"{parts.path.rstrip('/')}/{event}".rstrip("/")
+    return parts._replace(path=path, query="&".join(query), fragment="").geturl()
+
+
+def _send_by_proxy(url: str, text: bytes) -> str | None:
+    """Send a ping through the environment's proxy.
+
+    Return None if it arrived, or else the problem, which is empty if there is no proxy for the URL.
+    """
+    from http.client import HTTPException
+    from urllib import request
+
+    parts = urlsplit(url)
+    is_direct = parts.hostname in LOCAL or request.proxy_bypass(parts.netloc)
+    if is_direct or parts.scheme not in request.getproxies():
+        return ""
+    opener = request.OpenerDirector()  # without redirects, which would turn the POST into a GET
+    for handler in (request.ProxyHandler, request.HTTPHandler, request.HTTPSHandler):
+        opener.add_handler(handler())
+    opener.add_handler(request.UnknownHandler())
+    try:
+        with opener.open(url, text, TIMEOUT_S) as reply:
+            return None if reply.status < 300 else f"status {reply.status}"
+    except (OSError, HTTPException) as error:
+        return str(getattr(error, "reason", error))
+    except ValueError:  # its message may have the password
+        return "its address is not valid"
 
 
 def _send(
@@ -89,6 +122,10 @@ def _send(
     request = wire.Request("ping", "POST", url, {}, text, repeatable=True)
     error: ClientError | None = None
     for pause_s in (*(PAUSES_S if pauses_s is None else pauses_s), None):
+        if (problem := _send_by_proxy(url, text)) is None:
+            return None
+        if problem and error is None:
+            say(f"the ping through the proxy failed ({problem}); trying without it")
         try:
             reply = transport.send(request)
         except (Unreachable, AnswerLost) as lost:
@@ -113,47 +150,13 @@ def _run(target: str, project: str | None, command: tuple[str, ...]) -> int:
         url = _url(target, project)
     except (EverbellError, ClientError) as problem:
         say(f"the command runs, but can't be reported: {problem}")
-        return _execute(command)[0]
-    rid = f"?rid={secrets.token_hex(8)}"
+        return execute(command)[0]
+    rid = secrets.token_hex(8)
     # The command doesn't wait for the server. If the start is lost, the end still counts.
-    starting = Thread(target=_send, args=(f"{url}/start{rid}", b"", ()), daemon=True)
+    starting = Thread(target=_send, args=(_with_event(url, "start", rid), b"", ()), daemon=True)
     starting.start()
-    code, text = _execute(command)
+    code, text = execute(command)
     starting.join()
-    if error := _send(f"{url}/{code}{rid}", text):
+    if error := _send(_with_event(url, str(code), rid), text):
         say(f"could not report exit code {code}: {error}")
     return code
-
-
-def _execute(command: tuple[str, ...]) -> tuple[int, bytes]:
-    """Run a command and pass its output on; return its exit code and the end of its output."""
-    try:
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    except OSError as error:
-        message = f"{command[0]}: {error.strerror}"
-        say(message)
-        code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        return code, message.encode()
-    signal.signal(signal.SIGINT, lambda *_: None)  # a terminal sends it to the command, too
-    signal.signal(signal.SIGTERM, lambda number, _: process.send_signal(number))
-    end = bytearray()
-
-    def copy(source: IO[bytes], target: IO[bytes]) -> None:
-        while data := os.read(source.fileno(), MAX_TEXT):
-            end.extend(data)
-            del end[:-MAX_TEXT]
-            with contextlib.suppress(OSError):  # the command would block if reading stopped
-                target.write(data)
-                target.flush()
-        source.close()
-
-    assert process.stdout is not None
-    assert process.stderr is not None
-    pairs = ((process.stdout, sys.stdout.buffer), (process.stderr, sys.stderr.buffer))
-    copying = [Thread(target=copy, args=pair) for pair in pairs]
-    for one in copying:
-        one.start()
-    for one in copying:
-        one.join()
-    code = process.wait()
-    return code if code >= 0 else 128 - code, bytes(end)

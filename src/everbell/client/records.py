@@ -121,7 +121,7 @@ class HttpAction(Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="k
 
     ``batch``: runs that start together and have the same request share one, with an array as
     body. ``format``: what the body, or each element of the array, contains: ``scheduler0`` =
-    the fields that Scheduler0 sends.
+    the fields that Scheduler0 sends. ``body`` is sent instead of Everbell's own body.
     """
 
     url: str
@@ -130,6 +130,7 @@ class HttpAction(Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="k
     success: tuple[str, ...] = ("2xx",)
     batch: bool = False
     format: str = "everbell"
+    body: str | None = None
 
 
 class CommandAction(

@@ -19,6 +19,9 @@ from everbell.config.schema import Database, Execution, Queues, Redis, Settings
 PARTS = ("addr", "name", "username", "password")
 CLUSTER_PORT = 1000
 """The default port of a node's own rqlite is this far above the port of ``cluster.address``."""
+_PROXY = re.compile(
+    r"https?://([^\s/@?#\[\]]+@)?([\w.-]+|\[[0-9a-fA-F:]+\])(:(?P<port>\d{1,5}))?/?", re.ASCII
+)
 _DRIVER = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
@@ -100,6 +103,7 @@ def check_together(into: Collector, settings: Settings) -> None:
     _check_database(into, settings.database)
     _check_redis(into, settings.redis)
     _check_queues(into, settings.queues)
+    _check_proxy(into, settings.callbacks.proxy)
     _check_networks(into, "callbacks.allow", settings.callbacks.allow)
     _check_networks(into, "server.trusted_proxies", settings.server.trusted_proxies)
 
@@ -114,6 +118,15 @@ def _check_users(into: Collector, execution: Execution) -> None:
         message = f"{where}: `execution.project_uids` is {execution.project_uids}"
         hint = "use 1900000000, or another range from 60000 on that no account is in"
         into.problem("execution.project_uids", message, hint)
+
+
+def _check_proxy(into: Collector, url: str) -> None:
+    found = _PROXY.fullmatch(url)
+    if url and (found is None or not 0 < int(found["port"] or 80) < 65536):
+        # Without the value, which may have a password.
+        message = f"{into.origins['callbacks.proxy']}: `callbacks.proxy` is not a valid URL"
+        hint = "write http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, with %40 for @"
+        into.problem("callbacks.proxy", message, hint)
 
 
 def _check_networks(into: Collector, key: str, networks: tuple[str, ...]) -> None:

@@ -105,7 +105,8 @@ def shown_value(name: str, value: Any) -> Any:
     """Return a setting's value without secrets."""
     if name in SECRET:
         return "***" if value else ""
-    return without_password(value) if name in {"database.url", "redis.addr"} else value
+    is_url = name in {"database.url", "redis.addr", "callbacks.proxy"}
+    return without_password(value) if is_url else value
 
 
 def without_password(url: str) -> str:

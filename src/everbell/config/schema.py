@@ -303,6 +303,12 @@ class Callbacks(Record, frozen=True):
     """Whether callbacks can go to private and loopback addresses."""
     allow: tuple[str, ...] = ()
     """Networks (CIDR) that are always allowed, even link-local and metadata addresses."""
+    proxy: str = ""
+    """HTTP proxy for callbacks, such as `http://USER:PASSWORD@proxy:3128`; empty = none."""
+    no_proxy: tuple[str, ...] = ("localhost", "127.0.0.0/8", "::1")
+    """Domains and networks (CIDR) that are called without the proxy."""
+    proxy_resolves: bool = False
+    """Whether names that this node can't resolve go to the proxy, without an address check."""
     payload_max_mb: Amount = 2.0
     """Largest request body in MiB."""
     max_connections: Positive = 1000

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 MAX_URL = 8_192
 MAX_SCRIPT = 1_048_576
+MAX_BODY = 1_048_576
 MAX_ARGS = 1_000
 MAX_NAME = 500
 MAX_LENGTH = 1_000_000_000
@@ -40,10 +41,9 @@ MAX_ARG_BYTES = 131_072  # Linux: MAX_ARG_STRLEN, the longest single argument or
 METHODS_WITH_BODY = frozenset({"POST", "PUT", "PATCH"})
 
 _OWN_HEADERS = frozenset(
-    {"content-type", "idempotency-key", "user-agent"}
-    | {"webhook-id", "webhook-timestamp", "webhook-signature"}
+    {"idempotency-key", "webhook-id", "webhook-timestamp", "webhook-signature"}
     | {"everbell-slot", "everbell-attempt", "everbell-token", "x-payload-chunk-id"}
-    | {"connection", "content-encoding", "content-length", "expect", "host", "keep-alive"}
+    | {"connection", "content-encoding", "content-length", "expect", "keep-alive"}
     | {"proxy-authenticate", "proxy-authorization", "proxy-connection"}
     | {"te", "trailer", "transfer-encoding", "upgrade"}
 )
@@ -57,6 +57,8 @@ _UMASK = re.compile(r"0?[0-7]{3}")
 _BAD_IN_URL = re.compile(r"[\x00-\x20\x7f\\]")
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_-]+)*\.?")
 _NUMERIC_LABEL = re.compile(r"([0-9]+|0[xX][0-9a-fA-F]*)")
+_ESCAPE = re.compile(r"%([0-9A-Fa-f]{2})")
+_ESCAPED_ESCAPE = re.compile(r"%25([0-9A-Fa-f]{2})")
 _URL_HINT = "write it like https://example.com/path"
 _NO_NUL = "remove it"
 
@@ -118,6 +120,8 @@ def _http(action: HttpAction) -> Iterator[FieldProblem]:
     if action.batch and action.method not in METHODS_WITH_BODY:
         hint = "use POST, PUT or PATCH: the body lists the runs of a batch"
         yield FieldProblem("/action/batch", f"can't be used with {action.method}", hint=hint)
+    if action.body is not None:
+        yield from _body(action, action.body)
     if len(action.headers) > 100:
         yield FieldProblem("/action/headers", f"has {len(action.headers)}", hint="at most 100")
     for name, value in list(action.headers.items())[:100]:
@@ -136,6 +140,18 @@ def _http(action: HttpAction) -> Iterator[FieldProblem]:
         if _statuses(text) is None:
             hint = "write 2xx, 204 or 200-204"
             yield FieldProblem(f"/action/success/{index}", f"is {text[:40]!r}", hint=hint)
+
+
+def _body(action: HttpAction, body: str) -> Iterator[FieldProblem]:
+    if action.method in {"GET", "HEAD"}:
+        hint = "use POST, PUT, PATCH or DELETE"
+        yield FieldProblem("/action/body", f"can't be used with {action.method}", hint=hint)
+    if action.batch or action.format != "everbell":
+        message = f"can't be used with `{'batch' if action.batch else 'format'}`"
+        yield FieldProblem("/action/body", message, hint="remove one of them")
+    if len(body) > MAX_BODY:
+        hint = f"at most {MAX_BODY} characters"
+        yield FieldProblem("/action/body", f"is {len(body)} characters long", hint=hint)
 
 
 def success_test(success: tuple[str, ...]) -> Callable[[int], bool]:
@@ -189,6 +205,10 @@ def read_url(url: str) -> URL:
     if second_port == 0:
         raise ValidationError("has port 0", hint="use the port that the target listens on")
     _check_host(target.raw_host, second.netloc, second.hostname or "")
+    if "%" in url:
+        # The library would decode some escapes, which breaks signatures over the URL.
+        protected = str(URL(_ESCAPE.sub(r"%25\1", url)))
+        return URL(_ESCAPED_ESCAPE.sub(r"%\1", protected), encoded=True)
     return target
 
 

@@ -48,6 +48,9 @@ These fields are always stored, because their defaults differ between releases. 
 unknown to the first release, and are left out at their default, like new ones.
 """
 
+_NEW_HEADERS = ("content-type", "host", "user-agent")
+"""Nodes of format 0 refuse to run a job that sets one of these."""
+
 _ALWAYS = object()
 
 
@@ -103,6 +106,9 @@ def new_parts(definition: Definition) -> Iterator[str]:
     """Yield each field, kind and value of a definition that format 0 doesn't have."""
     if has_escapes(definition):
         yield "the escape `${secret.!`"
+    for action in (definition.action, definition.check):
+        if isinstance(action, job.HttpAction):
+            yield from (f"the header `{name}`" for name in _NEW_HEADERS if action.has_header(name))
     yield from _new_fields(definition, "")
 
 

@@ -46,7 +46,7 @@ class HttpAction(Record, frozen=True, tag_field="kind", tag="http"):
 
     ``batch``: runs that start together and have the same request share one, with an array as body.
     ``format``: what the body, or each element of the array, contains: ``scheduler0`` = the fields
-    that Scheduler0 sends.
+    that Scheduler0 sends. ``body`` is sent instead of Everbell's own body.
     """
 
     url: str
@@ -55,6 +55,11 @@ class HttpAction(Record, frozen=True, tag_field="kind", tag="http"):
     success: tuple[str, ...] = ("2xx",)
     batch: bool = False
     format: Literal["everbell", "scheduler0"] = "everbell"
+    body: str | None = None
+
+    def has_header(self, name: str) -> bool:
+        """Return whether the job sets the header with this lower-case name."""
+        return any(given.lower() == name for given in self.headers)
 
 
 class CommandAction(Record, frozen=True, tag_field="kind", tag="command"):

@@ -37,7 +37,7 @@ IN_PATH = "/:@!$&'()*+,;="
 """Characters of a value that aren't encoded in the path of a URL."""
 
 _PARTS: dict[type, tuple[str, ...]] = {
-    HttpAction: ("url", "headers"),
+    HttpAction: ("url", "headers", "body"),
     CommandAction: ("argv", "env"),
     ScriptAction: ("args", "env"),
     PythonAction: ("args", "kwargs"),
@@ -89,6 +89,8 @@ def refusal(secret: Secret, action: Action) -> str:
     limited = f"secret {secret.name!r} is limited to {', '.join(secret.hosts)}"
     if not isinstance(action, HttpAction):
         return f"{limited}: only callbacks to these hosts get it"
+    if action.has_header("host"):  # a shared server would pass the request to another site
+        return f"{limited}: a callback with its own Host header doesn't get it"
     host, place = _host_of(action.url)
     return "" if host in secret.hosts or place in secret.hosts else f"{limited}, not {place}"
 

@@ -16,6 +16,8 @@ from everbell.domain.errors import RefusedError
 from everbell.domain.job import HttpAction
 from everbell.ports.executor import AttemptRequest
 
+JSON, TEXT = "application/json", "text/plain; charset=utf-8"
+
 # Cached, because many runs have the same time.
 iso = lru_cache(maxsize=256)(times.iso)
 
@@ -71,8 +73,9 @@ def headers_of(
     if work.traceparent:
         own = {key: value for key, value in headers.items() if key.lower() != "traceparent"}
         headers = own | {"traceparent": work.traceparent}
-    return headers | {
-        "content-type": "application/json",
+    is_text = isinstance(work.action, HttpAction) and work.action.body is not None
+    is_text = is_text and not body.lstrip().startswith((b"{", b"["))
+    return _typed(headers, TEXT if is_text else JSON) | {
         "webhook-id": name,
         "webhook-timestamp": str(now_s),
         "webhook-signature": sign(work.webhook_secret, name, now_s, body),
@@ -90,14 +93,20 @@ def chunk_headers(
 
     The slot, attempt and token of each run are in the body.
     """
-    return headers | {
-        "content-type": "application/json",
+    return _typed(headers, JSON) | {
         "webhook-id": name,
         "webhook-timestamp": str(now_s),
         "webhook-signature": sign(secret, name, now_s, body),
         "idempotency-key": name,
         "x-payload-chunk-id": name,
     }
+
+
+def _typed(headers: dict[str, str], content_type: str) -> dict[str, str]:
+    """Return the job's headers, with a content type unless they have one."""
+    if headers and any(name.lower() == "content-type" for name in headers):
+        return headers
+    return headers | {"content-type": content_type}
 
 
 def too_large(size: int, most_mb: float) -> RefusedError:

@@ -3,15 +3,23 @@
 from __future__ import annotations
 
 import errno
+import socket
 from functools import lru_cache
 from http import HTTPStatus
 
 import aiohttp
 from yarl import URL
 
+HEAD_MAX = 64 * 1024
+"""Bytes of the headers of a response."""
+
 
 class EndlessAnswer(aiohttp.ClientError):
     """A target sent interim responses, headers or tiny chunks without end."""
+
+
+class HeadTooLarge(aiohttp.ClientError):
+    """A response has more than ``HEAD_MAX`` bytes of headers."""
 
 
 def where(target: URL) -> str:
@@ -39,12 +47,24 @@ _REASONS = {
 }
 
 
+def proxy_error_text(error: Exception, target: URL, proxy: URL) -> str:
+    """Return the message if the proxy is the reason for an error, or else an empty text."""
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return f"the proxy {where(proxy)} refused {where(target)}: {status_text(error.status)}"
+    place = (proxy.raw_host, proxy.port)
+    if isinstance(error, aiohttp.ClientConnectorError) and (error.host, error.port) == place:
+        return f"the proxy is unavailable: {error_text(error, proxy)}"
+    return ""
+
+
 def error_text(error: aiohttp.ClientError | OSError, target: URL) -> str:
     """Return the message for a request without a usable response."""
     place = where(target)
+    if isinstance(error, HeadTooLarge):
+        return f"{place} sent more than {HEAD_MAX // 1024} KiB of headers"
     if isinstance(error, EndlessAnswer):
         return f"{place} sent interim responses (1xx) or headers endlessly"
-    if isinstance(error, aiohttp.ClientConnectorDNSError):
+    if isinstance(error, aiohttp.ClientConnectorDNSError | socket.gaierror):
         return f"no address found for host {target.raw_host}"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         inner = error.certificate_error

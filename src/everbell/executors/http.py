@@ -34,7 +34,7 @@ BODY_LIMIT = 64 * 1024
 
 
 class HttpExecutor:
-    """Sends callbacks through one pool of connections. Cookies, proxies and redirects are off.
+    """Sends callbacks through one pool of connections. Cookies and redirects are off.
 
     Implements ``ports.executor.Executor`` and ``ports.destinations.DestinationMeter``.
     ``resolver`` looks up names; None = the system's resolver. Every address is checked.
@@ -107,6 +107,8 @@ class HttpExecutor:
     def _read(self, action: Action) -> tuple[HttpAction, URL, Callable[[int], bool]]:
         if not isinstance(action, HttpAction):
             raise Bug(f"an HTTP executor was given {type(action).__name__}")
+        if action.body is not None:  # not cached, because it may be large
+            check_action(action)
         headers = tuple(action.headers.items())
         target, is_success = self._validate_cached(
             action.url, action.method, headers, action.success, action.batch
@@ -129,7 +131,9 @@ class HttpExecutor:
         return target, success_test(success)
 
     def _signer(self, work: AttemptRequest, action: HttpAction) -> Callable[[], Signed]:
-        body = callback.body_of(work) if action.method in METHODS_WITH_BODY else None
+        body = None if action.body is None else action.body.encode(errors="replace")
+        if body is None and action.method in METHODS_WITH_BODY:
+            body = callback.body_of(work)
         if body is not None and len(body) > self._limit:
             raise callback.too_large(len(body), self._callbacks.payload_max_mb)
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import email.utils
+import inspect
 import logging
+import socket
 from collections.abc import Callable
 from contextvars import ContextVar
 from datetime import UTC
@@ -22,12 +24,23 @@ from msgspec import Struct
 from yarl import URL
 
 from everbell.config.schema import Callbacks
+from everbell.domain.action_rules import is_plain_v4
+from everbell.domain.body_text import BodyText
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import US
 from everbell.domain.run import Outcome
 from everbell.executors.addresses import AddressPolicy
 from everbell.executors.destinations import Admission, Gate
-from everbell.executors.error_messages import EndlessAnswer, error_text, status_text, where
+from everbell.executors.error_messages import (
+    HEAD_MAX,
+    EndlessAnswer,
+    HeadTooLarge,
+    error_text,
+    proxy_error_text,
+    status_text,
+    where,
+)
+from everbell.executors.proxy import proxy_for
 from everbell.executors.resolver import GuardedResolver, SystemResolver
 from everbell.ports.clock import Clock
 from everbell.ports.executor import LEASE_RECHECK_S, OutputSink
@@ -45,6 +58,12 @@ RECEIVED_MAX = 1024 * 1024
 """Bytes received for one response; only a small part of its body is stored."""
 PIECE = 8 * 1024
 """Bytes parsed between two checks of these limits; also the maximum overhead of a body."""
+_HEAD_LIMITS: dict[str, Any] = {
+    name: 2 * HEAD_MAX
+    for name in ("max_line_size", "max_field_size", "max_headers")
+    if name in inspect.signature(aiohttp.ClientSession).parameters
+}
+"""aiohttp's limits, above our own. Its older versions don't limit the number of headers."""
 
 
 class Signed(Struct, frozen=True):
@@ -103,10 +122,13 @@ class _AnswerReader(ResponseHandler):
             piece = data[start : start + PIECE]
             self._received += len(piece)
             super().data_received(piece)
-            if self._is_endless():
+            # Counted in whole pieces, so a head may be up to one piece larger.
+            is_too_large = self._body is None and self._received - self._head > HEAD_MAX
+            if is_too_large or self._is_endless():
+                error = EndlessAnswer() if self._is_endless() else HeadTooLarge()
                 for waiting in (self, self._body):
                     if waiting is not None:
-                        waiting.set_exception(EndlessAnswer())
+                        waiting.set_exception(error)
                 if self.transport is not None:
                     self.transport.abort()
                 return
@@ -115,6 +137,7 @@ class _AnswerReader(ResponseHandler):
         """Record the head of a response, interim or final."""
         if data[0].code < 200:
             self._interim += 1
+            self._head = self._received
         else:
             self._head, self._body = self._received, data[1]
         super().feed_data(data, size)
@@ -147,7 +170,7 @@ class _Connector(aiohttp.TCPConnector):
 
 
 class Exchange:
-    """Sends requests. Cookies, proxies and redirects are disabled."""
+    """Sends requests. Cookies, redirects and the proxies of the environment are disabled."""
 
     def __init__(
         self,
@@ -162,8 +185,8 @@ class Exchange:
         self._policy = policy
         self._resolver = resolver
         self._user_agent = user_agent
-        self._session: aiohttp.ClientSession | None = None
-        self._guard: GuardedResolver | None = None
+        self._sessions: dict[bool, aiohttp.ClientSession] = {}
+        self._names: AbstractResolver | None = None
         self.gate = Gate(callbacks, clock)
 
     async def send(self, request: Request, sink: OutputSink) -> Outcome:
@@ -186,27 +209,31 @@ class Exchange:
 
     async def close(self) -> None:
         """Close all connections. May be called twice."""
-        session, self._session = self._session, None
-        guard, self._guard = self._guard, None
+        sessions, self._sessions = self._sessions, {}
+        names, self._names = self._names, None
         await self.gate.close()
-        if session is not None:
+        for session in sessions.values():
             await session.close()
-        if guard is not None:
-            await guard.close()
+        if names is not None:
+            await names.close()
 
     async def _send_once(
         self, request: Request, sink: OutputSink, admission: Admission | None
     ) -> Outcome:
         """Send the request, store the response, and report the result to the gate."""
         before = _HOLDS.set(request.holds)
+        proxy = proxy_for(self._callbacks, request.target) if self._callbacks.proxy else None
         try:
+            if proxy is not None:
+                await self._check_name(request.target)
             signed = request.sign()
-            response = await self._pool().request(
+            response = await self._pool(to_proxy=proxy is not None).request(
                 request.method,
                 request.target,
                 data=None if signed.body is None else aiohttp.BytesPayload(signed.body),
                 headers=signed.headers,
                 allow_redirects=False,
+                proxy=proxy,
             )
         except BaseException as error:
             failed = isinstance(error, Exception) or request.timed_out()
@@ -215,6 +242,8 @@ class Exchange:
                 admission.report("failed" if failed and not ours else "dropped")
             if ours or not isinstance(error, Exception):
                 raise
+            if proxy is not None and (text := proxy_error_text(error, request.target, proxy)):
+                return Outcome(state="failed", error=text)
             return _failure(error, request.target)
         finally:
             _HOLDS.reset(before)
@@ -237,6 +266,8 @@ class Exchange:
         if request.is_success(status):
             return Outcome(state="succeeded", code=status)
         error = f"{where(request.target)} returned {status_text(status)}"
+        if proxy_for(self._callbacks, request.target) and request.target.scheme == "http":
+            error += " (or the proxy did)"
         if 300 <= status < 400:
             error += " (redirects are not followed)"
         return Outcome(
@@ -263,24 +294,45 @@ class Exchange:
             return None
         return min(max(wait_s, 0.0), MAX_RETRY_AFTER_S)
 
-    def _pool(self) -> aiohttp.ClientSession:
-        if self._session is None:
-            self._guard = GuardedResolver(self._policy, self._resolver or SystemResolver())
+    async def _check_name(self, target: URL) -> None:
+        """Apply the address rules to a name that the proxy will connect to.
+
+        Raises RefusedError, or OSError for an unknown name.
+        """
+        host = target.raw_host or ""
+        if ":" in host or is_plain_v4(host):
+            return  # ``check_literal`` has checked it
+        try:
+            await GuardedResolver(self._policy, self._resolver_of_names()).resolve(host)
+        except socket.gaierror:
+            if not self._callbacks.proxy_resolves:
+                raise
+
+    def _resolver_of_names(self) -> AbstractResolver:
+        if self._names is None:
+            self._names = self._resolver or SystemResolver()
+        return self._names
+
+    def _pool(self, *, to_proxy: bool) -> aiohttp.ClientSession:
+        """Return the direct connections, or those to the proxy, which may have any address."""
+        if to_proxy not in self._sessions:
+            names = self._resolver_of_names()
             connector = _Connector(
                 limit=self._callbacks.max_connections,
-                resolver=self._guard,
+                resolver=names if to_proxy else GuardedResolver(self._policy, names),
                 use_dns_cache=False,
                 keepalive_timeout=KEEP_ALIVE_S,
             )
-            self._session = aiohttp.ClientSession(
+            self._sessions[to_proxy] = aiohttp.ClientSession(
                 connector=connector,
                 headers={"accept-encoding": "identity", "user-agent": self._user_agent},
                 cookie_jar=aiohttp.DummyCookieJar(),
                 trust_env=False,
                 auto_decompress=False,
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=None),
+                **_HEAD_LIMITS,
             )
-        return self._session
+        return self._sessions[to_proxy]
 
 
 def _failure(error: Exception, target: URL) -> Outcome:
@@ -291,18 +343,21 @@ def _failure(error: Exception, target: URL) -> Outcome:
 
 
 async def _copy_response(response: aiohttp.ClientResponse, sink: OutputSink, limit: int) -> None:
-    """Store the status, and ``limit`` bytes of the body."""
-    content = response.content
+    """Store the status, and the text of up to ``limit`` bytes of the body."""
+    content, header = response.content, response.headers.get
+    text = BodyText(header("content-type", ""), header("content-encoding", ""), limit)
     # A short body arrives with the status. One write is cheaper, above all for a batch's many runs.
     data = content.read_nowait(limit) if content.is_eof() and not content.exception() else b""
-    sink.write("out", f"HTTP {status_text(response.status)}\n".encode() + data)
+    sink.write("out", f"HTTP {status_text(response.status)}\n".encode() + text.feed(data))
     left = limit - len(data)
     while left > 0 and not content.at_eof():
         try:
             data = await content.read(left)
         except EndlessAnswer:
-            return
+            break
         if not data:
-            return
-        sink.write("out", data)
+            break
+        sink.write("out", text.feed(data))
         left -= len(data)
+    if rest := text.finish():
+        sink.write("out", rest)

@@ -129,7 +129,7 @@ async def test_the_answer_is_captured_up_to_a_limit(http, server):
     assert sink.text() == "HTTP 200 OK\n" + "x" * BODY_LIMIT
 
 
-async def test_a_compressed_answer_is_not_unpacked(http, server):
+async def test_a_compressed_answer_is_unpacked_up_to_the_limit(http, server):
     bomb = gzip.compress(b"\0" * 10_000_000)
 
     async def reply(request):
@@ -138,7 +138,36 @@ async def test_a_compressed_answer_is_not_unpacked(http, server):
     server.reply = reply
     sink = ListSink()
     assert (await go(http, HttpAction(url=server.url), sink)).state == "succeeded"
-    assert b"".join(data for _, data in sink.chunks) == b"HTTP 200 OK\n" + bomb
+    note = f"\n... only the first {BODY_LIMIT} bytes were unpacked ...\n"
+    assert sink.text() == "HTTP 200 OK\n" + "\0" * BODY_LIMIT + note
+
+
+@pytest.mark.parametrize(
+    ("body", "headers", "content_type"),
+    [
+        ("a=é", {"Content-Type": "text/csv", "User-Agent": "me", "Host": "site"}, "text/csv"),
+        (' {"text": "hi"}', {}, "application/json"),
+        ("", {}, "text/plain; charset=utf-8"),
+    ],
+)
+async def test_a_job_can_send_its_own_body_and_headers(http, server, body, headers, content_type):
+    await go(http, HttpAction(url=server.url, body=body, headers=headers))
+    [seen] = server.seen
+    assert seen.body == body.encode()
+    for name, value in (headers | {"content-type": content_type}).items():
+        assert seen.headers.getall(name) == [value]
+
+
+@pytest.mark.parametrize("other", [{"method": "GET"}, {"batch": True}, {"format": "scheduler0"}])
+async def test_a_body_that_would_not_be_sent_is_refused(http, other):
+    with pytest.raises(ValidationError, match="body"):
+        http.check(HttpAction(url="http://x/", body="a", **other))
+
+
+async def test_the_escapes_of_a_url_are_sent_unchanged(http, server):
+    escapes = "/a%2fb%7E/%2E%2E?x=%2F&t=00%3A00&p=%2541"
+    await go(http, HttpAction(url=f"{server.url}{escapes}&é=5%"))
+    assert server.seen[0].request.raw_path == f"{escapes}&%C3%A9=5%25"
 
 
 async def test_cookies_are_not_kept(http, server):
@@ -243,9 +272,18 @@ async def test_interim_responses_are_skipped(http):
     assert (outcome.state, outcome.code, text) == ("succeeded", 200, "HTTP 200 OK\nok")
 
 
-@pytest.mark.parametrize("endless", [HINT * 30_000, b"\r\n" * 600_000])
-async def test_a_target_that_never_comes_to_its_final_response_is_given_up(http, endless):
-    outcome, _, place = await answered_with(http, endless + FINAL)
+@pytest.mark.parametrize(("count", "size"), [(1, 60_000), (2000, 10), (1, 90_000), (9000, 10)])
+async def test_headers_can_have_64_kib(http, count, size):
+    headers = (b"x: " + b"y" * size + b"\r\n") * count
+    outcome, _, place = await answered_with(http, FINAL.replace(b"\r\n", b"\r\n" + headers, 1))
+    too_large = f"{place} sent more than 64 KiB of headers"
+    assert outcome.error == (too_large if len(headers) > 65_536 else "")
+
+
+async def test_a_target_that_never_comes_to_its_final_response_is_given_up(http):
+    outcome, _, place = await answered_with(http, b"\r\n" * 600_000 + FINAL)
+    assert outcome.error == f"{place} sent more than 64 KiB of headers"
+    outcome, _, place = await answered_with(http, HINT * 30_000 + FINAL)
     assert outcome.state == "failed"
     assert outcome.error == f"{place} sent interim responses (1xx) or headers endlessly"
     assert outcome.retryable
@@ -268,7 +306,7 @@ async def test_check_does_no_dns(clock):
 
 async def test_check_names_bad_headers_and_addresses(http):
     with pytest.raises(ValidationError):
-        http.check(HttpAction(url="http://x/", headers={"Host": "y"}))
+        http.check(HttpAction(url="http://x/", headers={"Expect": "y"}))
     with pytest.raises(ValidationError):
         http.check(HttpAction(url="http://127.1/"))
     with pytest.raises(ValidationError):

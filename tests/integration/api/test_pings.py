@@ -1,5 +1,6 @@
 """The ping URL of a job that runs elsewhere."""
 
+import gzip
 from urllib.parse import urlsplit
 
 import pytest
@@ -34,6 +35,10 @@ async def stored(world, answer):
         ("GET", "/0", "success", 0),
         ("GET", "/3?rid=a", "fail", 3),
         ("GET", "/255?create=1", "fail", 255),
+        ("GET", "/?t=1&t=2", "success", None),
+        ("POST", "/fail/", "fail", None),
+        ("GET", "/-1", "fail", -1),
+        ("GET", "/3221225477/", "fail", 3221225477),
     ],
 )
 async def test_a_ping_needs_no_login_and_is_stored_with_the_answer(
@@ -47,6 +52,15 @@ async def test_a_ping_needs_no_login_and_is_stored_with_the_answer(
     assert (ping.kind, ping.code, ping.rid) == (kind, code, "a" if "rid=a" in query else "")
 
 
+async def test_a_body_is_unpacked_and_decoded(world):
+    _, path = await external(world)
+    headers = {"content-type": "text/plain; charset=UTF-16LE", "content-encoding": "gzip"}
+    chunks = [gzip.compress("Échec".encode("utf-16le"))]
+    answer = await world.anyone.request("POST", f"{path}/fail", chunks=chunks, headers=headers)
+    [ping] = await stored(world, answer)
+    assert ping.text.decode() == "Échec"
+
+
 async def test_only_the_end_of_long_output_is_stored(world):
     _, path = await external(world)
     chunks = [b"x" * 60_000] * 40 + [b"the end"]
@@ -56,7 +70,7 @@ async def test_only_the_end_of_long_output_is_stored(world):
     assert ping.text.endswith(b"xthe end")
 
 
-@pytest.mark.parametrize("event", ["/end", "/256", "/-1", "/start/x", "/١"])
+@pytest.mark.parametrize("event", ["/end", "/1.5", "/" + "9" * 19, "/start/x", "/١"])
 async def test_an_unknown_event_is_not_found(world, event):
     _, path = await external(world)
     assert (await world.anyone.get(path + event)).status == 404

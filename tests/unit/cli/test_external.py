@@ -1,11 +1,12 @@
 """Jobs that run elsewhere, on the command line."""
 
 import json
+import os
 from unittest.mock import Mock
 
 import pytest
 
-from everbell.cli import ping
+from everbell.cli import ping, ping_command
 from support import program
 
 
@@ -45,11 +46,27 @@ def test_a_command_runs_even_if_it_can_not_be_reported(ready, tmp_path, target):
 
 
 def test_a_command_ends_even_if_its_output_can_not_be_written(monkeypatch):
-    monkeypatch.setattr(ping.signal, "signal", Mock())
+    monkeypatch.setattr(ping_command.signal, "signal", Mock())
     full = Mock(**{"buffer.write.side_effect": OSError("no space left")})
-    monkeypatch.setattr(ping, "sys", Mock(stdout=full))
-    code, text = ping._execute(("seq", "100000"))
+    monkeypatch.setattr(ping_command, "sys", Mock(stdout=full))
+    code, text = ping_command.execute(("seq", "100000"))
     assert (code, text[-7:]) == (0, b"100000\n")
+
+
+@pytest.mark.parametrize("end", ["?create=1", "/?create=1&rid=old#top"])
+def test_the_event_goes_into_the_path_of_a_url_with_a_query(end):
+    found = ping._with_event(f"http://h/ping/t{end}", "3", "a")
+    assert found == "http://h/ping/t/3?create=1&rid=a"
+
+
+def test_a_command_is_reported_without_waiting_for_its_background_programs(monkeypatch, tmp_path):
+    monkeypatch.setattr(ping_command.signal, "signal", Mock())
+    monkeypatch.setattr(ping_command, "FILTERS_S", 0.01)
+    os.mkfifo(gate := tmp_path / "gate")
+    line = f"(read word < {gate}; echo later && echo alive > {gate}) & echo done"
+    assert ping_command.execute(("sh", "-c", line)) == (0, b"done\n")
+    gate.write_text("go\n")
+    assert gate.read_text() == "alive\n"
 
 
 def test_a_revoked_ping_url_stays_revoked(ready, tmp_path):

@@ -108,7 +108,7 @@ def test_nothing_but_a_validation_error_comes_out(tail):
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("Host", "evil"),
+        ("Proxy-Authorization", "x"),
         ("CONTENT-LENGTH", "1"),
         ("transfer-encoding", "chunked"),
         ("Webhook-Id", "x"),

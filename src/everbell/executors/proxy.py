@@ -1,0 +1,26 @@
+"""Decides which callbacks go through the proxy."""
+
+from __future__ import annotations
+
+import ipaddress
+
+from yarl import URL
+
+from everbell.config.schema import Callbacks
+from everbell.executors.addresses import parse_network
+
+
+def proxy_for(callbacks: Callbacks, target: URL) -> URL | None:
+    """Return the proxy for a URL, or None for a direct connection."""
+    host = (target.raw_host or "").rstrip(".")
+    if not callbacks.proxy or any(_matches(host, entry) for entry in callbacks.no_proxy):
+        return None
+    return URL(callbacks.proxy)
+
+
+def _matches(host: str, entry: str) -> bool:
+    """Return whether a host is in a network, or is a name or one of its subdomains."""
+    try:
+        return ipaddress.ip_address(host) in parse_network(entry)
+    except ValueError:
+        return f".{host}".endswith("." + entry.strip().lower().lstrip("*").strip("."))

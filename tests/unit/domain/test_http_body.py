@@ -1,0 +1,27 @@
+"""A callback's own body and headers, with secrets and beside older nodes."""
+
+from types import SimpleNamespace
+
+from everbell.domain import formats, references
+from everbell.domain.job import Definition, HttpAction
+
+
+def job(**fields):
+    return Definition(name="a", action=HttpAction(url="https://example.com/", **fields))
+
+
+def test_older_nodes_must_not_get_them():
+    assert "body" not in formats.stored_form(job())["action"]
+    assert list(formats.new_parts(job(headers={"x": "y"}))) == []
+    found = formats.new_parts(job(body="", headers={"User-Agent": "me"}))
+    assert list(found) == ["the header `user-agent`", "the field `action.body`"]
+
+
+def test_a_body_gets_secrets():
+    assert references.fill(job(body="key=${secret.K}"), {"K": 'a"'}).action.body == 'key=a"'
+
+
+def test_a_host_header_cannot_redirect_a_limited_secret():
+    secret = SimpleNamespace(name="K", hosts=("example.com",))
+    assert not references.refusal(secret, job().action)
+    assert "Host" in references.refusal(secret, job(headers={"HOST": "other"}).action)
