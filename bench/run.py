@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).parent
-BENCHES = ("cron", "store", "storm", "python", "peers", "http", "scale", "django")
-QUICK = frozenset({"storm", "python", "peers", "http", "scale", "django"})
+BENCHES = ("cron", "store", "storm", "python", "peers", "http", "commands", "scale", "django")
+QUICK = frozenset({"storm", "python", "peers", "http", "commands", "scale", "django"})
 
 
 def measure(name: str, *, quick: bool) -> dict[str, Any]:
@@ -34,7 +34,8 @@ def measure(name: str, *, quick: bool) -> dict[str, Any]:
 def table(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
     """Return rows of (what, ours, yardstick, ratio)."""
     rows = [*_cron(found["cron"]), *_storms(found), *_python(found), *_precision(found["storm"])]
-    return [*rows, *_http(found["http"]), *_scale(found["scale"]), *_django(found["django"])]
+    rows += [*_http(found["http"]), _commands(found["commands"])]
+    return [*rows, *_scale(found["scale"]), *_django(found["django"])]
 
 
 def _cron(cron: dict[str, Any]) -> list[tuple[str, str, str, str]]:
@@ -115,6 +116,16 @@ def _http(http: dict[str, Any]) -> list[tuple[str, str, str, str]]:
         for name in http
         if name != "bare"
     ]
+
+
+def _commands(found: dict[str, Any]) -> tuple[str, str, str, str]:
+    peer = f", supercronic {found['supercronic_ms']:.0f} ms" if "supercronic_ms" in found else ""
+    return (
+        f"lateness of {found['jobs']} shell commands due at once",
+        f"p99 {found['everbell_ms']:.0f} ms, node and launcher {found['rss_mb']:.0f} MB",
+        f"bare posix_spawn loop {found['bare_ms']:.0f} ms{peer}",
+        f"{found['ratio']}x as late (target: 1.7)",
+    )
 
 
 def _scale(scale: dict[str, Any]) -> list[tuple[str, str, str, str]]:
