@@ -33,10 +33,10 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks sim sim-soak cluster-soak fuzz docs lock clean
+.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard screenshots sim sim-soak cluster-soak fuzz docs lock clean
 
 help: ## list the commands
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
 
 setup: $(STAMP) ## create .venv with the locked dependencies and this package
 
@@ -99,6 +99,9 @@ endif
 bench-rqlite: test-setup ## three nodes without a database server (ARGS=--quick: three minutes)
 	$(BIN)/python bench/rqlite_bench.py $(ARGS)
 
+bench-dashboard: test-setup ## pages and open tabs with 100,000 jobs and 10,000,000 runs (ARGS="--jobs 10000")
+	$(BIN)/python bench/dashboard.py $(ARGS)
+
 bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: five minutes)
 	$(BIN)/python bench/attacks.py $(ARGS)
 
@@ -123,10 +126,13 @@ docs: setup ## regenerate the reference pages under docs/, and the generated par
 	$(BIN)/python scripts/gen_client.py
 	$(BIN)/python scripts/gen_js_types.py
 
+screenshots: test-setup ## take the pictures of the dashboard for the docs
+	$(BIN)/python scripts/screenshots.py
+
 lock: setup ## write requirements/dev.lock from the environment
 	@sh scripts/lock.sh
 
 clean: ## remove caches, the environment and the demo node's data
 	rm -rf $(VENV) $(RUN_VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .everbell-run
-	rm -rf tests/e2e/seed_client/node_modules tests/support/rqlite/node_modules
+	rm -rf tests/*/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -61,7 +61,7 @@ INSERT INTO {{runs}} (slot_us, job_id, trigger_id, project_id, version, state, c
 SELECT at, id, '', project, 1, CASE WHEN bad THEN 'failed' ELSE 'succeeded' END, 'schedule', 1, 'n',
     at, at, at + 900, at + 30000, CASE WHEN bad THEN 502 ELSE 200 END,
     CASE WHEN bad THEN 'HTTP 502' ELSE '' END
-FROM (SELECT id, {{project}} AS project, next_slot_us - {{back}} * {EVERY_US} AS at,
+FROM (SELECT id, project_id AS project, next_slot_us - {{back}} * {EVERY_US} AS at,
     (id + {{back}}) % 500 = 2 AS bad FROM jobs WHERE id <= {{jobs}}) AS slots ORDER BY at
 """
 _FAILING = "UPDATE jobs SET failures = 1 WHERE id % 500 = 1"
@@ -97,7 +97,7 @@ async def _sqlite_runs(node: NodeProcess, jobs: int) -> None:
         db.execute("PRAGMA cache_size = -1000000; PRAGMA synchronous = OFF")
         with db:
             for back in range(RUNS, 0, -1):
-                db.execute(_RUNS.format(runs="runs", project="project_id", back=back, jobs=jobs))
+                db.execute(_RUNS.format(runs="runs", back=back, jobs=jobs))
             db.execute(_FAILING)
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
 
@@ -108,7 +108,7 @@ async def _postgres_runs(url: str, jobs: int, now_us: int) -> None:
         for day in range((now_us - RUNS * EVERY_US) // DAY_US, now_us // DAY_US + 1):
             await db.execute("SELECT make_day_2($1)", day)
         for back in range(RUNS, 0, -1):
-            runs = _RUNS.format(runs="ended_runs", project="owner_id", back=back, jobs=jobs)
+            runs = _RUNS.format(runs="ended_runs", back=back, jobs=jobs)
             await db.execute(runs)
         await db.execute(_FAILING)
         await db.execute("VACUUM ANALYZE")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from support import nodes
+from support.browser import chromium
 from support.postgres_server import PostgresServer
 from support.proof.cluster import Proof
 
@@ -25,6 +26,13 @@ def new_node(tmp_path: Path) -> Iterator[Callable[..., nodes.NodeProcess]]:
     yield make
     for node in made:
         node.close()
+
+
+@pytest.fixture(scope="module")
+def browser():
+    """Start one browser for all tests of a file, with an empty profile."""
+    with chromium() as found:
+        yield found
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The jobs in Django's admin, in a real browser, with a real server and a real runner."""
 
-import os
-import shutil
 import subprocess
 import sys
 import urllib.request
@@ -20,14 +18,6 @@ pytestmark = [
     pytest.mark.xdist_group("django-admin"),
 ]
 
-FLAGS = (
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-quic",
-    "--disable-sync",
-    "--no-first-run",
-)
-"""A test must not reach the network."""
 READER = ("view_job", "run_job")
 LUMINANCES = """row => {
   const canvas = new OffscreenCanvas(1, 1).getContext("2d");
@@ -74,21 +64,6 @@ def shop(tmp_path_factory):
             finally:
                 web.terminate()
                 runner.terminate()
-
-
-@pytest.fixture(scope="module")
-def browser():
-    """Start one browser for all tests, with an empty profile."""
-    from playwright.sync_api import sync_playwright
-
-    path = shutil.which("chromium")
-    assert path, "chromium is not installed: run `make test-setup`"
-    with sync_playwright() as playwright:
-        found = playwright.chromium.launch(
-            executable_path=path, args=FLAGS, chromium_sandbox=os.geteuid() != 0
-        )
-        yield found
-        found.close()
 
 
 @pytest.fixture

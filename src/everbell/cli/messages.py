@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from everbell.domain.errors import EverbellError, ScheduleError, UserError
-from everbell.domain.fields import HIDDEN
+from everbell.domain.hidden import HIDDEN
 
 if TYPE_CHECKING:
     from everbell.client import ApiError, FieldError

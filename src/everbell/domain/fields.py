@@ -6,9 +6,6 @@ from typing import Any, NamedTuple
 
 from msgspec import Meta
 
-HIDDEN = "\\x7f-\\x9f\\u061c\\u200e\\u200f\\u202a-\\u202e\\u2066-\\u2069"
-"""DEL, the C1 control characters, and characters that change the writing direction."""
-
 
 class Rule:
     """A field's meaning and bounds, written as ``Annotated[int, Rule("...", ge=0, le=100)]``.

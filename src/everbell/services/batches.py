@@ -33,6 +33,7 @@ async def perform(
     *,
     reason: str = "",
     end: holds.End | None = None,
+    pause_retries: bool = False,
 ) -> list[Result]:
     """Return a result for each job, in order. Raises ForbiddenError, LimitError, StoreError."""
     actor.require("run" if action == "run" else "write")
@@ -49,7 +50,15 @@ async def perform(
             if action == "run":
                 made = await runs.trigger(services, job, reason=reason, actor=actor)
             elif action == "hold":
-                made = await holds.add(services, actor, "job", job.id, reason=reason, end=end)
+                made = await holds.add(
+                    services,
+                    actor,
+                    "job",
+                    job.id,
+                    reason=reason,
+                    end=end,
+                    pause_retries=pause_retries,
+                )
             else:
                 job = await jobs.set_enabled(services, actor, job.id, action == "enable")
             results.append(Result(key, job, made))

@@ -36,15 +36,23 @@ async def hold_jobs(visit: Visit) -> Response:
 
     async def hold() -> Response:
         scope, why, end = visit.choice("scope", SCOPES), reason(visit), None
+        waits = bool(visit.text("pause_retries"))
         if visit.text("ends") == "until":
             if (until_us := visit.instant("until")) is None:
                 raise invalid("until", "is missing")
             end = holds.End(until_us, visit.choice("then", CHOICES))
         if scope != "job" or len(found) == 1:
             target = {"all": None, "project": owner, "job": keys[0]}[scope]
-            await holds.add(services, actor, scope, target, reason=why, end=end)
-            return visit.done("The hold is on", *(("jobs", keys[0]) if found else ()))
-        results = await batches.perform(services, actor, "hold", keys, reason=why, end=end)
+            made = await holds.add(
+                services, actor, scope, target, reason=why, end=end, pause_retries=waits
+            )
+            notes = [it.partition(";")[0] for it in await holds.retry_notes(services.store, made)]
+            return visit.done(
+                ". ".join(("The hold is on", *notes)), *(("jobs", keys[0]) if found else ())
+            )
+        results = await batches.perform(
+            services, actor, "hold", keys, reason=why, end=end, pause_retries=waits
+        )
         errors = [it.error for it in results if it.error is not None]
         if len(errors) == len(results):
             raise errors[0]

@@ -8,7 +8,7 @@ from datetime import datetime, tzinfo
 
 from markupsafe import Markup, escape
 
-from everbell.domain.fields import HIDDEN
+from everbell.domain.hidden import HIDDEN
 from everbell.domain.job import US, Job
 from everbell.domain.times import time_text
 from everbell.services.timeline import schedule_of

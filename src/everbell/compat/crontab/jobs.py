@@ -11,7 +11,7 @@ import msgspec
 
 from everbell.compat.crontab.model import Crontab, Entry
 from everbell.compat.crontab.parse import split_percent
-from everbell.domain.fields import HIDDEN
+from everbell.domain.hidden import HIDDEN
 from everbell.domain.masking import MASK
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'

@@ -1,0 +1,232 @@
+"""The dashboard in a real browser, on the demo: every page and action, and live updates."""
+
+import re
+from contextlib import closing
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+from playwright.sync_api import expect
+
+from everbell.web.table import ROUTES
+from support.browser import Demo
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900), pytest.mark.xdist_group("dashboard")]
+expect.set_options(timeout=120_000)  # other tests use the machine
+
+AXE = Path(__file__).resolve().parents[1] / "support/axe/node_modules/axe-core/axe.min.js"
+FINDINGS = """async () => {
+  const tags = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"];
+  const found = await axe.run(document, { runOnly: tags, resultTypes: ["violations"] });
+  const wide = document.documentElement.scrollWidth - document.documentElement.clientWidth;
+  return found.violations.map(it => `${it.id}: ${it.nodes[0].html.slice(0, 200)}`)
+    .concat(wide > 0 ? [`${wide} px too wide`] : []);
+}"""
+LOOKS = (("light", 1360), ("dark", 390))
+NOT_PAGES = {"runs/{id}/output"}
+
+
+@pytest.fixture(scope="module")
+def demo(browser, tmp_path_factory):
+    with closing(Demo(tmp_path_factory.mktemp("demo"), browser)) as it:
+        yield it
+
+
+@pytest.fixture
+def visit(browser, demo):
+    """Open a page. No script may fail, break the CSP, or call another site."""
+    contexts, problems = [], []
+
+    def open_page(path="", **options):
+        contexts.append(browser.new_context(storage_state=demo.cookies, **options))
+        page = contexts[-1].new_page()
+        page.set_default_timeout(120_000)
+        page.on("pageerror", lambda error: problems.append(error))
+        page.on("console", lambda it: "Security Policy" in it.text and problems.append(it.text))
+        page.on("request", lambda it: it.url.startswith(demo.url) or problems.append(it.url))
+        page.goto(demo.url + path)
+        return page
+
+    yield open_page
+    for context in contexts:
+        context.close()
+    assert problems == []
+
+
+def click(page, name, role="button"):
+    page.get_by_role(role, name=name, exact=True).last.click()
+
+
+def says(page, text):
+    expect(page.locator(".status")).to_contain_text(text)
+
+
+def route_of(url):
+    path = urlsplit(url).path.removeprefix("/ui/")
+    patterns = {re.sub(r"{\w+}", "[^/]+", it.path): it.path for it in ROUTES}
+    return next((it for pattern, it in patterns.items() if re.fullmatch(pattern, path)), None)
+
+
+def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo):
+    demo.cli("job", "create", "elsewhere", "--external", "--every", "1h")
+    demo.cli("job", "create", "long-" + "x" * 150, "--", "sleep", "600")
+    demo.cli("job", "edit", "elsewhere", "--description", "changed")
+    waiting = demo.cli("job", "run", "long-" + "x" * 150, "-o", "name").strip()
+    demo.cli("hold", "project", "demo", "--reason", "maintenance")
+    page, seen, findings = visit(), set(NOT_PAGES), {}
+    first = ("", "jobs/1", "jobs/elsewhere", f"runs/{waiting}", "jobs/nightly", "none", "sign-in")
+    queue = [demo.url + path for path in first]
+    try:
+        for number, url in enumerate(queue):
+            if number >= len(first) and route_of(url) in seen:
+                continue
+            seen.add(route_of(url))
+            page.goto(url)
+            page.evaluate(AXE.read_text())
+            page.evaluate("document.querySelectorAll('main details').forEach(it => it.open = true)")
+            for colors, width in LOOKS:
+                page.emulate_media(color_scheme=colors)
+                page.set_viewport_size({"width": width, "height": 860})
+                if found := page.evaluate(FINDINGS):
+                    findings[url, colors] = found
+            queue += page.eval_on_selector_all("a:not(svg a)", "all => all.map(it => it.href)")
+    finally:
+        demo.cli("hold", "release", demo.cli("hold", "list", "-o", "name").strip(), "--missed=skip")
+        demo.cli("run", "cancel", waiting)
+    assert not findings, str(findings)
+    private = {it.path for it in ROUTES if "GET" in it.methods and not it.is_public}
+    assert private - seen == set()
+
+
+def test_the_failed_job_its_reason_and_the_button_that_repeats_it(visit):
+    page = visit()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Every slot is accounted for")
+    page.get_by_role("link", name=re.compile("Failed .*sales_current")).click()
+    click(page, "Run again")
+    expect(page.get_by_role("log")).to_contain_text("collecting orders")
+    expect(page.locator(".verdict")).to_contain_text("Failed")
+
+
+@pytest.mark.parametrize("scripts", [True, False], ids=["with scripts", "without scripts"])
+def test_a_job_from_its_creation_to_its_deletion(visit, scripts):
+    page, name = visit("jobs", java_script_enabled=scripts), f"dump-{scripts}"
+    click(page, "New job", "link")
+    page.get_by_label("Name", exact=True).fill(name)
+    page.get_by_role("textbox", name="Command").fill("echo one | tr a-z A-Z")
+    page.get_by_label("Times", exact=True).fill("25:00")
+    click(page, "Create job")
+    expect(page.get_by_label("Times", exact=True)).to_have_attribute("aria-invalid", "true")
+    page.get_by_label("Cron or words").check()
+    page.get_by_label("Schedule", exact=True).fill("30 4 1 1 *")
+    if not scripts:
+        click(page, "Preview")
+    expect(page.locator(".preview")).to_contain_text("1 Jan")
+    page.get_by_label("Name", exact=True).press("Enter")
+    says(page, f"Created {name}")
+    home = page.url
+    for link, button, typed, said in (
+        ("Hold…", "Hold", {"Reason": "moving"}, "The hold is on"),
+        ("Release…", "Release", {}, "Released the hold"),
+        ("Edit", "Save", {"Description": "edited"}, "Saved"),
+        ("Skip or move the next slot…", "Skip the slot", {}, "Skipped"),
+        ("Override the schedule…", "Save", {"Schedule": "@yearly"}, "Saved the override"),
+        ("Restore version 1", "Restore", {}, "Restored version 1"),
+        ("Run past slots…", "Start the runs", {"From": "2020-01-01T00:00"}, None),
+        ("Run with parameters…", "Run now", {"Variables": "A=1"}, "started"),
+        (None, "Disable", {}, "disabled"),
+        (None, "Enable", {}, "enabled"),
+        ("Delete…", "Delete", {}, "Deleted"),
+    ):
+        page.goto(home)
+        page.get_by_text("More", exact=True).last.click()
+        if link:
+            page.get_by_role("link", name=link, exact=True).dispatch_event("click")
+        for label, text in typed.items():
+            page.get_by_label(label, exact=True).fill(text)
+        page.locator("dialog[open], main").get_by_role("button", name=button, exact=True).and_(
+            page.locator(".hold button, .edit button" if link else "button")
+        ).click()
+        if said:
+            says(page, said)
+        else:
+            expect(page.locator(".status:not(:empty), .problem")).to_be_visible()
+
+
+def test_the_keyboard_reaches_jobs_selections_and_slots(visit):
+    page = visit()
+    page.keyboard.press("/")
+    page.keyboard.type("nightly\n")
+    page.wait_for_url(re.compile("search=nightly"))
+    page.keyboard.type("jx")
+    expect(page.locator("output")).to_have_text("1 selected")
+    page.keyboard.press("Enter")
+    page.locator(".large [tabindex='0']").focus()
+    page.keyboard.press("Home")
+    expect(page.locator(".verdict")).to_have_text("Ran")
+    expect(page.locator(".large a").first).to_be_focused()
+    page.keyboard.type("gn")
+    page.get_by_role("link", name="Drain").press("Enter")
+    page.locator("dialog[open]").get_by_role("button", name="Drain").press("Enter")
+    says(page, "drained")
+    page.get_by_role("button", name="Resume").press("Enter")
+    says(page, "resumed")
+
+
+def test_updates_keep_typed_text_selections_and_the_order_of_rows(visit, demo):
+    for name in ("live-a", "live-b"):
+        demo.cli("job", "create", name, "--", "sh", "-c", "exit $0", str(int(name == "live-b")))
+    page = visit("jobs?search=live-")
+    rows = page.locator("#rows th a")
+    page.get_by_label("Select live-a").check()
+    page.get_by_label("Name, or #tag").fill("half a wor")
+    demo.cli("job", "run", "live-b", "--wait")
+    expect(page.locator("#rows")).to_contain_text("Failed")
+    expect(rows).to_have_text(["live-a", "live-b"])
+    click(page, "Show the updates")
+    expect(rows).to_have_text(["live-b", "live-a"])
+    expect(page.get_by_label("Select live-a")).to_be_checked()
+    expect(page.get_by_label("Name, or #tag")).to_have_value("half a wor")
+    click(page, "Run now")
+    says(page, "live-a started")
+
+
+def test_output_is_followed_as_text_and_resumes_without_a_gap(visit, demo, tmp_path):
+    tmp_path.chmod(0o777)
+    wait = f"until test -e {tmp_path}/$0; do sleep 0.1; done"
+    script = (
+        f"printf '\\033[31mone\\033[0m <script>x()</script>\\ntw'; sh -c '{wait}' 1;"
+        f" printf 'o\\nthree\\n'; sh -c '{wait}' 2; echo four; sleep 600"
+    )
+    demo.cli("job", "create", "follow", "--", "sh", "-c", script)
+    page = visit("jobs/follow")
+    click(page, "Run now")
+    lines, first = page.locator(".log li"), "one <script>x()</script>"
+    expect(lines).to_have_text([first, "tw"])
+    expect(page.locator(".log .a1")).to_have_text("one")
+    (tmp_path / "1").touch()
+    expect(lines).to_have_text([first, "two", "three"])
+    # A hidden tab closes its stream, as a lost connection does.
+    hide = "it => { Object.defineProperty(document, 'hidden', { value: it, configurable: true });"
+    hide += " document.dispatchEvent(new Event('visibilitychange')); }"
+    page.evaluate(hide, True)
+    (tmp_path / "2").touch()
+    page.evaluate(hide, False)
+    expect(lines).to_have_text([first, "two", "three", "four"])
+    click(page, "Cancel…", "link")
+    click(page, "Cancel the run")
+    expect(page.get_by_role("button", name="Run again")).to_be_visible()
+
+
+def test_times_are_in_the_browsers_zone_until_another_is_chosen(visit):
+    page = visit("jobs/backup-database", timezone_id="Asia/Tokyo")
+    page.context.clear_cookies(name="everbell_zone")
+    page.reload()
+    page.reload()
+    expect(page.locator(".slots")).to_contain_text("10:00 JST")
+    page.get_by_text("Account and display").click(force=True)
+    page.get_by_label("Show times in").fill("UTC")
+    page.get_by_label("Dark").check()
+    click(page, "Apply")
+    expect(page.locator("html")).to_have_attribute("data-theme", "dark")
+    page.reload()
+    expect(page.locator(".slots")).to_contain_text("01:00 UTC")
