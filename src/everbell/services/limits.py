@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.fields import MAX_SHARED_LIMIT
-from everbell.domain.job import LIMIT_NAME
+from everbell.domain.job import LIMIT_NAME, Job
+from everbell.domain.marks import STATES
 from everbell.domain.records import Limit, Project
+from everbell.domain.run import Run
 from everbell.ports.observer import Change
-from everbell.ports.store import Page
+from everbell.ports.store import Page, RunFilter
 from everbell.services import projects
 from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services, missing
+
+OPEN_MAX = 1000
 
 
 async def list_all(
@@ -32,6 +36,20 @@ async def get(
     """Return a limit that was set or that jobs refer to. Raises NotFoundError."""
     actor.require("read")
     return await _find(services, await _project(services, actor, name, project), name)
+
+
+async def open_runs(services: Services, actor: Actor) -> list[tuple[Run, Job]]:
+    """Return the runs that are active or due, of jobs that have limits, oldest first.
+
+    Only the newest ``OPEN_MAX`` unfinished runs are searched.
+    """
+    actor.require("read")
+    where = RunFilter(project_ids=actor.project_ids, states=STATES["running"] + STATES["waiting"])
+    runs, now_us = await services.store.list_runs(where, OPEN_MAX), services.clock.now_us()
+    stored = await services.store.get_jobs(list({run.key.job_id for run in runs}))
+    limited = {job.id: job for job in stored if job.definition.limits}
+    due = (run for run in reversed(runs) if run.state != "queued" or run.due_us <= now_us)
+    return [(run, limited[run.key.job_id]) for run in due if run.key.job_id in limited]
 
 
 async def put(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 
 from everbell.domain.errors import (
     ConflictError,
@@ -21,6 +21,7 @@ from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
 from everbell.services import projects, quotas
 from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services
+from everbell.services.recent import Pause
 from everbell.shapes.job import Draft
 
 MAX_VALUE = 65_536
@@ -98,11 +99,11 @@ async def delete(
     """Delete a secret. Raises NotFoundError, ConflictError if jobs use it and not ``force``."""
     actor.require("write")
     owner, before = await _find(services, actor, name, project)
-    users = [] if force else await _users(services, owner, name)
-    if users:
-        named = ", ".join(f"`{job.name}`" for job in users[:NAMED])
-        more = f" and {len(users) - NAMED} more" if len(users) > NAMED else ""
-        what = "1 job uses" if len(users) == 1 else f"{len(users)} jobs use"
+    using = [] if force else await _users(services, owner, name)
+    if using:
+        named = ", ".join(f"`{job.name}`" for job in using[:NAMED])
+        more = f" and {len(using) - NAMED} more" if len(using) > NAMED else ""
+        what = "1 job uses" if len(using) == 1 else f"{len(using)} jobs use"
         raise ConflictError(
             f"{what} secret {name!r} and would fail: {named}{more}",
             hint="change the jobs first, or delete it anyway (?force=true)",
@@ -240,22 +241,45 @@ async def missing_key(store: Store, keys: Sequence[bytes]) -> str:
     return f"this machine lacks the key of {listed}, so runs that use these secrets fail here"
 
 
+async def users(
+    services: Services, actor: Actor, project_id: int, pause: Pause | None = None
+) -> dict[str, dict[int, str]]:
+    """Return the names of a project's jobs by id, for each secret that they refer to.
+
+    This reads all jobs of the project, and awaits ``pause`` between their pages.
+    """
+    actor.require("read")
+    found: dict[str, dict[int, str]] = {}
+    await projects.find(services, actor, project_id)
+    async for page in _references(services, project_id):
+        for name, job in page:
+            found.setdefault(name, {})[job.id] = job.name
+        if pause is not None:
+            await pause()
+    return found
+
+
 async def _users(services: Services, owner: Project, name: str) -> list[Definition]:
     """Return the jobs that refer to a secret."""
-    found: list[Definition] = []
+    pages = _references(services, owner.id)
+    return [job.definition async for page in pages for used, job in page if used == name]
+
+
+async def _references(services: Services, project_id: int) -> AsyncIterator[list[tuple[str, Job]]]:
+    """Yield the names of secrets with the jobs that refer to them, for each page of jobs."""
     after = 0
     while True:
-        where = JobFilter(project_ids=(owner.id,), after=after)
+        where = JobFilter(project_ids=(project_id,), after=after)
         page = Page(limit=500, max_bytes=PAGE_BYTES)
         jobs, _ = await services.store.list_jobs(where, page)
         if not jobs:
-            return found
+            return
         after = jobs[-1].id
-        found += await services.offload.run(_jobs_using, jobs, name)
+        yield await services.offload.run(_named_in, jobs)
 
 
-def _jobs_using(jobs: Sequence[Job], name: str) -> list[Definition]:
-    return [job.definition for job in jobs if name in names_in(job.definition)]
+def _named_in(jobs: Sequence[Job]) -> list[tuple[str, Job]]:
+    return [(name, job) for job in jobs for name in names_in(job.definition)]
 
 
 def _check(name: str, value: str, hosts: Sequence[str]) -> None:

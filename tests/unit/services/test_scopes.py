@@ -17,7 +17,8 @@ NEEDS = {
         simulate.simulate verify.verify ledger.count ledger.search nodes.names outlook.herd
         outlook.outlook overview.group_sizes overview.passed overview.running overview.stalled
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
-        totals.totals versions.history""",
+        totals.totals versions.history crontabs.convert deliveries.covering deliveries.last
+        deliveries.recent limits.open_runs secrets.users""",
     "run": "backfill.backfill runs.cancel runs.retry runs.trigger stopping.stop_runs",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
@@ -25,7 +26,7 @@ NEEDS = {
         versions.restore batches.perform""",
     "admin": """audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
-        nodes.resume samples.add sessions.list_all sessions.revoke""",
+        nodes.resume samples.add sessions.list_all sessions.revoke settings.visible""",
 }
 STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
     projects.default projects.find projects.named_or_default projects.visible_project_ids

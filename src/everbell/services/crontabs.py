@@ -1,0 +1,89 @@
+"""Turns the text of a crontab into jobs that can be created. It stores nothing."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any, NamedTuple
+
+from everbell.compat.crontab import Choices, Crontab, Source, job_bodies, parse_crontab
+from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
+from everbell.domain.job import Job
+from everbell.ports.store import JobFilter, Page
+from everbell.services import projects
+from everbell.services.context import Actor, Services
+from everbell.shapes.times import zone_of
+
+MAX_TEXT = 100_000
+"""Maximum characters of a crontab."""
+
+
+class Converted(NamedTuple):
+    """A crontab with the body of a job for each of its entries.
+
+    ``existing``: by line, the stored jobs with that line's name, command and schedule.
+    """
+
+    crontab: Crontab
+    bodies: list[dict[str, Any]]
+    existing: dict[int, Job]
+
+
+async def convert(
+    services: Services,
+    actor: Actor,
+    text: str,
+    *,
+    timezone: str = "UTC",
+    system: bool = False,
+    project: int | str | None = None,
+) -> Converted:
+    """Return the jobs of a crontab; one whose name another job has gets a number.
+
+    ``system``: each line names a user. Lines that can't be read are in ``crontab.errors``. Raises
+    ValidationError, NotFoundError (project).
+    """
+    actor.require("read")
+    if len(text) > MAX_TEXT:
+        raise ValidationError.of(FieldProblem("/text", f"is longer than {MAX_TEXT} characters"))
+    if zone_of(timezone) is None:
+        problem = FieldProblem("/timezone", "is not a time zone", hint="such as Europe/Berlin")
+        raise ValidationError.of(problem)
+    now_us = services.clock.now_us()
+    source = Source(name="crontab", timezone=timezone, system=system, now_us=now_us)
+    text = text.removeprefix("\ufeff").removesuffix("\n") + "\n"
+    crontab = await services.offload.run(parse_crontab, text, source)
+    if len(crontab.entries) > (most := services.settings.api.max_batch):
+        hint = f"at most {most} at once (setting api.max_batch)"
+        problem = FieldProblem("/text", f"has {len(crontab.entries)} jobs", hint=hint)
+        raise ValidationError.of(problem)
+    owner = await _project_id(services, actor, project)
+    bodies, existing = job_bodies(crontab, Choices()), {}
+    taken = {body["name"] for body in bodies}
+    for entry, body in zip(crontab.entries, bodies, strict=True) if owner else ():
+        for number in count(2):
+            where = JobFilter(project_ids=(owner,), name=body["name"])
+            found, _ = await services.store.list_jobs(where, Page(limit=1))
+            if found and _is_same(found[0], body):
+                existing[entry.line] = found[0]
+            if not found or entry.line in existing:
+                break
+            if (name := f"{entry.name}-{number}") not in taken:
+                body["name"] = name
+        taken.add(body["name"])
+    return Converted(crontab, bodies, existing)
+
+
+async def _project_id(services: Services, actor: Actor, key: int | str | None) -> int:
+    """Return the id of the jobs' project; 0 = the default one, which doesn't exist yet."""
+    try:
+        own = actor.project_id or projects.DEFAULT_PROJECT
+        return (await projects.find(services, actor, own if key is None else key)).id
+    except NotFoundError:
+        if key is not None:
+            raise
+        return 0
+
+
+def _is_same(job: Job, body: dict[str, Any]) -> bool:
+    argv = list(getattr(job.definition.action, "argv", ()))
+    return (argv, job.definition.schedule) == (body["action"]["argv"], body["schedule"])
