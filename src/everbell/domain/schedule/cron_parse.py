@@ -7,7 +7,7 @@ import re
 from functools import partial
 
 from everbell.domain.schedule import fields
-from everbell.domain.schedule.clock_times import MaskTimes
+from everbell.domain.schedule.clock_times import ListTimes, MaskTimes
 from everbell.domain.schedule.days import DayRule, DayTable
 from everbell.domain.schedule.describe import describe_cron
 from everbell.domain.schedule.fields import Field, FieldParser
@@ -36,7 +36,7 @@ _ORDER = (
 )
 _FORMS = (
     "write 5 fields (minute hour day month weekday) such as */5 * * * *, or @every 1h30m, "
-    "every 10 seconds, times 02:00,14:30, daily, monday at 22:00"
+    "every 10 seconds, times 02:00,14:30, daily, monday at 22:00, every weekday at 9am"
 )
 
 
@@ -82,8 +82,13 @@ def _wrong_count(options: Options, words: list[tuple[str, int]], at: int) -> Non
     options.fail(position, f"a cron expression has 5, 6 or 7 fields, not {count}", hint)
 
 
-def build_cron(options: Options, words: list[tuple[str, int]], whole: str) -> WallSchedule:
-    """Return the schedule of separate fields; missing seconds are 0, a missing year is ``*``."""
+def build_cron(
+    options: Options, words: list[tuple[str, int]], whole: str, times: tuple[int, ...] = ()
+) -> WallSchedule:
+    """Return the schedule of separate fields; missing seconds are 0, a missing year is ``*``.
+
+    ``times``: sorted seconds of the day, in place of those that the fields give.
+    """
     six = len(words) == 6
     if len(words) == 5:
         words = [("0", 0), *words]
@@ -101,10 +106,10 @@ def build_cron(options: Options, words: list[tuple[str, int]], whole: str) -> Wa
         options.identity,
         options.zone,
         days,
-        MaskTimes(second.mask, minute.mask, hour.mask),
+        ListTimes(times) if times else MaskTimes(second.mask, minute.mask, hour.mask),
         gap=options.gap and not wild,
         overlap="both" if wild else options.overlap,
-        words=partial(describe_cron, parsed),
+        words=partial(describe_cron, parsed, times),
         lint=partial(lint_cron, parsed, six=six),
     )
 

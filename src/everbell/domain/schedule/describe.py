@@ -7,21 +7,49 @@ from math import prod
 from everbell.domain.fields import WEEKDAYS
 from everbell.domain.schedule import fields
 from everbell.domain.schedule.fields import Field
-from everbell.domain.schedule.words import join_words, ordinal
+from everbell.domain.schedule.words import clock_words, join_words, ordinal
 
 _MAX_TIMES = 6
+_MAX_STEPS = 4
+"""With more hours than this, ``*/n`` is said as a rhythm."""
 
 
-def describe_cron(parsed: tuple[Field, ...]) -> str:
-    """Return parsed cron fields in English, without the time zone."""
-    words = _times(*parsed[:3]) + _days(parsed[3], parsed[5])
-    if _are_few(*parsed[:3]) and all(field.every for field in parsed[3:6]):
-        words = f"every day {words}"
-    if not parsed[4].every:
-        words += " in " + _list([fields.MONTHS[one - 1].capitalize() for one in _values(parsed[4])])
+def describe_cron(parsed: tuple[Field, ...], times: tuple[int, ...] = ()) -> str:
+    """Return parsed cron fields in English, without the time zone; ``phrases`` reads most of it.
+
+    ``times``: seconds of the day, in place of those that the fields give.
+    """
+    second, minute, hour = parsed[:3]
+    days = _days(*parsed[3:6])
     if len(parsed) > 6 and not parsed[6].every:
-        words += " of " + _numbers(parsed[6])
-    return words
+        days += " of " + _numbers(parsed[6])
+    is_rhythm = _even_step(hour) is not None and hour.mask.bit_count() > _MAX_STEPS
+    if times:
+        return f"{days} at {join_words([clock_words(time) for time in times])}"
+    if _are_few(second, minute, hour) and not (is_rhythm and second.mask == 1):
+        return f"{days} {_times(second, minute, hour)}"
+    words = (second.mask == 1 and _rhythm(minute, hour)) or _times(second, minute, hour)
+    if days == "every day":
+        return words
+    return f"{words}, on {days}" if days.startswith("the ") else f"{words}, {days}"
+
+
+def _rhythm(minute: Field, hour: Field) -> str:
+    """Return ``every hour at :15`` and the like; empty = the fields are too irregular."""
+    hours, step = _values(hour), _even_step(hour)
+    if hour.every or step:
+        window = ""
+    elif hours == list(range(hours[0], hours[-1] + 1)):
+        window = f", {hours[0]:02}:00 to {hours[-1]:02}:59"
+    else:
+        return ""
+    if minute.every or _even_step(minute):
+        return "" if step and not hour.every else _clock(minute) + window
+    if not _are_few(minute):
+        return ""
+    every = f"every {step} hours" if step and not hour.every else "every hour"
+    marks = join_words([f":{value:02}" for value in _values(minute)])
+    return every + (", on the hour" if minute.mask == 1 else f" at {marks}") + window
 
 
 def _values(field: Field) -> list[int]:
@@ -90,21 +118,24 @@ def _runs(values: list[int]) -> list[tuple[int, int]]:
     return [one for a, b in runs for one in ([(a, b)] if b - a != 1 else [(a, a), (b, b)])]
 
 
-def _list(names: list[str]) -> str:
-    return join_words(names)
-
-
-def _days(day: Field, weekday: Field) -> str:
-    if day.every and weekday.every:
-        return ""
-    by_weekday = _weekdays(weekday)
-    by_date = _dates(day)
+def _days(day: Field, month: Field, weekday: Field) -> str:
+    months = join_words([fields.MONTHS[one - 1].capitalize() for one in _values(month)])
+    in_months = "" if month.every else f" in {months}"
+    is_either = not (day.star or weekday.star)
+    if (day.every and weekday.every) or (is_either and (day.every or weekday.every)):
+        return f"every day{in_months}"
+    by_weekday, by_date = _weekdays(weekday), _dates(day)
+    if day.every and not weekday.nth:
+        return ("" if " to " in by_weekday else "every ") + by_weekday + in_months
     if day.every:
-        return f" on {by_weekday}"
+        if weekday.mask:
+            return f"{by_weekday} of the month{in_months}"
+        return f"{by_weekday} of {'the month' if month.every else months}"
     if weekday.every:
-        return f" on {by_date}"
-    both = "if it is also" if day.star or weekday.star else "and also on"
-    return f" on {by_date} {both} {by_weekday}"
+        any_month = "the month" if day.from_end or day.nearest else "every month"
+        return f"{by_date} of {any_month if month.every else months}"
+    both = "and also on" if is_either else "if it is also"
+    return f"{by_date} of the month {both} {by_weekday}{in_months}"
 
 
 def _weekdays(field: Field) -> str:
@@ -117,7 +148,7 @@ def _weekdays(field: Field) -> str:
         parts.append(first if a == b else f"{first} to {last}")
     for value, k in field.nth:
         which = ordinal(k) if k else "last"
-        parts.append(f"the {which} {names[value]} of the month")
+        parts.append(f"the {which} {names[value]}")
     return join_words(parts)
 
 
@@ -126,9 +157,9 @@ def _dates(field: Field) -> str:
     for a, b in _runs(_values(field)):
         parts.append(ordinal(a) if a == b else f"{ordinal(a)} to {ordinal(b)}")
     for distance in field.from_end:
-        last = "last day of the month"
+        last = "last day"
         parts.append(last if distance == 0 else f"{distance} days before the {last}")
     for value in field.nearest:
         where = ordinal(value) if value else "last day"
-        parts.append(f"weekday nearest the {where}" if value else "last weekday of the month")
+        parts.append(f"weekday nearest the {where}" if value else "last weekday")
     return "the " + join_words(parts)

@@ -16,9 +16,9 @@ from everbell.domain.schedule.fields import WEEKDAY
 from everbell.domain.schedule.intervals import AtSchedule, EverySchedule
 from everbell.domain.schedule.options import Options
 from everbell.domain.schedule.wall import WallSchedule
-from everbell.domain.schedule.words import join_words
+from everbell.domain.schedule.words import clock_words, join_words
 
-_UNITS = {
+UNITS = {
     "second": 1,
     "sec": 1,
     "minute": 60,
@@ -37,10 +37,11 @@ def parse_every(options: Options, rest: str, at: int) -> Schedule:
     """``@every <Go duration>``."""
     if not rest:
         options.fail(max(at - 1, 0), "@every has no duration", "write @every 1h30m")
-    return _interval(options, parse_go_duration(options, rest, at), at)
+    return interval(options, parse_go_duration(options, rest, at), at)
 
 
-def _interval(options: Options, us: int, at: int) -> EverySchedule:
+def interval(options: Options, us: int, at: int) -> EverySchedule:
+    """Return an interval of ``us`` microseconds. Raises ScheduleError if it is out of range."""
     if us <= 0:
         options.fail(at, "the interval is not positive", "give at least 1 second, such as 1s")
     if us < SECOND_US and not options.sub_second:
@@ -57,23 +58,23 @@ def _interval(options: Options, us: int, at: int) -> EverySchedule:
 def _every_words(options: Options, word: str, rest: str, at: int) -> Schedule:
     """``every 10 seconds``, ``every minute``, ``every 1h30m``, ``every monday at 10:00``."""
     words = rest.lower().split()
-    if len(words) == 1 and words[0] in _UNITS:
-        return _interval(options, _UNITS[words[0]] * SECOND_US, at)
+    if len(words) == 1 and words[0] in UNITS:
+        return interval(options, UNITS[words[0]] * SECOND_US, at)
     if words and words[0].removesuffix(",").split(",")[0] in WEEKDAY.names:
         return _weekday(options, word, rest, at)
     if len(words) == 1 and re.match(r"[0-9.]", words[0]):
-        return _interval(options, parse_go_duration(options, rest, at), at)
+        return interval(options, parse_go_duration(options, rest, at), at)
     if len(words) != 2:
         options.fail(at, "can't read what follows 'every'", _EVERY_HINT)
     number, unit = words
     if not re.fullmatch(r"[0-9]{1,12}", number):
         options.fail(at, f"{number[:20]!r} is not a whole number", _EVERY_HINT)
-    size = _UNITS.get(unit) or _UNITS.get(unit.removesuffix("s"))
+    size = UNITS.get(unit) or UNITS.get(unit.removesuffix("s"))
     if size is None:
-        close = difflib.get_close_matches(unit[:20], [f"{one}s" for one in _UNITS], 1)
+        close = difflib.get_close_matches(unit[:20], [f"{one}s" for one in UNITS], 1)
         hint = f"did you mean {close[0]}?" if close else _EVERY_HINT
         options.fail(at + rest.lower().rindex(unit), f"unknown unit {unit[:20]!r}", hint)
-    return _interval(options, int(number) * size * SECOND_US, at)
+    return interval(options, int(number) * size * SECOND_US, at)
 
 
 def _interval_text(options: Options, _word: str, rest: str, at: int) -> Schedule:
@@ -87,7 +88,7 @@ def _interval_text(options: Options, _word: str, rest: str, at: int) -> Schedule
         )
     first, second, third = int(match[1]), int(match[2]), match[3]
     seconds = first * 60 + second if third is None else first * 3600 + second * 60 + int(third)
-    return _interval(options, seconds * SECOND_US, at)
+    return interval(options, seconds * SECOND_US, at)
 
 
 def _clock_schedule(
@@ -121,12 +122,6 @@ def _times(options: Options, _word: str, rest: str, at: int) -> Schedule:
     return _clock_schedule(options, DayRule(), times, f"every day at {join_words(shown)}")
 
 
-def clock_words(second: int) -> str:
-    """A second of the day as ``HH:MM`` or ``HH:MM:SS``."""
-    text = f"{second // 3600:02}:{second // 60 % 60:02}"
-    return f"{text}:{second % 60:02}" if second % 60 else text
-
-
 def _period(options: Options, word: str, rest: str, at: int) -> Schedule:
     """``daily``, ``weekly``, ``monthly``: the start of each, or ``daily at 02:00``."""
     match = re.fullmatch(r"at\s+(.+)", rest, re.IGNORECASE)
@@ -138,7 +133,7 @@ def _period(options: Options, word: str, rest: str, at: int) -> Schedule:
         weekdays = 1 << options.week_start
         which = f"every {WEEKDAYS[options.week_start].capitalize()}"
     if word == "monthly":
-        days, which = 1 << 1, "on the 1st of every month"
+        days, which = 1 << 1, "the 1st of every month"
     rule = DayRule(days=days, weekdays=weekdays)
     return _clock_schedule(options, rule, (time,), f"{which} at {clock_words(time)}")
 

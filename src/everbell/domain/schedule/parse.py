@@ -6,6 +6,7 @@ import hashlib
 import math
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
@@ -17,11 +18,14 @@ from everbell.domain.schedule.exclude import Calendar
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.forms import FORMS, parse_at, parse_every
 from everbell.domain.schedule.options import Options
+from everbell.domain.schedule.phrases import parse_phrase
 from everbell.domain.schedule.zones import get_zone
 
 MAX_TEXT = 1000
 _HASHED = re.compile(r"[hH~]")
 _ANCHORED = re.compile(r"every|interval", re.IGNORECASE)
+_CLOSE_FORM = re.compile(r"(?:on )?\S+ at [0-9:]+ ?(?:[ap]m)?|every \S+ \S+", re.IGNORECASE)
+"""Invalid texts that the error of a form explains better than that of a phrase."""
 _PREFIX = re.compile(r"(?:CRON_TZ|TZ)=(\S*)")
 
 
@@ -44,7 +48,8 @@ def parse_schedule(  # noqa: PLR0913  (the public face: everything that decides 
 
     Forms: cron with 5, 6 (seconds first) or 7 fields (year last), ``@daily`` and the like,
     ``@every 1h30m``, ``@at 2026-03-29T12:00``, ``every 10 seconds``, ``times 02:00,14:30:15``,
-    ``interval 05:30``, ``daily|weekly|monthly``, ``monday at 10:00PM``; each may follow
+    ``interval 05:30``, ``daily|weekly|monthly``, ``monday at 10:00PM``, phrases such as
+    ``every weekday at 9am``; each may follow
     ``CRON_TZ=<zone>``. The rules: docs/reference/cron-dialect.md.
 
     Args:
@@ -107,7 +112,38 @@ def _parse(*key: Any) -> Schedule:
     return ExcludingSchedule(schedule, Calendar(exclude, options.zone)) if exclude else schedule
 
 
+def is_phrase(text: str) -> bool:
+    """Return whether a valid schedule is a phrase, which nodes of format 0 can't read."""
+    body = _PREFIX.sub("", text, count=1).strip()
+    if not body[:1].isalpha() and " at " not in " ".join(body.lower().split()):
+        return False
+    options = Options(text=text, zone=get_zone("UTC", text, 0), key=(), sub_second=True)
+    try:
+        _form(options, body, 0)
+    except ScheduleError:
+        with suppress(ScheduleError):
+            return parse_phrase(options, body, 0) is not None
+    return False
+
+
 def _body(options: Options, body: str, at: int) -> Schedule:
+    # Forms come first, so that `every hour` stays an interval.
+    try:
+        return _form(options, body, at)
+    except ScheduleError as error:
+        refused = error
+    try:
+        phrase = None if body.startswith("@") else parse_phrase(options, body, at)
+    except ScheduleError:
+        if not _CLOSE_FORM.fullmatch(body):
+            raise
+        phrase = None
+    if phrase is None:
+        raise refused
+    return phrase
+
+
+def _form(options: Options, body: str, at: int) -> Schedule:
     word = body.split(None, 1)[0] if body else ""
     rest = body[len(word) :].lstrip()
     rest_at = at + len(body) - len(rest)

@@ -39,3 +39,9 @@ def ordinal(number: int) -> str:
     if number % 100 not in {11, 12, 13}:
         return f"{number}{_ENDINGS.get(number % 10, 'th')}"
     return f"{number}th"
+
+
+def clock_words(second: int) -> str:
+    """A second of the day as ``HH:MM`` or ``HH:MM:SS``."""
+    text = f"{second // 3600:02}:{second // 60 % 60:02}"
+    return f"{text}:{second % 60:02}" if second % 60 else text

@@ -1,0 +1,182 @@
+"""Parses schedules as people say them: ``every weekday at 9am``, ``every hour at :15``.
+
+A phrase means a cron expression, also when clocks change. What has two readings is refused.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NoReturn
+
+from everbell.domain.schedule.base import SECOND_US, Schedule
+from everbell.domain.schedule.cron_parse import build_cron
+from everbell.domain.schedule.durations import parse_clock
+from everbell.domain.schedule.fields import MONTH, WEEKDAY
+from everbell.domain.schedule.forms import UNITS, interval
+from everbell.domain.schedule.options import Options
+from everbell.domain.schedule.words import ordinal
+
+Days = tuple[str, str, str]
+"""The cron fields for the day of the month, the month and the weekday."""
+
+_EVERY_DAY: Days = ("*", "*", "*")
+_DAYS_HINT = (
+    "write every day at 02:00, every weekday at 9am, every Monday and Friday at 18:30, "
+    "the 1st of every month at 00:00, or the last day of the month at 18:00"
+)
+_RHYTHM_HINT = "write every hour at :15, every 4 hours at :30, or every 10 minutes, 06:00 to 20:59"
+_WHOLE = {"hourly": "every hour at :00", "yearly": "1st of january at 00:00"}
+_WHOLE["annually"] = _WHOLE["yearly"]
+_NAMED_DAYS = {"day": "*", "daily": "*", "weekday": "1-5", "weekend": "6,0"}
+_RANKS = {
+    word: rank for rank, word in enumerate(("first", "second", "third", "fourth", "fifth"), 1)
+} | {word: day for day in range(1, 32) for word in (ordinal(day), str(day))}
+_AND = re.compile(r" ?, ?(?:and )?| and ")
+_CLOCK = r"(?:[0-9][0-9:]*(?: ?[ap]m)?|noon|midnight)"
+_RHYTHM = re.compile(
+    r"(?:hourly|(?:every|each) (?:(?P<step>[0-9]{1,2}) )?(?P<unit>hour|minute)s?)"
+    r"(?:,? (?P<sharp>on the hour)| at (?P<minutes>:[0-9]{2}(?:(?:, ?|,? and ):[0-9]{2})*))?"
+    rf"(?:,? (?:from )?(?P<first>{_CLOCK}) to (?P<last>{_CLOCK}))?"
+    r"(?:,? (?P<days>.+))?"
+)
+_TIME_FIRST = re.compile(rf"at ({_CLOCK}(?:(?:{_AND.pattern}){_CLOCK})*),? (.+)")
+_DURATION = re.compile(r"every((?: [0-9]{1,6} (?:week|day|hour|minute|second)s?){2,5})")
+_NO_TIME = re.compile(r"(?:(?:every|each|on) )?week(?:day|end)s?|.* of (?:the|every|each) month")
+
+
+def parse_phrase(options: Options, body: str, at: int) -> Schedule | None:
+    """Return the schedule of a phrase; None = it doesn't look like one. Raises ScheduleError."""
+    text = " ".join(body.lower().split())
+    text, phrase = _WHOLE.get(text, text), _Phrase(options, at)
+    if match := _DURATION.fullmatch(text):
+        words = match[1].split()
+        terms = zip(words[::2], words[1::2], strict=True)
+        seconds = sum(int(number) * UNITS[unit.removesuffix("s")] for number, unit in terms)
+        return interval(options, seconds * SECOND_US, at)
+    if match := _RHYTHM.fullmatch(text):
+        return phrase.rhythm(match)
+    if match := _TIME_FIRST.fullmatch(text):
+        return phrase.at_times(match[2], match[1])
+    days, found, times = text.rpartition(" at ")
+    if found:
+        return phrase.at_times(days.removesuffix(","), times)
+    if _NO_TIME.fullmatch(text):
+        options.fail(at + len(body), "the time is missing", f"write {body[:60]} at 09:00")
+    if text.startswith("at "):
+        options.fail(at, "the days are missing", "write every day at 09:00, or @at for one run")
+    return None
+
+
+class _Phrase:
+    """Reads the parts of a phrase in lower case, which starts at ``at`` in the text."""
+
+    def __init__(self, options: Options, at: int) -> None:
+        self._options = options
+        self._at = at
+
+    def at_times(self, days: str, times: str) -> Schedule:
+        """``every Monday`` at ``09:00 and 17:30``."""
+        fields, parts = self._days(days), _AND.split(times)
+        if "midnight" in parts and fields != _EVERY_DAY:
+            self._fail("midnight", "midnight can be a day's start or end", "write 00:00 or 23:59")
+        unclear = [part for part in parts if re.fullmatch(r"([1-9]|1[0-2]):[0-9:]+", part)]
+        if unclear and any(part.endswith(("am", "pm")) for part in parts):
+            self._fail(unclear[0], "only some times have am or pm", "write 9:30am and 5pm")
+        return self._cron("0", "0", fields, tuple(sorted({self._clock(it) for it in parts})))
+
+    def rhythm(self, match: re.Match[str]) -> Schedule:
+        """``every 4 hours at :30``, ``every 10 minutes, 06:00 to 20:59, Monday to Friday``."""
+        step, unit = int(match["step"] or 1), match["unit"] or "hour"
+        minute = "0" if match["sharp"] else ",".join(re.findall("[0-9]+", match["minutes"] or ""))
+        if (match["days"] or "").startswith("at ") or (minute and unit == "minute"):
+            self._fail(" at ", f"can't read what follows {unit!r}", _RHYTHM_HINT)
+        if not step or (60 if unit == "minute" else 24) % step or step == 60:
+            whole = "an hour" if unit == "minute" else "a day"
+            self._fail(match["step"], f"{step} {unit}s don't divide {whole}", _RHYTHM_HINT)
+        every = "*" if step == 1 else f"*/{step}"
+        hour = "*" if unit == "minute" else every
+        if unit == "minute":
+            minute = every
+        elif not minute and not match[0].startswith("hourly"):
+            self._fail("hour", "the minute of the hour is missing", _RHYTHM_HINT)
+        if match["first"]:
+            hour = self._window(match["first"], match["last"]) + hour.removeprefix("*")
+        days = self._days(match["days"]) if match["days"] else _EVERY_DAY
+        return self._cron(minute or "0", hour, days)
+
+    def _window(self, first: str, last: str) -> str:
+        start, end = self._clock(first), self._clock(last)
+        if start % 3600 or end % 3600 != 59 * 60 or end < start:
+            message = "a range must cover whole hours of one day, so that its last run is clear"
+            self._fail(first, message, "write every 10 minutes, 09:00 to 16:59")
+        return f"{start // 3600}-{end // 3600}"
+
+    def _clock(self, text: str) -> int:
+        written = {"noon": "12:00", "midnight": "00:00"}.get(text, text)
+        return parse_clock(self._options, written, self._position(text))
+
+    def _days(self, text: str) -> Days:
+        text = re.sub(r"^(?:(?:every|each) month|monthly) on (.+)", r"\1 of every month", text)
+        text = re.sub(r"^(?:(?:every|each) (?:week|year)|weekly|yearly) on ", "", text)
+        text = re.sub(r"^(?:on )?(?:every |each |the )?", "", text)
+        if match := re.fullmatch(r"([a-z]+) ([0-9]{1,2}(?:[a-z]{2})?)", text):
+            text = f"{match[2]} of {match[1]}" if match[1] in MONTH.names else text
+        dates, found, months = text.partition(" of ")
+        if found:
+            day, weekday = self._in_month(dates)
+            is_any = months in {"the month", "every month", "each month"}
+            return day, "*" if is_any else self._months(months), weekday
+        names, found, months = text.partition(" in ")
+        return "*", self._months(months) if found else "*", self._weekdays(names)
+
+    def _months(self, text: str) -> str:
+        return ",".join(str(self._known(MONTH.names, it, "a month")) for it in _AND.split(text))
+
+    def _weekdays(self, text: str) -> str:
+        if named := _NAMED_DAYS.get(text.removesuffix("s")):
+            return named
+        days: list[int] = []
+        for part in _AND.split(text):
+            ends = [self._weekday(it) for it in re.split(r" to | through |-", part, maxsplit=1)]
+            days += [(ends[0] + more) % 7 for more in range((ends[-1] - ends[0]) % 7 + 1)]
+        return ",".join(map(str, sorted(set(days))))
+
+    def _weekday(self, word: str) -> int:
+        return self._known(WEEKDAY.names, re.sub("days$", "day", word), "days of the week")
+
+    def _in_month(self, text: str) -> tuple[str, str]:
+        """Return the fields of ``1st and 15th``, ``last day`` or ``2nd Monday``."""
+        dates, weekdays = [], []
+        for part in _AND.split(text):
+            rank, _, what = part.removeprefix("the ").partition(" ")
+            if what.startswith("to "):
+                dates.append(f"{self._rank(rank)}-{self._rank(what[3:].removeprefix('the '))}")
+            elif what in {"", "day"}:
+                dates.append("L" if rank == "last" else str(self._rank(rank)))
+            elif what == "weekday" and rank in {"first", "1st", "last"}:
+                dates.append("LW" if rank == "last" else "1W")
+            else:
+                which = "L" if rank == "last" else f"#{self._rank(rank)}"
+                weekdays.append(f"{self._weekday(what)}{which}")
+        if dates and weekdays:
+            hint = "write the 1st and 15th of every month, or the 1st Monday and the 3rd Monday of"
+            self._fail(text, "dates and weekdays can't be mixed", f"{hint} the month")
+        return ",".join(dates) or "*", ",".join(weekdays) or "*"
+
+    def _rank(self, word: str) -> int:
+        return self._known(_RANKS, word, "a day of the month")
+
+    def _known(self, values: dict[str, int], word: str, what: str) -> int:
+        if word not in values:
+            self._fail(word, f"can't read {word[:30]!r} as {what}", _DAYS_HINT)
+        return values[word]
+
+    def _cron(self, minute: str, hour: str, days: Days, times: tuple[int, ...] = ()) -> Schedule:
+        words = [(field, self._at) for field in (minute, hour, *days)]
+        return build_cron(self._options, words, self._options.text, times)
+
+    def _position(self, part: str) -> int:
+        return max(self._at, self._options.text.lower().find(part, self._at))
+
+    def _fail(self, part: str, message: str, hint: str) -> NoReturn:
+        self._options.fail(self._position(part), message, hint)
