@@ -104,6 +104,12 @@ def stored_form(value: Any) -> Any:
 
 def new_parts(definition: Definition) -> Iterator[str]:
     """Yield each field, kind and value of a definition that format 0 doesn't have."""
+    # Imported here: settings and short commands need this module, but no schedules.
+    from everbell.domain.schedule.parse import is_phrase
+
+    for text in (definition.schedule, definition.override):
+        if text and is_phrase(text):
+            yield f"the schedule `{text:.80}` (in words instead of cron)"
     if has_escapes(definition):
         yield "the escape `${secret.!`"
     for action in (definition.action, definition.check):

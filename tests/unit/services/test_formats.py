@@ -82,6 +82,16 @@ async def test_a_new_field_is_refused_until_the_older_node_is_gone(services, new
     assert (await jobs.change(services, LOCAL, job.id, lambda _: wanted)).definition.tags == ("x",)
 
 
+@pytest.mark.parametrize("field", ["schedule", "override"])
+async def test_a_phrase_is_refused_while_an_older_node_is_alive(services, field):
+    await join(services, "old", 0)
+    known = Draft(definition=changed(name="b", **{field: "every monday at 9am"}))
+    await jobs.create(services, LOCAL, [known])
+    phrase = Draft(definition=changed(**{field: "every weekday at 9am"}))
+    with pytest.raises(ConflictError, match="the schedule `every weekday at 9am`"):
+        await jobs.create(services, LOCAL, [phrase])
+
+
 async def test_a_key_of_one_project_does_not_learn_the_name_of_the_node(services):
     lease = services.clock.now_us() + 1
     await services.store.heartbeat(msgspec.structs.replace(node("n1", lease=lease), name="db1:80"))

@@ -260,7 +260,9 @@ def _clock(text: str) -> tuple[int, int, int]:
     """Parse a time of day; 12-hour times need AM or PM. Raises ScheduleError."""
     When(f"daily at {text}")  # checks the time, with the usual messages
     match = _CLOCK.fullmatch(text)
-    assert match is not None
+    if match is None:  # a phrase, such as noon or a list
+        message, hint = f"can't read {text[:20]!r} as a time of day", "write 12:00 or 10:00PM"
+        raise ScheduleError(message, text=text, position=0, hint=hint)
     hour, minute, second = int(match[1]), int(match[2] or 0), int(match[3] or 0)
     if match[4]:
         hour = hour % 12 + 12 * (match[4].lower() == "pm")
