@@ -18,6 +18,7 @@ from everbell.engine.dependencies import job_defaults
 from everbell.ports.store import JobFilter, Page
 from everbell.services import (
     audit,
+    deliveries,
     explain_run,
     holds,
     jobs,
@@ -91,6 +92,7 @@ async def show_job(visit: Visit) -> Response:
             job_defaults(services.settings),
         ),
         changes=changes,
+        alerts=await deliveries.covering(services, actor, job),
     )
 
 

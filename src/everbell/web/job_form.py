@@ -11,7 +11,7 @@ from starlette.datastructures import MultiDict
 from starlette.responses import HTMLResponse, Response
 
 from everbell.domain.errors import ConflictError, UserError
-from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.job import CommandAction, Definition, Job, NotifyAction
 from everbell.domain.masking import masked
 from everbell.domain.times import duration_text, parse_duration
 from everbell.engine.dependencies import job_defaults
@@ -122,6 +122,8 @@ async def create_job(visit: Visit) -> Response:
 async def edit_job(visit: Visit) -> Response:
     """Change a job, unless another request has changed it since the form was shown."""
     job = await visit.job()
+    if isinstance(job.definition.action, NotifyAction):
+        return visit.go(visit.url("alerts", job.id, "edit"))
     if visit.is_post and visit.text("do") != "preview":
         try:
             draft, version = _draft(visit, job), visit.number("version")

@@ -18,6 +18,7 @@ from everbell.services import audit, holds, jobs, overview, projects, runs, time
 from everbell.services.timeline import Stretch
 from everbell.services.totals import PERIODS_S, Period, Steps, Totals
 from everbell.web import strips
+from everbell.web.alerts import failing as failing_alerts
 from everbell.web.changes import described
 from everbell.web.render import page
 from everbell.web.rows import TEXT_LENGTH, Next, links, next_start
@@ -98,6 +99,7 @@ async def show_overview(visit: Visit) -> Response:
         soon=[job for job in soon if next_start(job, held).at_us][:LINES],
         changes=await described(visit, [it for it in changes if it.kind not in _QUIET][:LINES]),
         has_alerts=bool(alerts),
+        unsent=await failing_alerts(visit) if alerts else [],
     )
 
 

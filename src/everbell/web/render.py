@@ -16,7 +16,7 @@ from everbell.domain.times import iso, time_text
 from everbell.ports.store import JobFilter
 from everbell.services import holds, nodes, overview
 from everbell.services.recent import Pause
-from everbell.web import cookies, strips, words
+from everbell.web import cookies, navigation, strips, words
 from everbell.web.visit import Visit
 
 if TYPE_CHECKING:
@@ -66,6 +66,7 @@ def _environment() -> Environment:
     }
     made.globals |= {
         "count": words.count,
+        "managed": navigation.managed,
         "schedule_words": words.schedule_words,
         "SIGNS": strips.SIGNS,
         "WORDS": strips.WORDS,

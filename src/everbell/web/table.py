@@ -4,32 +4,48 @@ from __future__ import annotations
 
 from everbell.web import (
     account,
+    alerts,
+    audit,
+    credentials,
+    crontab,
     display,
     holds,
     job,
     job_actions,
     job_form,
     jobs,
+    limits,
     nodes,
     overview,
+    projects,
     run,
     runs,
+    secrets,
+    settings,
     sign_in,
 )
 from everbell.web.visit import Route
 
 _MODULES = (
     account,
+    alerts,
+    audit,
+    credentials,
+    crontab,
     display,
     holds,
     job,
     job_actions,
     job_form,
     jobs,
+    limits,
     nodes,
     overview,
+    projects,
     run,
     runs,
+    secrets,
+    settings,
     sign_in,
 )
 ROUTES: list[Route] = sorted(

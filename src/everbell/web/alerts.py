@@ -1,0 +1,170 @@
+"""Alerts: their list, form and messages."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, NamedTuple
+
+from starlette.responses import Response
+
+from everbell.domain.errors import ConflictError, NotFoundError
+from everbell.domain.job import AlertOn, Job, NotifyAction
+from everbell.domain.masking import MASK, masked_addresses
+from everbell.ports.store import JobFilter, Page
+from everbell.services import deliveries, jobs, runs
+from everbell.services.deliveries import Delivery
+from everbell.services.recent import Pause
+from everbell.shapes.job import Draft, as_body, to_draft
+from everbell.web.lists import SHOWN, lines, project_field, project_of, show_list, wanted
+from everbell.web.render import page
+from everbell.web.rows import run_row
+from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.visit import Route, Visit, invalid
+
+EVENTS: dict[AlertOn, str] = {
+    "failure": "A job fails",
+    "recovered": "It works again",
+    "parked": "It is parked",
+    "missed": "It misses a run",
+    "late": "A run starts over 5 minutes late",
+    "long": "A run takes much longer than usual",
+    "skipped": "A run is skipped because others are active",
+    "output": "A successful run writes output",
+}
+
+
+class Row(NamedTuple):
+    """An alert with its last message. ``to`` has no URLs, which may contain tokens."""
+
+    job: Job
+    to: tuple[str, ...]
+    last: Delivery | None
+
+
+def _action(job: Job) -> NotifyAction:
+    if not isinstance(job.definition.action, NotifyAction):
+        raise NotFoundError(f"job `{job.name}` is not an alert")
+    return job.definition.action
+
+
+async def _row(visit: Visit, job: Job) -> Row:
+    last = await deliveries.last(visit.services, visit.actor, job)
+    return Row(job, masked_addresses(_action(job).to), last)
+
+
+async def _rows(visit: Visit, where: JobFilter, part: Page) -> tuple[list[Row], int]:
+    found, total = await jobs.list_all(visit.services, visit.actor, where, part)
+    alerts = [job for job in found if isinstance(job.definition.action, NotifyAction)]
+    return await asyncio.gather(*(_row(visit, job) for job in alerts)), total
+
+
+async def failing(visit: Visit) -> list[Row]:
+    """Return the enabled alerts whose last message didn't arrive."""
+
+    async def search(_: Pause) -> list[Row]:
+        rows = await _rows(visit, JobFilter(notifies=True, enabled=True), Page(limit=SHOWN))
+        return [it for it in rows[0] if it.last and it.last.error]
+
+    key = ("failing alerts", visit.actor.project_id)
+    return await visit.services.recent.get(visit.services.clock, key, search) or []
+
+
+@Route("GET", "alerts")
+async def list_alerts(visit: Visit) -> Response:
+    """List alerts, each with its last message."""
+    rows, total = await _rows(visit, JobFilter(notifies=True, order="name"), wanted(visit))
+    owners = (it.job.project_id for it in rows)
+    return await show_list(visit, "alerts.html", total, owners, rows=rows)
+
+
+@Route("GET", "alerts/{id}")
+async def show_alert(visit: Visit) -> Response:
+    """Show an alert with its latest messages."""
+    job = await visit.job()
+    to = masked_addresses(_action(job).to)
+    found = await deliveries.recent(visit.services, visit.actor, job, SHOWN)
+    messages = [(run_row(it.run, job), it.error) for it in found]
+    return await page(visit, "alert.html", job=job, to=to, messages=messages, events=EVENTS)
+
+
+@Route("POST", "alerts/{id}/test")
+async def send_test(visit: Visit) -> Response:
+    """Queue a test message."""
+    job = await visit.job()
+    _action(job)
+    await runs.trigger(visit.services, job, reason="test message", actor=visit.actor)
+    return visit.done("Test message queued", "alerts", job.id)
+
+
+def _fields(name: str, action: NotifyAction, zone: str) -> list[Field]:
+    to = masked_addresses(action.to)
+    about = "One on each line: `ops@example.com`, `slack://...`, or `https://...` for a request."
+    about += f" `{MASK}` keeps a stored address." if MASK in to else ""
+    return [
+        Field("name", "Name", value=name),
+        Field("to", "Send to", "area", "\n".join(to), about),
+        Field("on", "When", "checks", " ".join(action.on), options={**EVENTS}),
+        Field("after", "Failed runs in a row before a message", value=str(action.after)),
+        Field("jobs", "Only these jobs", "area", "\n".join(action.jobs), "One name on each line."),
+        Field(
+            "tags",
+            "And jobs with these tags",
+            value=" ".join(action.tags),
+            hint="Without jobs and tags, it covers the whole project.",
+        ),
+        Field("per_hour", "Messages per hour, at most", value=str(action.per_hour)),
+        Field("quiet", "Quiet hours", value=action.quiet, hint="Optional, such as `22:00-07:00`."),
+        Field("timezone", "Time zone", value=zone),
+    ]
+
+
+def _draft(visit: Visit, before: dict[str, Any]) -> Draft:
+    numbers = {name: visit.number(name) for name in ("after", "per_hour")}
+    action = {
+        "kind": "notify",
+        "to": lines(visit, "to"),
+        "on": visit.texts("on"),
+        "jobs": lines(visit, "jobs"),
+        "tags": visit.text("tags").replace(",", " ").split(),
+        "quiet": visit.text("quiet"),
+        **{name: value for name, value in numbers.items() if value is not None},
+    }
+    given = {"name": visit.text("name"), "timezone": visit.text("timezone") or "UTC"}
+    return to_draft(before | given | {"action": action})[0]
+
+
+@Route("GET POST", "alerts/new")
+async def create_alert(visit: Visit) -> Response:
+    """Create an alert."""
+
+    async def create() -> Response:
+        draft = _draft(visit, {"project": project_of(visit)})
+        try:
+            [job] = await jobs.create(visit.services, visit.actor, [draft])
+        except ConflictError as error:
+            raise invalid("name", error.message) from None
+        return visit.done(f"Created {job.name}", "alerts", job.id)
+
+    name, *others = _fields("", NotifyAction(to=()), visit.zone)
+    fields = (name, await project_field(visit), *others)
+    text = "It reports the first event at once, and those that follow closely in one summary."
+    return await ask(visit, Sheet("New alert", text, "Create", visit.url("alerts"), fields), create)
+
+
+@Route("GET POST", "alerts/{id}/edit")
+async def edit_alert(visit: Visit) -> Response:
+    """Change an alert, unless another request has changed it since the form was shown."""
+    job = await visit.job()
+
+    async def save() -> Response:
+        draft, version = _draft(visit, as_body(job)), visit.number("version")
+        visit.form["version"] = str(job.version)  # after a conflict, saving again replaces it
+        await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
+        return visit.done(f"Saved {draft.definition.name}", "alerts", job.id)
+
+    fields = _fields(job.name, _action(job), job.definition.timezone)
+    fields.append(Field("version", "", "hidden", str(job.version)))
+    owner = job.definition.owner
+    text = f"It comes from `{owner}`, which can undo your changes." if owner else ""
+    sheet = Sheet(f"Edit {job.name}", text, "Save", visit.url("alerts", job.id), fields)
+    return await ask(visit, sheet, save)

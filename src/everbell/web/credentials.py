@@ -1,0 +1,127 @@
+"""API keys, and the sessions of the dashboard."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.domain.records import ROTATION_GRACE_S, SCOPES, Scope
+from everbell.services import credentials, sessions
+from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
+from everbell.web.render import bare
+from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.visit import Route, Visit
+from everbell.web.words import span
+
+_SCOPES = {
+    "read": "read: see jobs, runs and output",
+    "run": "run: start and cancel runs",
+    "write": "write: change jobs that send web requests, alerts, holds and secrets",
+    "exec": "exec: also jobs that run commands or code on the nodes",
+    "admin": "admin: everything, including credentials and nodes",
+}
+_GRACE = {
+    str(int(ROTATION_GRACE_S)): f"In {span(ROTATION_GRACE_S)}, so that programs can be updated",
+    "0": "At once",
+}
+
+
+@Route("GET", "credentials")
+async def list_credentials(visit: Visit) -> Response:
+    """List API keys."""
+    found, total = await credentials.list_all(visit.services, visit.actor, wanted(visit))
+    owners = (it.project_id for it in found)
+    return await show_list(visit, "credentials.html", total, owners, found=found)
+
+
+@Route("GET", "sessions")
+async def list_sessions(visit: Visit) -> Response:
+    """List sessions and unused links."""
+    valid, first = await sessions.list_all(visit.services, visit.actor), wanted(visit).offset
+    found = [(it, sessions.method_of(it)) for it in valid[first : first + SHOWN]]
+    owners = (it.project_id for it, _ in found)
+    return await show_list(visit, "sessions.html", len(valid), owners, found=found)
+
+
+@Route("POST", "sessions/{id}/revoke")
+async def revoke_session(visit: Visit) -> Response:
+    """End a session."""
+    it = await sessions.revoke(visit.services, visit.actor, visit.key)
+    return visit.done(f"Revoked the {it.kind} of {it.name}", "sessions")
+
+
+def _scopes(visit: Visit) -> list[Scope]:
+    return [it for it in SCOPES if it in visit.texts("scopes")]
+
+
+def _scopes_field(chosen: tuple[Scope, ...]) -> Field:
+    return Field("scopes", "Scopes", "checks", " ".join(chosen), options=_SCOPES)
+
+
+def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
+    return Sheet(*words, visit.url("credentials"), fields)
+
+
+@Route("GET POST", "credentials/new")
+async def create_credential(visit: Visit) -> Response:
+    """Create an API key, and show its secret once."""
+
+    async def create() -> Response:
+        it, secret = await credentials.create(
+            visit.services,
+            visit.actor,
+            name=visit.text("name"),
+            scopes=_scopes(visit),
+            project=project_of(visit),
+            expires_us=visit.instant("expires_at"),
+        )
+        return bare(visit, "new-key.html", it=it, secret=secret)
+
+    fields = (
+        Field("name", "Name", hint="The audit log shows it."),
+        await project_field(visit, everything="All projects"),
+        _scopes_field(credentials.ORDINARY),
+        Field("expires_at", "Expires", "datetime-local", hint="Empty = never."),
+    )
+    return await ask(visit, _sheet(visit, ("New API key", "", "Create"), *fields), create)
+
+
+@Route("GET POST", "credentials/{id}/edit")
+async def edit_credential(visit: Visit) -> Response:
+    """Replace the scopes of an API key."""
+    it = await credentials.get(visit.services, visit.actor, visit.key)
+
+    async def save() -> Response:
+        await credentials.set_scopes(visit.services, visit.actor, it.id, _scopes(visit))
+        return visit.done("Saved the scopes", "credentials")
+
+    words = (f"Scopes of {it.name or it.api_key}", "They apply from the next request on.", "Save")
+    return await ask(visit, _sheet(visit, words, _scopes_field(it.scopes)), save)
+
+
+@Route("GET POST", "credentials/{id}/rotate")
+async def rotate_credential(visit: Visit) -> Response:
+    """Give an API key a new secret, and show it once."""
+    it = await credentials.get(visit.services, visit.actor, visit.key)
+
+    async def rotate() -> Response:
+        grace_s = float(visit.choice("grace", _GRACE))
+        _, secret = await credentials.rotate(visit.services, visit.actor, it.id, grace_s)
+        return bare(visit, "new-key.html", it=it, secret=secret)
+
+    words = (f"Rotate {it.name or it.api_key}", "The key stays, and gets a new secret.", "Rotate")
+    grace = Field("grace", "The old secret expires", "radio", next(iter(_GRACE)), options=_GRACE)
+    return await ask(visit, _sheet(visit, words, grace), rotate)
+
+
+@Route("GET POST", "credentials/{id}/revoke")
+async def revoke_credential(visit: Visit) -> Response:
+    """Revoke an API key, after a confirmation."""
+    it = await credentials.get(visit.services, visit.actor, visit.key)
+    name = it.name or it.api_key
+
+    async def revoke() -> Response:
+        await credentials.revoke(visit.services, visit.actor, it.id)
+        return visit.done(f"Revoked {name}", "credentials")
+
+    text = "Programs that use it are refused, and its sessions end. This can't be undone."
+    return await ask(visit, _sheet(visit, (f"Revoke {name}?", text, "Revoke")), revoke)

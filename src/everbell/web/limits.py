@@ -1,0 +1,61 @@
+"""Shared limits, with the runs that are active and those that wait."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.domain.job import Job
+from everbell.domain.run import Run
+from everbell.services import limits
+from everbell.web.lists import project_field, project_of, show_list, wanted
+from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.visit import Route, Visit
+
+
+@Route("GET", "limits")
+async def list_limits(visit: Visit) -> Response:
+    """List limits with their runs."""
+    found, total = await limits.list_all(visit.services, visit.actor, wanted(visit))
+    runs: dict[tuple[int, str, bool], list[tuple[Run, Job]]] = {}
+    for run, job in await limits.open_runs(visit.services, visit.actor) if found else ():
+        for name in job.definition.limits:
+            runs.setdefault((job.project_id, name, run.state == "queued"), []).append((run, job))
+    owners = (it.project_id for it in found)
+    return await show_list(visit, "limits.html", total, owners, found=found, runs=runs)
+
+
+@Route("GET POST", "limits/set")
+async def set_limit(visit: Visit) -> Response:
+    """Create a limit, or change the one that the address names."""
+    services, actor, name = visit.services, visit.actor, visit.text("name")
+
+    async def save() -> Response:
+        await limits.put(services, actor, name, visit.number("most") or 0, project_of(visit))
+        return visit.done(f"Saved {name}", "limits")
+
+    most = Field("most", "Runs at the same time, at most", value="1")
+    if "name" in visit.request.query_params:
+        it = await limits.get(services, actor, name, project_of(visit))
+        title, fields = f"Change {it.name}", [most._replace(value=str(it.most))]
+    else:
+        title, fields = (
+            "New limit",
+            [Field("name", "Name", "code"), await project_field(visit), most],
+        )
+    text = "Jobs that name this limit share it. Further runs wait; active ones continue."
+    return await ask(visit, Sheet(title, text, "Save", visit.url("limits"), fields), save)
+
+
+@Route("GET POST", "limits/delete")
+async def delete_limit(visit: Visit) -> Response:
+    """Delete the limit ``name``, after a confirmation."""
+    it = await limits.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
+
+    async def delete() -> Response:
+        await limits.delete(visit.services, visit.actor, it.name, it.project_id)
+        return visit.done(f"Deleted {it.name}", "limits")
+
+    text = "Jobs that name it will run one at a time."
+    return await ask(
+        visit, Sheet(f"Delete {it.name}?", text, "Delete", visit.url("limits")), delete
+    )

@@ -1,0 +1,54 @@
+"""What the lists of alerts, secrets, limits, credentials and projects share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from starlette.responses import Response
+
+from everbell.ports.store import Page
+from everbell.services import projects
+from everbell.web.render import page
+from everbell.web.sheets import Field
+from everbell.web.visit import Visit
+
+SHOWN = 50
+PROJECTS = 200
+"""With more projects than this, a form asks for the project's name."""
+
+
+def wanted(visit: Visit) -> Page:
+    """Return the part of a list that the address names. Raises ValidationError."""
+    return Page(limit=SHOWN, offset=visit.number("offset") or 0)
+
+
+async def show_list(
+    visit: Visit, template: str, total: int, project_ids: Iterable[int | None], **values: Any
+) -> Response:
+    """Return a page of a list; ``owners`` has the names of the projects."""
+    found = await projects.by_ids(visit.services, {it for it in project_ids if it})
+    owners = {key: it.name for key, it in found.items()}
+    return await page(visit, template, part=wanted(visit), total=total, owners=owners, **values)
+
+
+async def project_field(visit: Visit, *, everything: str = "") -> Field:
+    """Return the field that chooses a project. ``everything``: the label for choosing none."""
+    found, total = await projects.list_all(visit.services, visit.actor, Page(limit=PROJECTS))
+    if visit.actor.project_id is not None or not found:
+        return Field("project", "", "hidden")
+    if total > PROJECTS:
+        return Field("project", "Project", hint=f"Empty = {everything.lower() or 'the default'}.")
+    options = ({"": everything} if everything else {}) | {str(it.id): it.name for it in found}
+    default = next((str(it.id) for it in found if it.name == projects.DEFAULT_PROJECT), "")
+    return Field("project", "Project", "select", "" if everything else default, options=options)
+
+
+def project_of(visit: Visit) -> str | None:
+    """Return the project that the form or the address names; None = it names none."""
+    return visit.text("project") or None
+
+
+def lines(visit: Visit, name: str) -> list[str]:
+    """Return the lines of a field that aren't empty, without outer spaces."""
+    return [line.strip() for line in visit.text(name).split("\n") if line.strip()]

@@ -1,0 +1,73 @@
+"""Projects: their list and forms."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.domain.errors import ConflictError
+from everbell.services import projects
+from everbell.web.lists import show_list, wanted
+from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.visit import Route, Visit, invalid
+
+
+@Route("GET", "projects")
+async def list_projects(visit: Visit) -> Response:
+    """List projects."""
+    found, total = await projects.list_all(visit.services, visit.actor, wanted(visit))
+    return await show_list(visit, "projects.html", total, (), found=found)
+
+
+def _fields(name: str = "", description: str = "") -> list[Field]:
+    return [
+        Field("name", "Name", value=name),
+        Field("description", "Description", "area", description),
+    ]
+
+
+@Route("GET POST", "projects/new")
+async def create_project(visit: Visit) -> Response:
+    """Create a project."""
+
+    async def create() -> Response:
+        name = visit.text("name")
+        try:
+            await projects.create(visit.services, visit.actor, name, visit.text("description"))
+        except ConflictError as error:
+            raise invalid("name", error.message) from None
+        return visit.done(f"Created {name}", "projects")
+
+    text = "A project has its own jobs, alerts, secrets and limits."
+    sheet = Sheet("New project", text, "Create", visit.url("projects"), _fields())
+    return await ask(visit, sheet, create)
+
+
+@Route("GET POST", "projects/{id}/edit")
+async def edit_project(visit: Visit) -> Response:
+    """Change the name or description of a project."""
+    it = await projects.get(visit.services, visit.actor, visit.key)
+
+    async def save() -> Response:
+        name, about = visit.text("name"), visit.text("description")
+        await projects.change(visit.services, visit.actor, it.id, name=name, description=about)
+        return visit.done(f"Saved {name}", "projects")
+
+    text = "Files, programs and access rules that name it need the new name too."
+    fields = _fields(it.name, it.description)
+    return await ask(
+        visit, Sheet(f"Edit {it.name}", text, "Save", visit.url("projects"), fields), save
+    )
+
+
+@Route("GET POST", "projects/{id}/delete")
+async def delete_project(visit: Visit) -> Response:
+    """Delete a project without jobs, after a confirmation."""
+    it = await projects.get(visit.services, visit.actor, visit.key)
+
+    async def delete() -> Response:
+        await projects.delete(visit.services, visit.actor, it.id)
+        return visit.done(f"Deleted {it.name}", "projects")
+
+    text = "Only a project without jobs can be deleted."
+    sheet = Sheet(f"Delete {it.name}?", text, "Delete", visit.url("projects"))
+    return await ask(visit, sheet, delete)

@@ -1,0 +1,18 @@
+"""The settings of the node that answers."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.config import toml
+from everbell.services import settings
+from everbell.web.render import page
+from everbell.web.visit import Route, Visit
+
+
+@Route("GET", "settings")
+async def list_settings(visit: Visit) -> Response:
+    """Show the settings, beginning with those that were changed."""
+    found = await settings.visible(visit.services, visit.actor)
+    shown = [it._replace(value=toml.value(it.value)) for it in found]
+    return await page(visit, "settings.html", found=shown)
