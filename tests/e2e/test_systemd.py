@@ -247,7 +247,9 @@ def test_commands_reach_nothing_of_the_node_or_of_another_project(
 
     inside = {**command_of("ls; cat .everbell"), "cwd": HOME}
     node.make("/jobs", {"name": "inside", "action": inside})
-    assert run_to_its_end(node, "inside") == "everbell: can't enter\n"
+    assert run_to_its_end(node, "inside") == ""
+    [refused] = node.call("GET", "/runs?job=inside")[1]["data"]
+    assert refused["error"].startswith("can't enter the working directory")
 
     # The same by every other way to store a job or to change what it does.
     spy = command_of(attempts["environment"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
 import psutil
@@ -20,9 +21,7 @@ class SystemLoad:
         """Return the resident memory of this process and of the programs that it started."""
         try:
             total = int(self._process.memory_info().rss)
-            if _has_children(self._process.pid):
-                for child in self._process.children(recursive=True):
-                    total += _rss_of(child)
+            total += sum(_rss_of(pid) for pid in _descendants(self._process))
         except (OSError, psutil.Error):
             return self._rss
         self._rss = total
@@ -57,20 +56,20 @@ class SystemLoad:
         return self._memory
 
 
-def _has_children(pid: int) -> bool:
-    """Return whether the process has children, without the cost of listing all processes.
+def _descendants(process: psutil.Process) -> list[int]:
+    """Return the ids of all processes below one. On Linux, this needs no list of all processes."""
+    if not Path(f"/proc/{process.pid}/task/{process.pid}/children").exists():
+        return [child.pid for child in process.children(recursive=True)]
+    found = [process.pid]
+    for pid in found:
+        with contextlib.suppress(OSError):  # it has ended meanwhile
+            for task in Path(f"/proc/{pid}/task").iterdir():
+                found += map(int, (task / "children").read_bytes().split())
+    return found[1:]
 
-    True if the kernel does not provide this.
-    """
+
+def _rss_of(pid: int) -> int:
     try:
-        tasks = list(Path(f"/proc/{pid}/task").iterdir())
-        return any((task / "children").read_bytes() for task in tasks)
-    except FileNotFoundError:
-        return True
-
-
-def _rss_of(child: psutil.Process) -> int:
-    try:
-        return int(child.memory_info().rss)
+        return int(psutil.Process(pid).memory_info().rss)
     except psutil.Error:  # it has ended meanwhile
         return 0

@@ -1,6 +1,8 @@
+import subprocess
+
 import psutil
 
-from everbell.telemetry.load import SystemLoad
+from everbell.telemetry.load import SystemLoad, _descendants
 
 
 def test_the_first_reading_does_not_judge_the_start_itself():
@@ -11,6 +13,13 @@ def test_the_first_reading_does_not_judge_the_start_itself():
 
 def test_memory_is_that_of_the_process():
     assert SystemLoad().rss_bytes() > 1_000_000
+
+
+def test_the_programs_of_a_launcher_count_too():
+    words = ["sh", "-c", "sh -c 'echo $$; read line'; true"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        grandchild = int(child.stdout.readline())
+        assert {child.pid, grandchild} <= set(_descendants(psutil.Process()))
 
 
 def test_a_reading_that_fails_repeats_the_last_one(monkeypatch):
