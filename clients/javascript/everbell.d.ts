@@ -90,17 +90,31 @@ export interface Sessions {
   revoke (session: Key): Promise<void>
 }
 
+export interface JobFilter extends InProject {
+  search?: string
+  tag?: string
+  kind?: string
+  run_on?: string
+  owner?: string
+  uses_limit?: string
+  without_copies?: boolean
+}
+/** The names of fields that are only read on request. */
+export interface Include { include?: Words }
+
 export interface Jobs {
   create (body: NewJob, options?: Repeatable): Promise<Job>
   create (body: readonly NewJob[], options?: Repeatable): Promise<Job[]>
   apply (body: schemas.ApplyIn): Promise<schemas.PlanOut>
-  list (query?: Slice & InProject & {
-    name?: string, search?: string, enabled?: boolean, parked?: boolean, failing?: boolean,
+  list (query?: Slice & JobFilter & Include & {
+    name?: string, enabled?: boolean, parked?: boolean, failing?: boolean,
     notifies?: boolean,
     refers_to?: Key,
-    tag?: string
+    running?: boolean, held?: boolean, last_state?: string, copy_of?: number, without_alerts?: boolean,
+    order?: 'id' | 'name' | 'next' | 'attention'
   }): Pages<Job>
-  get (job: JobRef, options?: InProject): Promise<Job>
+  count (query?: JobFilter): Promise<schemas.JobCountsOut>
+  get (job: JobRef, options?: InProject & Include): Promise<Job>
   /** You can send back a job that you have read. */
   replace (job: JobRef, body: NewJob | schemas.JobOut, options?: InProject & IfMatch): Promise<Job>
   change (job: JobRef, body: schemas.JobPatch, options?: InProject & IfMatch): Promise<Job>
@@ -121,16 +135,31 @@ export interface Jobs {
     limit?: number, cursor?: number | string
   }): Promise<schemas.SimulateOut>
   run (job: JobRef, options?: InProject & Repeatable & schemas.RunNow): Promise<schemas.RunOut>
+  /** Each job succeeds or fails alone, so check the `error` of each result. */
+  runMany (jobs: readonly JobRef[], options?: { reason?: string }): Promise<schemas.BatchResultOut[]>
+  changeMany (
+    action: schemas.ChangeManyIn['action'], jobs: readonly JobRef[], options?: schemas.JobHoldIn
+  ): Promise<schemas.BatchResultOut[]>
+  versions (job: JobRef, options?: InProject & { limit?: number }): Promise<schemas.VersionOut[]>
+  /** Brings back the name, schedule and policies of a version. */
+  restore (job: JobRef, version: number, options?: InProject & IfMatch): Promise<Job>
+  /** The alerts that cover a job, with their last deliveries; for an alert, itself. */
+  alerts (job: JobRef, options?: InProject): Promise<schemas.AlertOut[]>
+  /** Converts a crontab to `jobs` that you can pass to `create`. Nothing is stored. */
+  fromCrontab (body: schemas.CrontabIn): Promise<schemas.CrontabOut>
 }
 
 export interface Runs {
   list (query?: InProject & {
     job?: JobRef, state?: Words, trigger?: Words, from?: Instant, to?: Instant, node?: string,
+    late?: boolean, parent?: string, without_alerts?: boolean, include?: Words,
     limit?: number, cursor?: string
   }): Pages<schemas.RunOut>
   get (run: RunRef): Promise<schemas.RunOut>
   /** An attempt's output so far (default: the last attempt). */
   output (run: RunRef, options?: { attempt?: number, offset?: number }): Promise<string>
+  /** The last lines of output with their times; `before` is a line's `offset`. */
+  lines (run: RunRef, options?: { attempt?: number, before?: number, limit?: number }): Promise<schemas.LinesOut>
   /** The output of all attempts, live, then the end. Reconnects automatically. */
   follow (run: RunRef, options?: { attempt?: number, after?: string }): AsyncGenerator<OutputEvent | EndEvent>
   /** Returns the run when it has ended. Throws WaitTimeout after `timeoutMs`. */
@@ -145,7 +174,9 @@ export interface Runs {
 
 export interface Holds {
   create (body: schemas.HoldIn): Promise<schemas.HoldOut>
-  list (): Pages<schemas.HoldOut>
+  /** All holds; or those that pause a `job`, or else all jobs of a `project`. */
+  list (query?: InProject & { job?: JobRef }): Pages<schemas.HoldOut>
+  get (hold: Key): Promise<schemas.HoldEffectOut>
   release (hold: Key, body: schemas.ReleaseIn): Promise<schemas.HoldOut>
 }
 
@@ -157,7 +188,7 @@ export interface Limits {
 }
 
 export interface Secrets {
-  list (query?: Slice & InProject): Pages<schemas.SecretOut>
+  list (query?: Slice & InProject & Include): Pages<schemas.SecretOut>
   get (name: string, options?: InProject): Promise<schemas.SecretOut>
   set (name: string, body: schemas.SecretIn, options?: InProject): Promise<schemas.SecretOut>
   rotate (name: string, body: schemas.NewValueIn, options?: InProject): Promise<schemas.SecretOut>
@@ -177,8 +208,24 @@ export interface Nodes {
   cluster (): Promise<schemas.ClusterOut>
 }
 
+export interface Overview {
+  status (): Promise<schemas.StatusOut>
+  doctor (): Promise<schemas.DiagnosisOut[]>
+  settings (): Promise<schemas.SettingOut[]>
+  totals (query?: { period?: 'hour' | 'day' | 'week' | 'month' }): Promise<schemas.TotalsOut>
+  /** The slots of each job, merged by `step` seconds. */
+  ledger (query?: Slice & InProject & {
+    jobs?: readonly number[], from?: Instant, to?: Instant, step?: number
+  }): Pages<schemas.LedgerRowOut>
+  slots (query?: { from?: Instant, to?: Instant, step?: number }): Promise<schemas.OutlookOut>
+  /** After an error, call it again: the first event says that anything may have changed. */
+  events (query?: { limit?: number }): AsyncGenerator<schemas.ChangedOut>
+}
+
 export interface Audit {
-  list (query?: { limit?: number, cursor?: number | string }): Pages<schemas.AuditOut>
+  list (query?: {
+    who?: string, kind?: string, target?: number | string, limit?: number, cursor?: number | string
+  }): Pages<schemas.AuditOut>
 }
 
 export interface Health {
@@ -201,6 +248,7 @@ export class Everbell {
   readonly secrets: Secrets
   readonly schedules: Schedules
   readonly nodes: Nodes
+  readonly overview: Overview
   readonly audit: Audit
   readonly health: Health
 }

@@ -84,6 +84,22 @@ export const OPERATIONS = {
   nodes_resume: ['POST', '/nodes/{id}/resume', 'again'],
   nodes_remove: ['DELETE', '/nodes/{id}'],
   cluster_get: ['GET', '/cluster'],
+  status_get: ['GET', '/status'],
+  doctor: ['GET', '/doctor'],
+  settings_list: ['GET', '/settings'],
+  totals: ['GET', '/totals'],
+  ledger: ['GET', '/ledger'],
+  slots: ['GET', '/slots'],
+  events: ['GET', '/events'],
+  jobs_count: ['GET', '/job-counts'],
+  jobs_versions: ['GET', '/jobs/{id}/versions'],
+  jobs_restore: ['POST', '/jobs/{id}/restore'],
+  jobs_alerts: ['GET', '/jobs/{id}/alerts'],
+  jobs_run_many: ['POST', '/batch/runs'],
+  jobs_change_many: ['POST', '/batch/changes'],
+  crontabs_preview: ['POST', '/crontabs/preview', 'again'],
+  runs_lines: ['GET', '/runs/{id}/lines'],
+  holds_get: ['GET', '/holds/{id}'],
   audit_list: ['GET', '/audit'],
   health_live: ['GET', '/healthz'],
   health_ready: ['GET', '/readyz'],
@@ -474,7 +490,8 @@ class Jobs extends Group {
 
   apply (body) { return this._data('jobs_apply', { body }) }
   list (query) { return this._list('jobs_list', query) }
-  get (id, { project } = {}) { return this._data('jobs_get', { id, query: { project } }) }
+  count (query) { return this._data('jobs_count', { query }) }
+  get (id, { project, include } = {}) { return this._data('jobs_get', { id, query: { project, include } }) }
 
   replace (id, job, { project, ifMatch } = {}) {
     return this._data('jobs_replace', { id, query: { project }, body: definition(job), ifMatch })
@@ -515,6 +532,25 @@ class Jobs extends Group {
     return this._data('jobs_run', { id, query: { project }, body, idempotencyKey })
   }
 
+  runMany (jobs, body = {}) {
+    return this._data('jobs_run_many', { body: { ...body, jobs: jobs.map(keyOf) } })
+  }
+
+  changeMany (action, jobs, body = {}) {
+    return this._data('jobs_change_many', { body: { ...body, action, jobs: jobs.map(keyOf) } })
+  }
+
+  versions (id, { project, limit } = {}) {
+    return this._data('jobs_versions', { id, query: { project, limit } })
+  }
+
+  restore (id, version, { project, ifMatch } = {}) {
+    return this._data('jobs_restore', { id, query: { project }, body: { version }, ifMatch })
+  }
+
+  alerts (id, { project } = {}) { return this._data('jobs_alerts', { id, query: { project } }) }
+  fromCrontab (body) { return this._data('crontabs_preview', { body }) }
+
   #switch (name, id, { project, ifMatch } = {}) {
     return this._data(name, { id, query: { project }, ifMatch })
   }
@@ -523,6 +559,7 @@ class Jobs extends Group {
 class Runs extends Group {
   list (query) { return this._list('runs_list', query) }
   get (id) { return this._data('runs_get', { id }) }
+  lines (id, query) { return this._data('runs_lines', { id, query }) }
   verify (query) { return this._data('verify', { query }) }
   cancel (id) { return this._data('runs_cancel', { id }) }
   retry (id) { return this._data('runs_retry', { id }) }
@@ -581,7 +618,8 @@ class Runs extends Group {
 
 class Holds extends Group {
   create (body) { return this._data('holds_create', { body }) }
-  list () { return this._list('holds_list') }
+  list (query) { return this._list('holds_list', query) }
+  get (id) { return this._data('holds_get', { id }) }
   release (id, body) { return this._data('holds_release', { id, body }) }
 }
 
@@ -617,6 +655,23 @@ class Nodes extends Group {
   cluster () { return this._data('cluster_get') }
 }
 
+class Overview extends Group {
+  status () { return this._data('status_get') }
+  doctor () { return this._data('doctor') }
+  settings () { return this._data('settings_list') }
+  totals (query) { return this._data('totals', { query }) }
+  ledger (query) { return this._list('ledger', query) }
+  slots (query) { return this._data('slots', { query }) }
+
+  async * events (query) {
+    for await (const { name, data } of this._core.events('events', { query })) {
+      const value = JSON.parse(data)
+      if (name === 'error') throw apiError(value.code === 'unauthenticated' ? 401 : 503, value)
+      yield value
+    }
+  }
+}
+
 class Audit extends Group {
   list (query) { return this._list('audit_list', query) }
 }
@@ -641,6 +696,7 @@ export class Everbell {
     this.secrets = new Secrets(core)
     this.schedules = new Schedules(core)
     this.nodes = new Nodes(core)
+    this.overview = new Overview(core)
     this.audit = new Audit(core)
     this.health = new Health(core)
   }

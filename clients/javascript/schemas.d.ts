@@ -274,7 +274,7 @@ export interface ThenIn {
   delay?: number
 }
 
-/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. */
+/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status. */
 export interface JobOut {
   id: number
   uuid: string
@@ -296,6 +296,12 @@ export interface JobOut {
   callback_url?: string
   frequency?: number
   ping_url?: string
+  copy_of?: number
+  schedule_words?: string | null
+  last?: RunOut | null
+  usual_s?: number | null
+  held_by?: Array<HoldOut>
+  overdue?: boolean
   description: string
   schedule: string | null
   override: string | null
@@ -330,47 +336,7 @@ export interface JobOut {
   failures: number
 }
 
-/** Why the job is on hold, and until when; `then` decides on missed runs. With `pause_retries`, retries of runs that have started wait too. */
-export interface JobHoldIn {
-  reason?: string
-  until?: string | null
-  then?: "each" | "once" | "skip" | null
-  pause_retries?: boolean
-}
-
-/** A hold: no new runs start in its scope. */
-export interface HoldOut {
-  id: number
-  scope: string
-  then: "each" | "once" | "skip" | null
-  target_id: number
-  reason: string
-  who: string
-  /** ISO 8601, UTC, ends with Z */
-  created_at: string
-  until: string | null
-  pause_retries: boolean
-}
-
-/** A planned time, in UTC and in the schedule's zone. `mark` and `note` say how a clock change affects it. */
-export interface SlotOut {
-  local: string
-  /** ISO 8601, UTC, ends with Z */
-  at: string
-  mark: "" | "after_gap" | "first_pass" | "second_pass"
-  note: string
-}
-
-/** Parameters for this run only; all are optional. `reason` is kept with the run. `data` replaces the job's data. `args` are added after the arguments of a command, script or Python function. `env` (commands, scripts) and `kwargs` (Python functions) are merged into those of the job. */
-export interface RunNow {
-  reason?: string
-  data?: any
-  args?: Array<any>
-  kwargs?: Record<string, any>
-  env?: Record<string, string>
-}
-
-/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. */
+/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. */
 export interface RunOut {
   id: string
   job_id: number
@@ -383,6 +349,7 @@ export interface RunOut {
   lateness_ms: number | null
   parent: string | null
   why: string
+  node_name?: string | null
   input?: RunInputOut | null
   attempts?: Array<AttemptOut>
   project_id: number
@@ -424,6 +391,47 @@ export interface AttemptOut {
   finished_at: string | null
   code: number | null
   error: string
+}
+
+/** A hold: no new runs start in its scope. `target`: the name of its job or project. */
+export interface HoldOut {
+  id: number
+  scope: string
+  target: string | null
+  then: "each" | "once" | "skip" | null
+  target_id: number
+  reason: string
+  who: string
+  /** ISO 8601, UTC, ends with Z */
+  created_at: string
+  until: string | null
+  pause_retries: boolean
+}
+
+/** Why the job is on hold, and until when; `then` decides on missed runs. With `pause_retries`, retries of runs that have started wait too. */
+export interface JobHoldIn {
+  reason?: string
+  until?: string | null
+  then?: "each" | "once" | "skip" | null
+  pause_retries?: boolean
+}
+
+/** A planned time, in UTC and in the schedule's zone. `mark` and `note` say how a clock change affects it. */
+export interface SlotOut {
+  local: string
+  /** ISO 8601, UTC, ends with Z */
+  at: string
+  mark: "" | "after_gap" | "first_pass" | "second_pass"
+  note: string
+}
+
+/** Parameters for this run only; all are optional. `reason` is kept with the run. `data` replaces the job's data. `args` are added after the arguments of a command, script or Python function. `env` (commands, scripts) and `kwargs` (Python functions) are merged into those of the job. */
+export interface RunNow {
+  reason?: string
+  data?: any
+  args?: Array<any>
+  kwargs?: Record<string, any>
+  env?: Record<string, string>
 }
 
 /** All jobs of one owner. `project` is the default for jobs without one. `prune` removes the owner's other jobs: in `project`, or everywhere if there is none; by default it does so if there is an owner. `take_over` changes jobs of other owners too. `plan` only returns what would be done, with the run times of the next `days`. `uuids` are those of new jobs, by name: an import keeps those of another scheduler. `format_version`: that of an export; 0 reads the jobs as the first release did. */
@@ -507,6 +515,25 @@ export interface LoadOut {
   peak_at: string | null
 }
 
+/** Some of the `total` lines of an attempt's output, which has `size` bytes. */
+export interface LinesOut {
+  attempt: number
+  total: number
+  size: number
+  lines: Array<LineOut>
+}
+
+/** A line of output, without its end. `cut`: how many of its bytes are left out. */
+export interface LineOut {
+  number: number
+  offset: number
+  stream: string
+  /** ISO 8601, UTC, ends with Z */
+  at: string
+  text: string
+  cut: number
+}
+
 /** A limit: `active` runs currently share it, `jobs` use it. */
 export interface LimitOut {
   name: string
@@ -522,7 +549,7 @@ export interface LimitIn {
   most: number
 }
 
-/** A secret without its value, which is never shown. `key_id` names the key it needs. */
+/** A secret without its value, which is never shown. `key_id` names the key it needs. `used_by`, if `include` names it: the names of the jobs that refer to the secret. */
 export interface SecretOut {
   name: string
   project_id: number
@@ -533,6 +560,7 @@ export interface SecretOut {
   created_at: string
   /** ISO 8601, UTC, ends with Z */
   updated_at: string
+  used_by?: Array<string>
 }
 
 /** A value to encrypt. `hosts`: only callbacks to these hosts get it. Without `hosts`, the secret keeps its hosts; `[]` removes the limit. */
@@ -555,6 +583,21 @@ export interface HoldIn {
   until?: string | null
   then?: "each" | "once" | "skip" | null
   pause_retries?: boolean
+}
+
+/** A hold and the `slots` that have passed under it. Without `is_whole`, there are more. */
+export interface HoldEffectOut {
+  hold: HoldOut
+  slots: number
+  jobs: Array<HeldBackOut>
+  is_whole: boolean
+}
+
+/** A job, and how many of its slots have passed under a hold. */
+export interface HeldBackOut {
+  job_id: number
+  job: string
+  slots: number
 }
 
 /** What to do with the runs missed during the hold. */
@@ -640,7 +683,7 @@ export interface StallOut {
   hint: string
 }
 
-/** A schedule to explain, with its next `n` slots after `after`, or now. */
+/** A schedule to explain, with its next `n` slots after `after`, or now. With `nearby`, the response counts the jobs that start around the first of them. */
 export interface PreviewIn {
   /** A cron expression, or another schedule: see the reference of schedules */
   schedule: string
@@ -654,9 +697,10 @@ export interface PreviewIn {
   exclude?: Array<string>
   dst?: Dst
   week_start?: string
+  nearby?: boolean
 }
 
-/** A schedule in words, its next slots, and warnings. `excluded` lists times that the exclusions remove, `clock_changes` the zone's next two. */
+/** A schedule in words, its next slots, and warnings. `excluded` lists times that the exclusions remove, `clock_changes` the zone's next two. `nearby` is null without a next slot, and until the jobs are counted. */
 export interface PreviewOut {
   schedule: string | null
   timezone: string
@@ -665,6 +709,7 @@ export interface PreviewOut {
   next: Array<SlotOut>
   excluded: Array<SlotOut>
   clock_changes: Array<ClockChangeOut>
+  nearby?: NearbyOut | null
 }
 
 /** A clock change of the zone (offsets in seconds), and how the schedule handles it. */
@@ -675,6 +720,16 @@ export interface ClockChangeOut {
   before: number
   after: number
   note: string
+}
+
+/** The jobs that start in the same minute, and in each minute from `first` on. `quietest`: the nearest of these minutes with the fewest starts. */
+export interface NearbyOut {
+  others: number
+  /** ISO 8601, UTC, ends with Z */
+  first: string
+  starts: Array<number>
+  /** ISO 8601, UTC, ends with Z */
+  quietest: string
 }
 
 /** A change. `before` and `after` are digests, empty if the target didn't exist. */
@@ -858,6 +913,169 @@ export interface InsteadIn {
   slot?: string | null
   at?: string | null
   reason?: string
+}
+
+/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. */
+export interface StatusOut {
+  nodes: Array<NodeOut>
+  holds: Array<HoldOut>
+  running: Array<RunOut>
+  waiting: Array<RunOut>
+  long_runs: Array<LongRunOut>
+  stalled: Array<StallOut>
+  failing: Array<JobOut>
+  parked: Array<JobOut>
+  overdue: Array<JobOut>
+}
+
+/** The result of a check: its subject, what was found, and how to fix it. */
+export interface DiagnosisOut {
+  level: "bad" | "ok" | "warn"
+  what: string
+  found: string
+  hint: string
+}
+
+/** How many jobs are in each group, without alerts. `groups` is null until they're counted. */
+export interface JobCountsOut {
+  groups: Record<string, number> | null
+}
+
+/** The slots of the period that ended `at`, by mark; `planned` is their sum. `at` and `checked` are null until their first result is ready. */
+export interface TotalsOut {
+  period: string
+  at: string | null
+  planned: number
+  marks: Record<string, number>
+  checked: CheckedOut | null
+}
+
+/** The last verification of a period. `unaccounted`: slots without a row that nothing explains. `other_findings`: other unexplained findings, such as a slot with two rows. */
+export interface CheckedOut {
+  /** ISO 8601, UTC, ends with Z */
+  at: string
+  jobs: number
+  slots: number
+  unaccounted: number
+  other_findings: number
+}
+
+/** The slots of a job, oldest first. Those that are alike and in one step are merged. */
+export interface LedgerRowOut {
+  job_id: number
+  job: string
+  project_id: number
+  stretches: Array<StretchOut>
+}
+
+/** `slots` of a job with the same mark; `why` explains one of them. */
+export interface StretchOut {
+  mark: "caught_up" | "failed" | "held" | "late" | "missed" | "planned" | "ran" | "running" | "skipped" | "unaccounted" | "waiting"
+  /** ISO 8601, UTC, ends with Z */
+  first: string
+  /** ISO 8601, UTC, ends with Z */
+  last: string
+  slots: number
+  why: string
+}
+
+/** Planned slots by step; above 8 slots of a job in a step, their number is estimated. `peak`: the first minute in which the most jobs start. */
+export interface OutlookOut {
+  steps: Array<CountOut>
+  peak: CountOut | null
+}
+
+/** A number for the step or minute that begins `at`. */
+export interface CountOut {
+  /** ISO 8601, UTC, ends with Z */
+  at: string
+  count: number
+}
+
+/** `jobs`: the ids of those with a changed run. `others`: anything else may have changed. */
+export interface ChangedOut {
+  jobs: Array<number>
+  others: boolean
+}
+
+/** A version of a job, and how it differs from the one before. Versions don't record the action, the check or the data. */
+export interface VersionOut {
+  version: number
+  /** ISO 8601, UTC, ends with Z */
+  since: string
+  enabled: boolean
+  fields: Array<FieldOut>
+}
+
+/** The version whose name, schedule and policies the job gets again. */
+export interface RestoreIn {
+  version: number
+}
+
+/** Jobs to run now, by id, uuid or name. */
+export interface RunManyIn {
+  jobs: Array<number | string>
+  reason?: string
+}
+
+/** What happened to the job `key`. If it failed, `code` and `error` say why. */
+export interface BatchResultOut {
+  key: string
+  job_id: number | null
+  run: RunOut | null
+  hold: HoldOut | null
+  code: string | null
+  error: string | null
+}
+
+/** Jobs to hold, enable or disable. The other fields are those of a hold. */
+export interface ChangeManyIn {
+  action: "disable" | "enable" | "hold"
+  jobs: Array<number | string>
+  reason?: string
+  until?: string | null
+  then?: "each" | "once" | "skip" | null
+  pause_retries?: boolean
+}
+
+/** A crontab of up to 100,000 characters. `system`: each line names a user. */
+export interface CrontabIn {
+  text: string
+  /** IANA name */
+  timezone?: string
+  system?: boolean
+  project?: number | string | null
+}
+
+/** `jobs` to create, and the names of `existing` ones that already match their line. */
+export interface CrontabOut {
+  jobs: Array<Record<string, any>>
+  existing: Array<string>
+  remarks: Array<RemarkOut>
+}
+
+/** An error, warning or note about a line of a crontab. A line with an error has no job. */
+export interface RemarkOut {
+  line: number
+  level: string
+  message: string
+  hint: string
+}
+
+/** A setting with its dotted name. */
+export interface SettingOut {
+  name: string
+  value: any
+  is_default: boolean
+  description: string
+}
+
+/** An alert with its newest message that was sent or has failed; `error`: why it failed. */
+export interface AlertOut {
+  id: number
+  name: string
+  last_delivery: RunOut | null
+  error: string
 }
 
 /** A job with other schedulers' field names. */

@@ -27,6 +27,7 @@ from everbell.api.refusals import Refusals
 from everbell.api.table import ENDPOINTS
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.ports.observer import LOG_SUBJECT
+from everbell.services.changes import Changes
 from everbell.services.context import LOCAL, Services
 from everbell.services.offload import InPlace, Offload
 from everbell.shapes.reading import closest
@@ -79,6 +80,7 @@ def create_app(
         lifespan=lifespan,
     )
     app.router.redirect_slashes = False
+    app.state.changes = Changes(services)
     app.state.limits = limits
     app.state.refusals = refusals
     return app

@@ -29,6 +29,8 @@ from everbell.shapes.times import TIME_HINT, zone_of
 T = TypeVar("T", bound=msgspec.Struct)
 DEFAULT_LIMIT = 50
 MAX_OFFSET = 1_000_000
+ENDLESS = "everbell.endless"
+"""Key of the ASGI scope for a response without an end, which a shutdown doesn't wait for."""
 _LOST_PLUS = re.compile(r"(T[\d:.]+) (\d\d:?\d\d)\Z")
 _TAG = re.compile(r'(?:W/)?(?:"([0-9A-Za-z]{1,64})"|([0-9]{1,18}))\Z')
 
@@ -135,6 +137,16 @@ class Call:
             raise ParameterError(f"{name} is {text[:40]!r}", hint="true or false")
         return None
 
+    def words(self, name: str, known: tuple[str, ...]) -> tuple[Any, ...]:
+        """Return the words of a comma-separated parameter. Raises ParameterError."""
+        words = (word.strip() for word in (self.query(name) or "").split(","))
+        return tuple(_one_of(name, word, known) for word in words if word)
+
+    def word(self, name: str, known: tuple[str, ...]) -> Any:
+        """Return a parameter that is one of some words, or None. Raises ParameterError."""
+        text = self.typed(name)
+        return None if text is None else _one_of(name, text, known)
+
     def page(self) -> Page:
         """Return limit and offset. Raises ParameterError."""
         return Page(limit=self.limit(), offset=self.integer("offset", 0, 0, MAX_OFFSET))
@@ -167,6 +179,19 @@ class Call:
             return kind()
         media = self.request.headers.get("content-type")
         return await self.services.offload.run(read, raw, media, kind)
+
+
+def _one_of(name: str, word: str, known: tuple[str, ...]) -> str:
+    if word not in known:
+        near = closest(word, list(known))
+        hint = f"did you mean {near[0]!r}?" if near else f"one of {', '.join(known)}"
+        raise ParameterError(f"{name} is {word[:40]!r}", hint=hint, suggestions=near)
+    return word
+
+
+def some_of(words: tuple[str, ...]) -> dict[str, Any]:
+    """Return the schema of a parameter for ``Call.words``."""
+    return {"type": "array", "items": {"enum": list(words)}}
 
 
 Handler = Callable[[Call], Awaitable[Response]]

@@ -9,6 +9,7 @@ from typing import ClassVar
 from httptools import HttpParserError
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
+from everbell.api.call import ENDLESS
 from everbell.api.limits import connection_limit
 from everbell.config.schema import Settings
 
@@ -34,9 +35,6 @@ MAX_UNREAD = 67_108_864
 
 MAX_PIPELINED = 100
 """Maximum requests of one connection that wait while an earlier one is answered."""
-
-ENDLESS = "everbell.endless"
-"""Key of the ASGI scope for a response without an end, which a shutdown doesn't wait for."""
 
 
 class BoundedConnection(HttpToolsProtocol):

@@ -134,13 +134,14 @@ def _step(it: Step) -> StepOut:
         job=it.name,
         id=None if it.job is None else it.job.id,
         timezone=definition.timezone,
-        fields=tuple(_field(one) for one in it.fields),
+        fields=tuple(field_out(one) for one in it.fields),
         moves=None if it.moves is None else _moves(it.moves),
         next_run=iso(it.next_us),
     )
 
 
-def _field(it: FieldChange) -> FieldOut:
+def field_out(it: FieldChange) -> FieldOut:
+    """Show a changed field under its public name, without passwords."""
     # Inside an action, the names are those of variables and headers.
     ours = it.path[0] not in {"action", "check"}
     path = [public_name(name) for name in it.path] if ours else list(it.path)

@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from msgspec.structs import replace
 from starlette.responses import Response
 
-from everbell.api.call import LIMIT, Call, Endpoint, Param, answer, no_content
+from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, no_content
 from everbell.api.problems import NotReady
+from everbell.domain.audit import AuditFilter
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.services import audit, holds, nodes, views
+from everbell.services import audit, holds, nodes, outlook, overview, views
 from everbell.services.context import as_key, missing
 from everbell.services.long_runs import long_runs
 from everbell.services.preview import PreviewRequest, preview
 from everbell.services.stalls import stalls
+from everbell.shapes.overview import HeldBackOut, HoldEffectOut
 from everbell.shapes.records import (
     AuditOut,
     ClusterOut,
@@ -22,13 +25,14 @@ from everbell.shapes.records import (
     Health,
     HoldIn,
     HoldOut,
+    NearbyOut,
     NodeOut,
     PageOut,
     PreviewIn,
     PreviewOut,
     ReleaseIn,
 )
-from everbell.shapes.times import TIME_HINT
+from everbell.shapes.times import TIME_HINT, iso
 
 READY_S = 0.8
 """How long the database may take to answer, because probes often only wait for one second."""
@@ -62,15 +66,41 @@ async def create_hold(call: Call) -> Response:
     )
     notes = await holds.retry_notes(call.services.store, hold)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    return answer(views.hold(hold), 201, **extra)
+    return answer((await views.holds(call.services, [hold]))[0], 201, **extra)
 
 
-@Endpoint("GET /holds", "holds_list", "read", answer=HoldOut, many=True)
+@Endpoint(
+    "GET /holds",
+    "holds_list",
+    "read",
+    query=(
+        Param("job", "Only the holds that pause this job.", NAMED),
+        PROJECT,
+    ),
+    answer=HoldOut,
+    many=True,
+)
 async def list_holds(call: Call) -> Response:
-    """List holds."""
-    found = await holds.list_all(call.services, call.actor)
-    shown = [views.hold(one) for one in found]
+    """List holds.
+
+    With ``project`` alone: those that pause all jobs of that project.
+    """
+    found = await holds.pausing(call.services, call.actor, call.typed("job"), call.typed("project"))
+    shown = await views.holds(call.services, found)
     return answer(shown, page=PageOut(limit=len(shown), offset=0, total=len(shown)))
+
+
+@Endpoint("GET /holds/{id}", "holds_get", "read", answer=HoldEffectOut, errors=(413,))
+async def get_hold(call: Call) -> Response:
+    """Show a hold, and the slots that have passed under it."""
+    services, key = call.services, as_key(call.key)
+    found = [one for one in await holds.list_all(services, call.actor) if one.id == key]
+    if not found:
+        raise missing("hold", call.key)
+    passed = await overview.passed(services, call.actor, found[0])
+    jobs = tuple(HeldBackOut(job_id=it.id, job=it.name, slots=slots) for it, slots in passed.jobs)
+    hold = (await views.holds(services, found))[0]
+    return answer(HoldEffectOut(hold=hold, slots=passed.slots, jobs=jobs, is_whole=passed.is_whole))
 
 
 @Endpoint("POST /holds/{id}/release", "holds_release", "write", body=ReleaseIn, answer=HoldOut)
@@ -80,7 +110,8 @@ async def release_hold(call: Call) -> Response:
     key = as_key(call.key)
     if not isinstance(key, int):
         raise missing("hold", call.key)
-    return answer(views.hold(await holds.release(call.services, call.actor, key, given.missed)))
+    released = await holds.release(call.services, call.actor, key, given.missed)
+    return answer((await views.holds(call.services, [released]))[0])
 
 
 @Endpoint("GET /nodes", "nodes_list", "read", answer=NodeOut, many=True)
@@ -126,11 +157,12 @@ async def remove_node(call: Call) -> Response:
 async def show_cluster(call: Call) -> Response:
     """Show how the work is distributed, unusually long runs, and stalled jobs."""
     services, owners, now_us = call.services, call.actor.project_ids, call.services.clock.now_us()
+    survey = await nodes.survey(services, call.actor)
     long = await views.long_runs(
         services, await long_runs(services.store, now_us, project_ids=owners)
     )
     stalled = await views.stalls(services, await stalls(services.store, now_us, project_ids=owners))
-    return answer(views.cluster(await nodes.survey(services, call.actor), long, stalled))
+    return answer(views.cluster(survey, long, stalled))
 
 
 @Endpoint("POST /schedules/preview", "schedules_preview", "read", body=PreviewIn, answer=PreviewOut)
@@ -160,7 +192,19 @@ async def preview_schedule(call: Call) -> Response:
     if problems:
         raise ValidationError("a time can't be read", problems=tuple(problems))
     seen = await call.services.offload.run(preview, call.services, request)
-    return answer(views.explained(given.schedule, seen))
+    shown = views.explained(given.schedule, seen)
+    if given.nearby:
+        slots = seen.explained.slots
+        shown = replace(shown, nearby=await _nearby(call, slots[0].at_us) if slots else None)
+    return answer(shown)
+
+
+async def _nearby(call: Call, at_us: int) -> NearbyOut | None:
+    it = await outlook.herd(call.services, call.actor, at_us)
+    if it is None:
+        return None
+    first, quietest = iso(it.first_us), iso(it.quietest_us)
+    return NearbyOut(others=it.others, first=first, starts=it.starts, quietest=quietest)
 
 
 @Endpoint(
@@ -168,6 +212,9 @@ async def preview_schedule(call: Call) -> Response:
     "audit_list",
     "admin",
     query=(
+        Param("who", "Only changes by the credential or user with this name.", NAMED),
+        Param("kind", "Only changes of this kind of thing, such as `job`.", NAMED),
+        Param("target", "Only changes of the thing with this id.", NAMED),
         LIMIT,
         Param(
             "cursor",
@@ -182,7 +229,8 @@ async def list_audit(call: Call) -> Response:
     """List changes, latest first, and who made them."""
     limit = call.limit()
     before = call.integer("cursor", 0, 1, 1 << 53) or None
-    found = await audit.list_all(call.services, call.actor, limit + 1, before)
+    where = AuditFilter(who=call.typed("who"), kind=call.typed("kind"), target=call.typed("target"))
+    found = await audit.list_all(call.services, call.actor, limit + 1, before, where)
     more = str(found[limit - 1].id) if len(found) > limit else None
     shown = [views.audit(one) for one in found[:limit]]
     return answer(shown, page=PageOut(limit=limit, next=more))

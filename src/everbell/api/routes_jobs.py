@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, get_args
 
 from msgspec.structs import replace
 from starlette.responses import Response
@@ -23,6 +23,7 @@ from everbell.api.call import (
     listing,
     no_content,
     raw_answer,
+    some_of,
 )
 from everbell.compat.earlier import routes as earlier_routes
 from everbell.domain import stored
@@ -32,10 +33,10 @@ from everbell.domain.errors import (
 )
 from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.job import Job
-from everbell.domain.run import RunKey
+from everbell.domain.run import RunKey, State
 from everbell.domain.run_input import RunInput
-from everbell.ports.store import PAGE_BYTES, JobFilter
-from everbell.services import holds, idempotency, jobs, machines, projects, runs, views
+from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder
+from everbell.services import holds, idempotency, job_details, jobs, machines, projects, runs, views
 from everbell.services.chains import missing_followers
 from everbell.services.preview import job_slots
 from everbell.services.referrers import NOTES_MAX, referrers, rename_note
@@ -49,17 +50,38 @@ REPLAYED = {"idempotent-replayed": "true"}
 
 _ONE = (PROJECT,)
 _BOOLEAN = {"type": "boolean"}
+_DETAILS = get_args(job_details.Detail)
+_INCLUDE = Param("include", "Fields to add, separated by commas.", some_of(_DETAILS))
+FILTERS = (
+    Param("search", "A part of the name."),
+    Param("tag", "Only jobs with this tag, or with `!TAG` without it.", NAMED),
+    Param("kind", "Only jobs with this kind of action.", NAMED),
+    Param("run_on", "Only jobs with this `run_on`.", NAMED),
+    Param("owner", "Only jobs with this owner.", NAMED),
+    Param("uses_limit", "Only jobs that share the limit with this name.", NAMED),
+    Param("without_copies", "Leave out the copies of jobs that run on each machine.", _BOOLEAN),
+)
 _LIST = (
     *PAGED,
     PROJECT,
     Param("projectId", "The same as project.", NAMED),
-    Param("search", "A part of the name."),
+    *FILTERS,
     Param("name", "The whole name.", NAMED),
     Param("enabled", "Only enabled, or only disabled jobs.", _BOOLEAN),
     Param("parked", "Only parked, or only jobs that are not parked.", _BOOLEAN),
     Param("failing", "Only jobs whose last run failed.", _BOOLEAN),
-    Param("tag", "Only jobs with this tag, or with `!TAG` without it.", NAMED),
+    Param("running", "Only jobs with a run in that state.", _BOOLEAN),
+    Param("held", "Only jobs under a hold.", _BOOLEAN),
+    Param("last_state", "The state of the newest slot's run.", {"enum": list(get_args(State))}),
+    Param(
+        "copy_of",
+        "Only the copies of the job with this id.",
+        {"type": "integer", "minimum": 1, "maximum": 1 << 53},
+    ),
     Param("notifies", "Only jobs that send messages to people.", _BOOLEAN),
+    Param("without_alerts", "Leave out jobs that send messages to people.", _BOOLEAN),
+    Param("order", "`attention`: parked, then failing first.", {"enum": list(get_args(JobOrder))}),
+    _INCLUDE,
     Param(
         "refers_to", "The jobs and alerts that refer to this job; replaces other filters.", NAMED
     ),
@@ -155,39 +177,60 @@ async def _planned(call: Call, plan: idempotency.Plan) -> list[Job] | None:
 async def list_jobs(call: Call) -> Response:
     """List jobs."""
     page = replace(call.page(), max_bytes=PAGE_BYTES)
-    owner = call.typed("project") or call.typed("projectId")
-    ids = None
-    if owner is not None:
-        ids = ((await projects.find(call.services, call.actor, owner)).id,)
+    where = await job_filter(call)
     if (key := call.typed("refers_to")) is not None:
+        owner = call.typed("project") or call.typed("projectId")
         target = await jobs.get(call.services, call.actor, key, owner)
         named = await referrers(call.services.store, target)
         part = stored.fitting(named[page.offset :][: page.limit], _stored_bytes, PAGE_BYTES)
-        return listing(await views.jobs(call.services, call.actor, part), page, len(named))
+        return listing(await _detailed(call, part), page, len(named))
+    found, total = await jobs.list_all(call.services, call.actor, where, page)
+    return listing(await _detailed(call, found), page, total)
+
+
+async def job_filter(call: Call) -> JobFilter:
+    """Return the filter of a query. Raises ParameterError, NotFoundError."""
+    owner = call.typed("project") or call.typed("projectId")
+    ids = None if owner is None else ((await projects.get(call.services, call.actor, owner)).id,)
     tag = call.typed("tag") or ""
-    where = JobFilter(
+    return JobFilter(
         project_ids=ids,
         search=call.query("search") or "",
         name=call.typed("name"),
         enabled=call.flag("enabled"),
         parked=call.flag("parked"),
         failing=call.flag("failing") or False,
+        running=call.flag("running") or False,
+        held=call.flag("held") or False,
+        last_state=call.word("last_state", get_args(State)),
         tag=None if tag.startswith("!") else tag or None,
         without_tag=tag[1:] if tag.startswith("!") else None,
+        kind=call.typed("kind"),
+        run_on=call.typed("run_on"),
+        owner=call.typed("owner"),
+        limit=call.typed("uses_limit"),
+        copy_of=call.integer("copy_of", 0, 1, 1 << 53),
+        without_copies=call.flag("without_copies") or False,
         notifies=call.flag("notifies") or False,
+        without_alerts=call.flag("without_alerts") or False,
+        order=call.word("order", get_args(JobOrder)) or "id",
     )
-    found, total = await jobs.list_all(call.services, call.actor, where, page)
-    return listing(await views.jobs(call.services, call.actor, found), page, total)
+
+
+async def _detailed(call: Call, found: Sequence[Job]) -> list[JobOut]:
+    wanted = call.words("include", _DETAILS)
+    return await job_details.show(call.services, call.actor, found, wanted)
 
 
 def _stored_bytes(job: Job) -> int:
     return len(stored.encode(job.definition))
 
 
-@Endpoint("GET /jobs/{id}", "jobs_get", "read", query=_ONE, answer=JobOut)
+@Endpoint("GET /jobs/{id}", "jobs_get", "read", query=(*_ONE, _INCLUDE), answer=JobOut)
 async def get_job(call: Call) -> Response:
     """Show a job."""
-    return await _shown(call, await _found(call))
+    job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
+    return await job_answer(call, job, shown=(await _detailed(call, [job]))[0])
 
 
 @Endpoint(
@@ -247,7 +290,7 @@ async def enable_job(call: Call) -> Response:
     """Enable a job."""
     job = await _found(call)
     expected = if_match(call.request)
-    return await _shown(
+    return await job_answer(
         call, await jobs.set_enabled(call.services, call.actor, job.id, True, expected)
     )
 
@@ -265,7 +308,7 @@ async def disable_job(call: Call) -> Response:
     """Disable a job."""
     job = await _found(call)
     expected = if_match(call.request)
-    return await _shown(
+    return await job_answer(
         call, await jobs.set_enabled(call.services, call.actor, job.id, False, expected)
     )
 
@@ -283,7 +326,7 @@ async def resolve_job(call: Call) -> Response:
     """Resume a parked or quarantined job."""
     job = await _found(call)
     expected = if_match(call.request)
-    return await _shown(call, await jobs.resolve(call.services, call.actor, job.id, expected))
+    return await job_answer(call, await jobs.resolve(call.services, call.actor, job.id, expected))
 
 
 @Endpoint(
@@ -316,7 +359,7 @@ async def hold_job(call: Call) -> Response:
     )
     notes = await holds.retry_notes(call.services.store, hold)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    return answer(views.hold(hold), 201, **extra)
+    return answer((await views.holds(call.services, [hold]))[0], 201, **extra)
 
 
 @Endpoint(
@@ -332,7 +375,7 @@ async def hold_job(call: Call) -> Response:
 )
 async def next_slots(call: Call) -> Response:
     """Show the next planned times of a job."""
-    job = await _found(call)
+    job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
     count = call.integer("n", NEXT_SLOTS.default, 1, NEXT_SLOTS.maximum)
     zone, slots = await job_slots(call.services, job, count)
     return answer([views.slot(one, zone) for one in slots])
@@ -379,10 +422,13 @@ async def _waiting(call: Call, found: Sequence[Job]) -> list[str]:
     return notes + await missing_followers(services.store, found)
 
 
-async def _shown(call: Call, job: Job, notes: tuple[str, ...] = ()) -> Response:
+async def job_answer(
+    call: Call, job: Job, notes: tuple[str, ...] = (), shown: JobOut | None = None
+) -> Response:
+    """Return a job with its ETag, and warnings as notes."""
     notes += tuple(await _waiting(call, [job]))
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    shown = (await views.jobs(call.services, call.actor, [job]))[0]
+    shown = shown or (await views.jobs(call.services, call.actor, [job]))[0]
     return answer(shown, headers=etag(job.version), **extra)
 
 
@@ -397,4 +443,4 @@ async def _changed(call: Call, *, merge: bool) -> Response:
 
     changed = await jobs.change(call.services, call.actor, job.id, edit, expected)
     named = await referrers(call.services.store, changed) if changed.name != job.name else []
-    return await _shown(call, changed, tuple(rename_note(one) for one in named[:NOTES_MAX]))
+    return await job_answer(call, changed, tuple(rename_note(one) for one in named[:NOTES_MAX]))

@@ -68,10 +68,10 @@ async def verify_ledger(call: Call) -> Response:
     Large ledgers take several requests; ``next`` of the response is the next cursor.
     """
     owner, wanted, cursor = call.typed("project"), call.typed("job"), call.typed("cursor")
-    project = await projects.find(call.services, call.actor, owner) if owner is not None else None
+    project = await projects.get(call.services, call.actor, owner) if owner is not None else None
     job = None
     if wanted is not None:
-        job = await jobs.find(call.services, call.actor, wanted, owner)
+        job = await jobs.get(call.services, call.actor, wanted, owner)
     try:
         begin = None if cursor is None else verify.VerifyCursor.parse(cursor)
     except ValueError:
@@ -105,7 +105,7 @@ async def verify_ledger(call: Call) -> Response:
 )
 async def why_job(call: Call) -> Response:
     """Explain why a job ran, or didn't, at a time."""
-    job = await jobs.find(call.services, call.actor, call.key, call.typed("project"))
+    job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
     why = await explain_run.why(
         call.services, job, call.instant("at", job.definition.timezone, past=True)
     )
@@ -143,10 +143,10 @@ async def why_job(call: Call) -> Response:
 async def simulate_outage(call: Call) -> Response:
     """Simulate what an outage would do to jobs."""
     owner, wanted = call.typed("project"), call.typed("job")
-    project = await projects.find(call.services, call.actor, owner) if owner is not None else None
+    project = await projects.get(call.services, call.actor, owner) if owner is not None else None
     job = None
     if wanted is not None:
-        job = await jobs.find(call.services, call.actor, wanted, owner)
+        job = await jobs.get(call.services, call.actor, wanted, owner)
     zone = call.query("zone") or ("UTC" if job is None else job.definition.timezone)
     request = simulate.SimulateRequest(
         down=tuple((call.typed("down") or "").split(",")),

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from typing import Any, get_args
+from typing import get_args
 
 from msgspec.structs import replace
 from starlette.responses import Response, StreamingResponse
 
-from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
+from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, some_of
 from everbell.api.problems import ParameterError
 from everbell.api.stream import follow, plain
 from everbell.domain.errors import NotFoundError, UserError
@@ -16,27 +16,29 @@ from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey, State, Trigger
 from everbell.domain.run_input import decode_input
 from everbell.ports.store import RunFilter
-from everbell.services import jobs, projects, runs, views
+from everbell.services import jobs, nodes, output_lines, projects, runs, views
 from everbell.services.explain_run import why_run
-from everbell.shapes.reading import closest
+from everbell.shapes.overview import LineOut, LinesOut
 from everbell.shapes.records import PageOut, RunOut
+from everbell.shapes.times import iso
 
 MAX_OFFSET = 1 << 60
+MAX_LINES, LINES_BYTES = 1000, 500_000
 _EVENT_ID = re.compile(r"(?:([0-9]{1,7})-)?([0-9]{1,18})\Z")
-
-
-def _one_of(words: tuple[str, ...]) -> dict[str, Any]:
-    return {"type": "array", "items": {"enum": list(words)}}
 
 
 _RUN_QUERY = (
     Param("job", "Id or uuid of a job; its name together with project.", NAMED),
     PROJECT,
-    Param("state", "States, separated by commas.", _one_of(get_args(State))),
-    Param("trigger", "Triggers, separated by commas.", _one_of(get_args(Trigger))),
+    Param("state", "States, separated by commas.", some_of(get_args(State))),
+    Param("trigger", "Triggers, separated by commas.", some_of(get_args(Trigger))),
     Param("from", "First slot, ISO 8601.", {"type": "string", "format": "date-time"}),
     Param("to", "Last slot, ISO 8601.", {"type": "string", "format": "date-time"}),
     Param("node", "Names, hosts or ids of nodes, separated by commas.", NAMED),
+    Param("late", "Only runs that started over a second late.", {"type": "boolean"}),
+    Param("parent", "Only the followers of the run with this id.", NAMED),
+    Param("without_alerts", "Leave out the messages of alerts.", {"type": "boolean"}),
+    Param("include", "Fields to add, separated by commas.", some_of(("node_name",))),
     LIMIT,
     Param(
         "cursor",
@@ -70,6 +72,8 @@ async def list_runs(call: Call) -> Response:
     found = await runs.list_all(call.services, call.actor, where, limit + 1, before)
     more = found[limit - 1].id if len(found) > limit else None
     shown = await views.runs(call.services, found[:limit])
+    if call.words("include", ("node_name",)):
+        shown = await _with_node_names(call, shown)
     return answer(shown, page=PageOut(limit=limit, next=more))
 
 
@@ -81,7 +85,50 @@ async def get_run(call: Call) -> Response:
     shown = views.run(run, job, await runs.attempts(call.services, run))
     received = views.run_input(decode_input(await call.services.store.read_input(run.key)))
     why = shown.why if job is None else await why_run(call.services, run, job)
-    return answer(replace(shown, input=received, why=why))
+    return answer((await _with_node_names(call, [replace(shown, input=received, why=why)]))[0])
+
+
+async def _with_node_names(call: Call, shown: list[RunOut]) -> list[RunOut]:
+    ids = [str(one.node) for one in shown]  # type: ignore[attr-defined]
+    names = await nodes.names(call.services, call.actor, ids)
+    return [replace(one, node_name=names.get(it)) for one, it in zip(shown, ids, strict=True)]
+
+
+@Endpoint(
+    "GET /runs/{id}/lines",
+    "runs_lines",
+    "read",
+    query=(
+        _OUTPUT_QUERY[1],
+        Param("before", "Only lines that begin before this byte offset.", _OUTPUT_QUERY[2].schema),
+        Param(
+            "limit",
+            "Maximum lines (default: 100).",
+            {"type": "integer", "minimum": 1, "maximum": MAX_LINES},
+        ),
+    ),
+    answer=LinesOut,
+    errors=(413,),
+)
+async def get_lines(call: Call) -> Response:
+    """Show the last lines of a run's output, with their numbers and times."""
+    run = await runs.get(call.services, call.actor, call.key)
+    attempt = call.integer("attempt", run.attempt, 1, 1_000_000)
+    before = call.integer("before", 0, 0, MAX_OFFSET) if call.typed("before") else None
+    most = (call.integer("limit", 100, 1, MAX_LINES), LINES_BYTES)
+    found = await output_lines.excerpt(call.services, run, attempt, before, most)
+    lines = tuple(
+        LineOut(
+            number=number,
+            offset=it.offset,
+            stream=it.stream,
+            at=iso(it.at_us),
+            text=it.data.decode(errors="replace"),
+            cut=it.cut,
+        )
+        for number, it in enumerate(found.lines, found.first)
+    )[-most[0] :]
+    return answer(LinesOut(attempt=attempt, total=found.total, size=found.size, lines=lines))
 
 
 @Endpoint(
@@ -160,19 +207,22 @@ async def _filter(call: Call) -> RunFilter | None:
     owner = call.typed("project")
     ids = None
     if owner is not None:
-        ids = ((await projects.find(call.services, call.actor, owner)).id,)
+        ids = ((await projects.get(call.services, call.actor, owner)).id,)
     job_id = None
     wanted = call.typed("job")
     if wanted is not None:
-        job_id = (await jobs.find(call.services, call.actor, wanted, owner)).id
+        job_id = (await jobs.get(call.services, call.actor, wanted, owner)).id
     return RunFilter(
         project_ids=ids,
         job_id=job_id,
-        states=_words(call, "state", get_args(State)),
-        triggers=_words(call, "trigger", get_args(Trigger)),
+        states=call.words("state", get_args(State)),
+        triggers=call.words("trigger", get_args(Trigger)),
         from_us=call.instant("from"),
         to_us=call.instant("to"),
         nodes=await _nodes(call),
+        late=call.flag("late") or False,
+        parent=call.typed("parent"),
+        without_alerts=call.flag("without_alerts") or False,
     )
 
 
@@ -183,17 +233,6 @@ async def _nodes(call: Call) -> tuple[str, ...]:
         return ()
     known = await call.services.store.list_nodes()
     return tuple(sorted(wanted | {node.id for node in known if {node.name, node.host} & wanted}))
-
-
-def _words(call: Call, name: str, known: tuple[str, ...]) -> tuple[Any, ...]:
-    """Return the words of a comma-separated parameter. Raises ParameterError."""
-    words = tuple(word.strip() for word in (call.query(name) or "").split(",") if word.strip())
-    for word in words:
-        if word not in known:
-            near = closest(word, list(known))
-            hint = f"did you mean {near[0]!r}?" if near else f"one of {', '.join(known)}"
-            raise ParameterError(f"{name} is {word[:40]!r}", hint=hint, suggestions=near)
-    return words
 
 
 def _cursor(call: Call) -> RunKey | None:

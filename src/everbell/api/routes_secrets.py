@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.api.call import (
@@ -17,6 +18,7 @@ from everbell.api.call import (
     answer,
     listing,
     no_content,
+    some_of,
 )
 from everbell.domain.records import Secret
 from everbell.services import secrets
@@ -53,7 +55,10 @@ class NewValueIn(In, frozen=True, kw_only=True):
 
 
 class SecretOut(Out, frozen=True, kw_only=True):
-    """A secret without its value, which is never shown. ``key_id`` names the key it needs."""
+    """A secret without its value, which is never shown. ``key_id`` names the key it needs.
+
+    ``used_by``, if ``include`` names it: the names of the jobs that refer to the secret.
+    """
 
     name: str
     project_id: int
@@ -62,6 +67,7 @@ class SecretOut(Out, frozen=True, kw_only=True):
     key_id: str
     created_at: Time
     updated_at: Time
+    used_by: tuple[str, ...] | UnsetType = UNSET
 
 
 async def _shown(services: Services, found: list[Secret]) -> list[SecretOut]:
@@ -80,6 +86,16 @@ async def _shown(services: Services, found: list[Secret]) -> list[SecretOut]:
     ]
 
 
+async def _detailed(call: Call, found: list[Secret]) -> list[SecretOut]:
+    shown = await _shown(call.services, found)
+    if not call.words("include", ("used_by",)):
+        return shown
+    owners = {one.project_id for one in found}
+    users = {it: await secrets.users(call.services, call.actor, it) for it in owners}
+    return [replace(it, used_by=(*users[it.project_id].get(it.name, {}).values(),)) for it in shown]
+
+
+_INCLUDE = Param("include", "Fields to add, separated by commas.", some_of(("used_by",)))
 _NAME = Param("id", "The secret's name.", {"type": "string", "pattern": "^[A-Za-z0-9._-]{1,64}$"})
 
 
@@ -87,7 +103,7 @@ _NAME = Param("id", "The secret's name.", {"type": "string", "pattern": "^[A-Za-
     "GET /secrets",
     "secrets_list",
     "read",
-    query=(PROJECT, LIMIT, OFFSET),
+    query=(PROJECT, LIMIT, OFFSET, _INCLUDE),
     answer=SecretOut,
     many=True,
 )
@@ -95,7 +111,7 @@ async def list_secrets(call: Call) -> Response:
     """List secrets without their values."""
     page = call.page()
     found, total = await secrets.list_all(call.services, call.actor, page, call.typed("project"))
-    return listing(await _shown(call.services, found), page, total)
+    return listing(await _detailed(call, found), page, total)
 
 
 @Endpoint("GET /secrets/{id}", "secrets_get", "read", query=(PROJECT,), answer=SecretOut, key=_NAME)

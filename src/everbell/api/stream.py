@@ -59,14 +59,14 @@ async def follow(
             # Read the state before the output, so that the output of an ended run is complete.
             run = await services.store.get_run(run.key)
             wrote = False
-            async for event, end in _events(services, run, attempt, at, decoders):
+            async for text, end in _events(services, run, attempt, at, decoders):
                 wrote, at = True, end
-                yield event
+                yield text
             if run.attempt > attempt and only is None and not wrote:
                 attempt, at, decoders = attempt + 1, 0, _Decoders()
                 continue
             if not wrote and (run.state in FINAL or run.attempt > attempt):
-                yield _event("end", views.run(run, job), None)
+                yield event("end", views.run(run, job), None)
                 return
             silent_s = 0.0 if wrote else silent_s + POLL_S
             if silent_s >= KEEP_ALIVE_S:
@@ -80,7 +80,7 @@ async def follow(
                 await check_still_valid(services, call.actor)
     except EverbellError as error:
         # The response has started, so report the error in the stream.
-        yield _event("error", {"code": error.code, "detail": error.message}, None)
+        yield event("error", {"code": error.code, "detail": error.message}, None)
 
 
 class _Decoders:
@@ -103,7 +103,7 @@ async def _events(
         end = at + len(data)
         text = decoders.decode(chunk.stream, data)
         shown = {"attempt": attempt, "offset": at, "stream": chunk.stream, "text": text}
-        yield _event("output", shown, f"{attempt}-{end}"), end
+        yield event("output", shown, f"{attempt}-{end}"), end
 
 
 def _from(chunks: list[OutputChunk], offset: int) -> list[tuple[int, OutputChunk, bytes]]:
@@ -116,6 +116,7 @@ def _from(chunks: list[OutputChunk], offset: int) -> list[tuple[int, OutputChunk
     return fresh
 
 
-def _event(name: str, data: Any, number: str | None) -> bytes:
+def event(name: str, data: Any, number: str | None) -> bytes:
+    """Return a server-sent event with JSON data; ``number`` is its id."""
     head = f"event: {name}\n" + ("" if number is None else f"id: {number}\n")
     return head.encode() + b"data: " + msgspec.json.encode(data) + b"\n\n"

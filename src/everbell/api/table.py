@@ -8,14 +8,18 @@ from starlette.responses import Response
 
 from everbell.api import (
     routes_apply,
+    routes_batches,
     routes_cluster,
     routes_jobs,
     routes_ledger,
     routes_limits,
+    routes_overview,
     routes_projects,
     routes_runs,
     routes_secrets,
     routes_sessions,
+    routes_setup,
+    routes_versions,
 )
 from everbell.api.call import Call, Endpoint, raw_answer
 from everbell.api.openapi import document
@@ -37,6 +41,10 @@ _MODULES = (
     routes_secrets,
     routes_cluster,
     routes_ledger,
+    routes_overview,
+    routes_versions,
+    routes_batches,
+    routes_setup,
 )
 ENDPOINTS: tuple[Endpoint, ...] = (
     *(one for module in _MODULES for one in vars(module).values() if isinstance(one, Endpoint)),

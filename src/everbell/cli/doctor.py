@@ -14,10 +14,6 @@ import click
 
 from everbell.cli.base import Command, State, state
 from everbell.cli.doctor_checks import (
-    BAD,
-    OK,
-    WARN,
-    Finding,
     callbacks,
     clocks,
     descriptors,
@@ -29,23 +25,16 @@ from everbell.cli.doctor_checks import (
     zones,
 )
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, plain
-from everbell.cli.node import long_run_text
 from everbell.cli.output import print_json
 from everbell.config.fields import without_password
 from everbell.config.secrets import load_secrets, permission_note
 from everbell.domain.errors import EverbellError, UserError
 from everbell.domain.secrets import key_check
-from everbell.ports.store import JobFilter, Page
-from everbell.services.alerts import unsent
-from everbell.services.long_runs import long_runs
-from everbell.services.machines import other_user, without_machine
-from everbell.services.referrers import broken_references
-from everbell.services.stalls import stalls
+from everbell.services.doctor import BAD, OK, WARN, Finding, check_nodes, check_work, is_alive
 from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
     from everbell.config.loader import Loaded
-    from everbell.domain.long_run import LongRun
     from everbell.ports.checkup import Checkup
 
 _COLORS = {OK: "green", WARN: "yellow", BAD: "red"}
@@ -179,17 +168,15 @@ def _missing(loaded: Loaded, where: str) -> Finding:
 
 def _inside(loaded: Loaded, found: Checkup, now_us: int) -> Iterable[Finding]:
     yield from _key(loaded, found.secret_check)
-    yield from _nodes(found, now_us)
-    alive = tuple(one for one in found.nodes if _alive(one.state, one.lease_until_us, now_us))
+    yield from check_nodes(found.nodes, now_us)
+    alive = tuple(one for one in found.nodes if is_alive(one, now_us))
     yield from port(loaded.settings, alive)
     yield from descriptors(loaded.settings, alive)
     yield from _jobs(found, up=bool(alive))
     yield from processes(loaded.settings, alive)
     yield from _credentials(found)
     if found.schema == found.newest:
-        yield from _running(loaded, now_us)
-        yield from asyncio.run(_stalls(loaded, now_us))
-        yield from asyncio.run(_alerts(loaded))
+        yield from asyncio.run(_work(loaded, now_us))
         yield from asyncio.run(_keys_of_values(loaded))
     yield from interpreters(loaded.settings, found.interpreters)
 
@@ -288,35 +275,6 @@ def _key(loaded: Loaded, check: str) -> Iterable[Finding]:
         yield Finding(BAD, "secrets", text, "restore the .everbell that belongs to it")
 
 
-def _alive(state_: str, lease_until_us: int, now_us: int) -> bool:
-    return state_ not in {"dead", "left"} and lease_until_us >= now_us
-
-
-def _nodes(found: Checkup, now_us: int) -> Iterable[Finding]:
-    up = [one for one in found.nodes if _alive(one.state, one.lease_until_us, now_us)]
-    names = ", ".join(f"{one.name} ({one.state})" for one in up)
-    if up:
-        yield Finding(OK, "nodes", f"{len(up)} up: {names}")
-    else:
-        yield Finding(WARN, "nodes", "no node is up, so nothing runs", "`everbell start`")
-    for one in up:
-        if one.heartbeat_us > now_us + 2_000_000:
-            ahead = (one.heartbeat_us - now_us) / 1e6
-            text = f"the clock of {one.name} is {ahead:.1f} s ahead of this machine's"
-            yield Finding(BAD, "clock", text, "synchronize the clocks of all machines (NTP)")
-        if one.state == "throttled":
-            text = f"{one.name} starts no new runs: {one.reason or 'its limits are reached'}"
-            yield Finding(WARN, "nodes", text, "see node.max_memory and node.max_cpu")
-    dead = [
-        one.name
-        for one in found.nodes
-        if one.state != "left" and not _alive(one.state, one.lease_until_us, now_us)
-    ]
-    if dead:
-        text = f"{len(dead)} crashed or were killed in the last 24 hours: {', '.join(dead[:5])}"
-        yield Finding(WARN, "nodes", text, "check the system log, for example for lack of memory")
-
-
 def _jobs(found: Checkup, *, up: bool) -> Iterable[Finding]:
     rows = (
         (found.quarantined, BAD, "quarantined: no live node can read the definition",
@@ -371,59 +329,8 @@ async def _keys_of_values(loaded: Loaded) -> list[Finding]:
     return [Finding(BAD, "secrets", problem, MISSING_KEY_HINT)] if problem else []
 
 
-async def _alerts(loaded: Loaded) -> list[Finding]:
-    """Find alerts that can't send their messages: no alert reports that."""
+async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
     from everbell.bootstrap.storage import open_read_only
 
     async with open_read_only(loaded) as store:
-        found = await unsent(store)
-    hint = "check notifications.smtp and the alert's addresses; messages are retried"
-    return [Finding(WARN, "alerts", f"`{name}` can't send: {error}", hint) for name, error in found]
-
-
-async def _stalls(loaded: Loaded, now_us: int) -> list[Finding]:
-    """Find jobs whose runs don't start, and chains and alerts that name a missing job."""
-    from everbell.bootstrap.storage import open_read_only
-
-    async with open_read_only(loaded) as store:
-        found = await stalls(store, now_us, limit=10)
-        broken = await broken_references(store)
-    findings = [
-        Finding(WARN, "stalled", f"job `{it.job.name}` {it.text}", f"`{it.hint}`") for it in found
-    ]
-    for job, name in broken[:10]:
-        text = f"`{job.name}` refers to job `{name}`, which doesn't exist"
-        findings.append(Finding(WARN, "jobs", text, f"create that job, or edit `{job.name}`"))
-    return findings
-
-
-def _running(loaded: Loaded, now_us: int) -> Iterable[Finding]:
-    """Find runs that take much longer than usual, and jobs that no machine can run."""
-    from everbell.bootstrap.storage import open_read_only
-
-    async def read() -> tuple[list[tuple[str, LongRun]], dict[str, str], list[str]]:
-        async with open_read_only(loaded) as store:
-            found = await long_runs(store, now_us)
-            jobs = await store.get_jobs([one.run.key.job_id for one in found])
-            names = {job.id: job.name for job in jobs}
-            bound, _ = await store.list_jobs(JobFilter(bound=True, enabled=True), Page(limit=1000))
-            waiting = await without_machine(store, [job.definition for job in bound], now_us)
-            long = [(names.get(one.run.key.job_id, "?"), one) for one in found]
-            return long, waiting, await other_user(store)
-
-    long, waiting, changed = asyncio.run(read())
-    if changed:
-        more = ", ..." if len(changed) > 5 else ""
-        text = f"{len(changed)} imported jobs don't run as the user of their crontab"
-        hint = "choose the user: `everbell job edit NAME --user root`"
-        yield Finding(WARN, "jobs", f"{text}: {', '.join(changed[:5])}{more}", hint)
-    for name, why in list(waiting.items())[:10]:
-        yield Finding(
-            WARN,
-            "machines",
-            f"job `{name}` can't run: {why}",
-            "`everbell node list` shows the labels of nodes",
-        )
-    for job, one in long:
-        text = long_run_text(job, one.running_s, one.usual_s, one.blocked)
-        yield Finding(WARN, "long run", text, f"cancel it: `everbell run cancel {one.run.id}`")
+        return await check_work(store, now_us)

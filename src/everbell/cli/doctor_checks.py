@@ -8,7 +8,6 @@ import sys
 import tempfile
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 import psutil
 
@@ -17,24 +16,15 @@ from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
 from everbell.domain.machines import EXPOSED_HINT, commands_user, exposed_secrets
 from everbell.domain.records import Node
+from everbell.services.doctor import BAD, OK, WARN, Finding
 from everbell.telemetry.clock import SystemClock, ntp_state
 from everbell.telemetry.zone_rules import package_version, system_version
 
-OK, WARN, BAD = "ok", "warn", "bad"
 REMOTE = frozenset(
     {"nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "fuse.sshfs", "ceph", "glusterfs"}
 )
 SOON_DAYS = 14
 """Certificates are usually renewed 30 days before they expire."""
-
-
-class Finding(NamedTuple):
-    """One line of the report: severity, subject, what was found, how to fix it."""
-
-    level: str
-    what: str
-    found: str
-    hint: str = ""
 
 
 def disk(path: Path) -> Iterable[Finding]:

@@ -14,7 +14,7 @@ from everbell.cli.messages import note, say
 from everbell.cli.output import Column, print_answer, print_record
 from everbell.cli.values import TIME, default_help
 from everbell.client.errors import ApiError
-from everbell.domain.records import Hold, ReleaseChoice, hold_targets
+from everbell.domain.records import Hold, ReleaseChoice
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -119,15 +119,12 @@ def release(hold_id: str, missed: str) -> None:
     api = connect(state())
     released = api.call("holds_release", hold_id, body={"missed": missed})["data"]
     say(f"hold {hold_id} released; missed runs: {missed}")
-    with contextlib.suppress(ApiError):  # the credential may not read, or the job is gone
-        if released["scope"] == "job":
-            found = api.call("jobs_get", released["target_id"])["data"]
-            is_alert = found["action"]["kind"] == "notify"
-            targets = hold_targets(found["project_id"], is_alert=is_alert)
-        else:
-            targets = hold_targets(released["target_id"])
-        for other in api.call("holds_list")["data"]:
-            if (other["scope"], other["target_id"]) in targets:
-                what = "everything" if other["scope"] == "all" else "the project"
+    scope = released["scope"]
+    # The credential may not read, the job may be gone, or the server may be of an older release.
+    with contextlib.suppress(ApiError):
+        if scope != "all":
+            for other in api.call("holds_list", query={scope: released["target_id"]})["data"][:1]:
+                what = {"all": "everything", "project": "the project"}.get(
+                    other["scope"], "the job"
+                )
                 say(f"hold {other['id']} still pauses {what}; releasing it settles the missed runs")
-                return

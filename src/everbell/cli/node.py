@@ -10,20 +10,21 @@ from typing import Any
 
 import click
 
+from everbell.cli.api import Api
 from everbell.cli.base import Command, LazyGroup, state
 from everbell.cli.connection import connect
 from everbell.cli.messages import UsageError, plain, say
 from everbell.cli.output import (
     Column,
-    count,
-    duration,
     local_time,
     print_answer,
     print_json,
     print_record,
 )
+from everbell.client.errors import NotFound
 from everbell.domain.alerts import REST
 from everbell.domain.errors import ConfigError
+from everbell.domain.long_run import long_run_text
 
 COLUMNS: list[Column] = [
     ("NAME", "name"),
@@ -53,6 +54,7 @@ CLUSTER: list[Column] = [
     ("RATIO", "load_ratio"),
 ]
 SHOWN = 10
+SECTIONS = ("nodes", "holds", "running", "waiting", "long_runs", "stalled", "failing", "parked")
 
 
 @click.group(cls=LazyGroup)
@@ -138,24 +140,11 @@ def cluster_status() -> None:
 @click.command(cls=Command)
 def status() -> None:
     """Show nodes, active and waiting runs, stalled, failing and parked jobs, and holds."""
-    api = connect(state(), reads=True)
-    whole = api.call("cluster_get")["data"]
-    long, stalled = whole.get("long_runs") or [], whole.get("stalled") or []
-    nodes = api.call("nodes_list")["data"]
-    holds = api.call("holds_list")["data"]
-    failing = api.pages("jobs_list", {"failing": True}, 50)["data"]
-    parked = api.pages("jobs_list", {"parked": True}, 50)["data"]
-    running = api.call("runs_list", query={"state": "running", "limit": 200})["data"]
-    waiting = api.call("runs_list", query={"state": "queued", "limit": 200})["data"]
-    # Summaries of alerts wait on purpose.
-    waiting = [one for one in waiting if not one["id"].endswith(f"-{REST}")]
-    for one in waiting[:SHOWN]:
-        one["why"] = api.call("runs_get", one["id"])["data"].get("why")
+    data = _read_status(connect(state(), reads=True))
     if state().form == "json":
-        data = {"nodes": nodes, "holds": holds, "running": running, "waiting": waiting}
-        data |= {"long_runs": long, "stalled": stalled}
-        print_json({"data": {**data, "failing": failing, "parked": parked}})
+        print_json({"data": data})
         return
+    nodes, holds, running, waiting, long, stalled, failing, parked = data.values()
     _show_nodes(nodes)
     _show_section(
         "running",
@@ -199,6 +188,33 @@ def status() -> None:
     _show_section("holds", lines, always=True)
 
 
+def _read_status(api: Api) -> dict[str, Any]:
+    """Return the sections of the status, in their order."""
+    try:
+        data = api.call("status_get")["data"]
+    except NotFound:
+        data = _read_older_status(api)
+    return {name: data.get(name) or [] for name in SECTIONS}
+
+
+def _read_older_status(api: Api) -> dict[str, Any]:
+    """Collect the status from a server of a release without ``GET /status``."""
+    queued = api.call("runs_list", query={"state": "queued", "limit": 200})["data"]
+    # Summaries of alerts wait on purpose.
+    waiting = [one for one in queued if not one["id"].endswith(f"-{REST}")]
+    for one in waiting[:SHOWN]:
+        one["why"] = api.call("runs_get", one["id"])["data"].get("why")
+    return {
+        **api.call("cluster_get")["data"],
+        "nodes": api.call("nodes_list")["data"],
+        "holds": api.call("holds_list")["data"],
+        "running": api.call("runs_list", query={"state": "running", "limit": 200})["data"],
+        "waiting": waiting,
+        "failing": api.pages("jobs_list", {"failing": True}, 50)["data"],
+        "parked": api.pages("jobs_list", {"parked": True}, 50)["data"],
+    }
+
+
 def _show_nodes(nodes: list[dict[str, Any]]) -> None:
     up = [one for one in nodes if one["state"] in {"up", "throttled", "draining"}]
     # A node that was restarted is listed twice; one that was shut down is not missing.
@@ -229,10 +245,3 @@ def stall_text(stall: dict[str, Any]) -> str:
     """Return since when a job is stalled, and why."""
     since = local_time(stall["since"], stall["timezone"])
     return f"`{stall['job']}` is stalled, no run has started since {since}: {stall['cause']}"
-
-
-def long_run_text(job: str, running_s: float, usual_s: float | None, blocked: int) -> str:
-    """Return how long a run has taken, how long it usually takes, and what it blocks."""
-    usual = "the job never succeeded" if usual_s is None else f"usually {duration(usual_s)}"
-    blocks = f"; it blocks {count(blocked, 'scheduled run')}" if blocked else ""
-    return f"`{job}` has been running for {duration(running_s)} ({usual}){blocks}"

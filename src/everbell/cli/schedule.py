@@ -11,9 +11,10 @@ import click
 from everbell.cli.base import LazyGroup, state
 from everbell.cli.job_options import RULES
 from everbell.cli.messages import note
-from everbell.cli.output import duration, local_time, print_answer, print_json
+from everbell.cli.output import local_time, print_answer, print_json
 from everbell.cli.values import field_default, time_in, zones
 from everbell.domain.job import Definition, Dst
+from everbell.domain.times import rough_duration
 from everbell.shapes.times import iso, iso_in
 from everbell.telemetry.clock import SystemClock
 
@@ -98,7 +99,7 @@ def rows(slots: Iterable[Slot], tz: str, after: datetime) -> list[dict[str, Any]
             "utc": iso(slot.at_us),
             "timezone": tz,
             "zone": datetime.fromtimestamp(slot.at_us // 1_000_000, ZoneInfo(tz)).tzname(),
-            "in": "in " + duration(slot.at_us / 1_000_000 - after.timestamp()),
+            "in": "in " + rough_duration(slot.at_us / 1_000_000 - after.timestamp()),
             "mark": slot.mark,
             "note": slot.note,
         }
@@ -147,7 +148,7 @@ def explain(text: str, count: int, after: str | None, **given: Any) -> None:
         click.echo("  no more runs")
     for change in changes:
         way = "forward" if change["after"] > change["before"] else "back"
-        moved = duration(abs(change["after"] - change["before"]))
+        moved = rough_duration(abs(change["after"] - change["before"]))
         click.echo(
             f"clocks go {way} {moved} at {local_time(change['at'], found.tz)}: {change['note']}"
         )

@@ -301,7 +301,11 @@ class Then(Record, frozen=True):
 class Job(Record, frozen=True, kw_only=True):
     """A job. ``spec`` is ``schedule`` under its name in Scheduler0.
 
-    ``ping_url``: the address to which an ``external`` job reports.
+    ``ping_url``: the address to which an ``external`` job reports. ``copy_of``: the id of the
+    job that this one runs on one machine.
+
+    Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
+    median of the last ten successful runs; ``held_by``; ``overdue``, as in the status.
     """
 
     id: int
@@ -323,6 +327,12 @@ class Job(Record, frozen=True, kw_only=True):
     callback_url: str | None = None
     frequency: float | None = None
     ping_url: str | None = None
+    copy_of: int | None = None
+    schedule_words: str | None = None
+    last: Run | None = None
+    usual_s: float | None = None
+    held_by: tuple[Hold, ...] = ()
+    overdue: bool | None = None
     description: str = ""
     schedule: str | None = None
     override: str | None = None
@@ -360,37 +370,12 @@ class Job(Record, frozen=True, kw_only=True):
         return f'"{self.version}"'
 
 
-class Hold(Record, frozen=True, kw_only=True):
-    """A hold: no new runs start in its scope."""
-
-    id: int
-    scope: str = ""
-    then: str | None = None
-    target_id: int = 0
-    reason: str = ""
-    who: str = ""
-    created_at: datetime
-    until: datetime | None = None
-    pause_retries: bool = False
-
-
-class Slot(Record, frozen=True, kw_only=True):
-    """A planned time, in UTC and in the schedule's zone.
-
-    ``mark`` and ``note`` say how a clock change affects it.
-    """
-
-    local: str = ""
-    at: datetime
-    mark: str = ""
-    note: str = ""
-
-
 class Run(Record, frozen=True, kw_only=True):
     """A run. ``until`` and ``count`` describe several slots in one row.
 
     ``parent`` is the id of the previous run in a chain. ``why`` explains in words why the run
-    is in its state: its error, what it waits for, or why it didn't run.
+    is in its state: its error, what it waits for, or why it didn't run. ``node_name`` is in
+    lists only if ``include`` names it.
     """
 
     id: str
@@ -403,6 +388,7 @@ class Run(Record, frozen=True, kw_only=True):
     lateness_ms: float | None = None
     parent: str | None = None
     why: str = ""
+    node_name: str | None = None
     input: RunInput | None = None
     attempts: tuple[Attempt, ...] = ()
     project_id: int = 0
@@ -450,6 +436,33 @@ class Attempt(Record, frozen=True, kw_only=True):
     finished_at: datetime | None = None
     code: int | None = None
     error: str = ""
+
+
+class Hold(Record, frozen=True, kw_only=True):
+    """A hold: no new runs start in its scope. ``target``: the name of its job or project."""
+
+    id: int
+    scope: str = ""
+    target: str | None = None
+    then: str | None = None
+    target_id: int = 0
+    reason: str = ""
+    who: str = ""
+    created_at: datetime
+    until: datetime | None = None
+    pause_retries: bool = False
+
+
+class Slot(Record, frozen=True, kw_only=True):
+    """A planned time, in UTC and in the schedule's zone.
+
+    ``mark`` and ``note`` say how a clock change affects it.
+    """
+
+    local: str = ""
+    at: datetime
+    mark: str = ""
+    note: str = ""
 
 
 class Plan(Record, frozen=True, kw_only=True):
@@ -532,6 +545,26 @@ class Load(Record, frozen=True, kw_only=True):
     peak_at: datetime | None = None
 
 
+class Lines(Record, frozen=True, kw_only=True):
+    """Some of the ``total`` lines of an attempt's output, which has ``size`` bytes."""
+
+    attempt: int = 0
+    total: int = 0
+    size: int = 0
+    lines: tuple[Line, ...] = ()
+
+
+class Line(Record, frozen=True, kw_only=True):
+    """A line of output, without its end. ``cut``: how many of its bytes are left out."""
+
+    number: int = 0
+    offset: int = 0
+    stream: str = ""
+    at: datetime
+    text: str = ""
+    cut: int = 0
+
+
 class Limit(Record, frozen=True, kw_only=True):
     """A limit: ``active`` runs currently share it, ``jobs`` use it."""
 
@@ -544,7 +577,10 @@ class Limit(Record, frozen=True, kw_only=True):
 
 
 class Secret(Record, frozen=True, kw_only=True):
-    """A secret without its value, which is never shown. ``key_id`` names the key it needs."""
+    """A secret without its value, which is never shown. ``key_id`` names the key it needs.
+
+    ``used_by``, if ``include`` names it: the names of the jobs that refer to the secret.
+    """
 
     name: str = ""
     project_id: int = 0
@@ -553,6 +589,24 @@ class Secret(Record, frozen=True, kw_only=True):
     key_id: str = ""
     created_at: datetime
     updated_at: datetime
+    used_by: tuple[str, ...] = ()
+
+
+class HoldEffect(Record, frozen=True, kw_only=True):
+    """A hold and the ``slots`` that have passed under it. Without ``is_whole``, there are more."""
+
+    hold: Hold
+    slots: int = 0
+    jobs: tuple[HeldBack, ...] = ()
+    is_whole: bool = False
+
+
+class HeldBack(Record, frozen=True, kw_only=True):
+    """A job, and how many of its slots have passed under a hold."""
+
+    job_id: int = 0
+    job: str = ""
+    slots: int = 0
 
 
 class Node(Record, frozen=True, kw_only=True):
@@ -653,6 +707,7 @@ class Preview(Record, frozen=True, kw_only=True):
     """A schedule in words, its next slots, and warnings.
 
     ``excluded`` lists times that the exclusions remove, ``clock_changes`` the zone's next two.
+    ``nearby`` is null without a next slot, and until the jobs are counted.
     """
 
     schedule: str | None = None
@@ -662,6 +717,7 @@ class Preview(Record, frozen=True, kw_only=True):
     next: tuple[Slot, ...] = ()
     excluded: tuple[Slot, ...] = ()
     clock_changes: tuple[ClockChange, ...] = ()
+    nearby: Nearby | None = None
 
 
 class ClockChange(Record, frozen=True, kw_only=True):
@@ -672,6 +728,18 @@ class ClockChange(Record, frozen=True, kw_only=True):
     before: int = 0
     after: int = 0
     note: str = ""
+
+
+class Nearby(Record, frozen=True, kw_only=True):
+    """The jobs that start in the same minute, and in each minute from ``first`` on.
+
+    ``quietest``: the nearest of these minutes with the fewest starts.
+    """
+
+    others: int = 0
+    first: datetime
+    starts: tuple[int, ...] = ()
+    quietest: datetime
 
 
 class AuditEntry(Record, frozen=True, kw_only=True):
@@ -854,6 +922,170 @@ class Skipped(Record, frozen=True, kw_only=True):
 
     skipped: Run
     instead: Run | None = None
+
+
+class Status(Record, frozen=True, kw_only=True):
+    """What is going on, with up to 200 runs and 50 jobs in each list.
+
+    ``overdue``: jobs that should have started five minutes ago, and aren't held or parked.
+    """
+
+    nodes: tuple[Node, ...] = ()
+    holds: tuple[Hold, ...] = ()
+    running: tuple[Run, ...] = ()
+    waiting: tuple[Run, ...] = ()
+    long_runs: tuple[LongRun, ...] = ()
+    stalled: tuple[Stall, ...] = ()
+    failing: tuple[Job, ...] = ()
+    parked: tuple[Job, ...] = ()
+    overdue: tuple[Job, ...] = ()
+
+
+class Diagnosis(Record, frozen=True, kw_only=True):
+    """The result of a check: its subject, what was found, and how to fix it."""
+
+    level: str = ""
+    what: str = ""
+    found: str = ""
+    hint: str = ""
+
+
+class JobCounts(Record, frozen=True, kw_only=True):
+    """How many jobs are in each group, without alerts. ``groups`` is null until they're
+    counted.
+    """
+
+    groups: dict[str, int] | None = {}
+
+
+class Totals(Record, frozen=True, kw_only=True):
+    """The slots of the period that ended ``at``, by mark; ``planned`` is their sum.
+
+    ``at`` and ``checked`` are null until their first result is ready.
+    """
+
+    period: str = ""
+    at: datetime | None = None
+    planned: int = 0
+    marks: dict[str, int] = {}
+    checked: Checked | None = None
+
+
+class Checked(Record, frozen=True, kw_only=True):
+    """The last verification of a period.
+
+    ``unaccounted``: slots without a row that nothing explains. ``other_findings``: other
+    unexplained findings, such as a slot with two rows.
+    """
+
+    at: datetime
+    jobs: int = 0
+    slots: int = 0
+    unaccounted: int = 0
+    other_findings: int = 0
+
+
+class LedgerRow(Record, frozen=True, kw_only=True):
+    """The slots of a job, oldest first. Those that are alike and in one step are merged."""
+
+    job_id: int = 0
+    job: str = ""
+    project_id: int = 0
+    stretches: tuple[Stretch, ...] = ()
+
+
+class Stretch(Record, frozen=True, kw_only=True):
+    """``slots`` of a job with the same mark; ``why`` explains one of them."""
+
+    mark: str = ""
+    first: datetime
+    last: datetime
+    slots: int = 0
+    why: str = ""
+
+
+class Outlook(Record, frozen=True, kw_only=True):
+    """Planned slots by step; above 8 slots of a job in a step, their number is estimated.
+
+    ``peak``: the first minute in which the most jobs start.
+    """
+
+    steps: tuple[Count, ...] = ()
+    peak: Count | None = None
+
+
+class Count(Record, frozen=True, kw_only=True):
+    """A number for the step or minute that begins ``at``."""
+
+    at: datetime
+    count: int = 0
+
+
+class Changed(Record, frozen=True, kw_only=True):
+    """``jobs``: the ids of those with a changed run. ``others``: anything else may have
+    changed.
+    """
+
+    jobs: tuple[int, ...] = ()
+    others: bool = False
+
+
+class Version(Record, frozen=True, kw_only=True):
+    """A version of a job, and how it differs from the one before.
+
+    Versions don't record the action, the check or the data.
+    """
+
+    version: int = 0
+    since: datetime
+    enabled: bool = False
+    fields: tuple[FieldChange, ...] = ()
+
+
+class BatchResult(Record, frozen=True, kw_only=True):
+    """What happened to the job ``key``. If it failed, ``code`` and ``error`` say why."""
+
+    key: str = ""
+    job_id: int | None = None
+    run: Run | None = None
+    hold: Hold | None = None
+    code: str | None = None
+    error: str | None = None
+
+
+class Crontab(Record, frozen=True, kw_only=True):
+    """``jobs`` to create, and the names of ``existing`` ones that already match their line."""
+
+    jobs: tuple[dict[str, Any], ...] = ()
+    existing: tuple[str, ...] = ()
+    remarks: tuple[Remark, ...] = ()
+
+
+class Remark(Record, frozen=True, kw_only=True):
+    """An error, warning or note about a line of a crontab. A line with an error has no job."""
+
+    line: int = 0
+    level: str = ""
+    message: str = ""
+    hint: str = ""
+
+
+class Setting(Record, frozen=True, kw_only=True):
+    """A setting with its dotted name."""
+
+    name: str = ""
+    value: Any = None
+    is_default: bool = False
+    description: str = ""
+
+
+class Alert(Record, frozen=True, kw_only=True):
+    """An alert with its newest message that was sent or has failed; ``error``: why it failed."""
+
+    id: int
+    name: str = ""
+    last_delivery: Run | None = None
+    error: str = ""
 
 
 class JobPatch(Record, frozen=True, kw_only=True):

@@ -22,16 +22,15 @@ milliseconds: open it once for a page. In an async view, use ``sync_to_async``.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
 from everbell.client.in_process import App, LocalTransport
-from everbell.client.records import Hold, Job, Node, NotifyAction
+from everbell.client.records import Hold, Job, Node
 from everbell.client.sync.client import Client
 from everbell.config.secrets import Secrets
 from everbell.django import conf
-from everbell.domain.records import hold_targets
 
 if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program
@@ -75,10 +74,10 @@ async def services(program: Program | None = None) -> AsyncIterator[Services]:
         yield opened
 
 
-def list_jobs(client: Client) -> list[Job]:
+def list_jobs(client: Client, include: Collection[str] | None = None) -> list[Job]:
     """Return the jobs of this project, without its alerts."""
-    found = client.jobs.list(project=conf.named().project, limit=200)
-    return [job for job in found if not isinstance(job.action, NotifyAction)]
+    project = conf.named().project
+    return list(client.jobs.list(project=project, without_alerts=True, include=include, limit=200))
 
 
 def runners(client: Client) -> list[Node]:
@@ -94,9 +93,9 @@ def hold_all(client: Client, reason: str = "") -> Hold:
 
 def held_by(client: Client, job: Job | None = None) -> list[Hold]:
     """Return the holds that pause all jobs of this project or, with ``job``, this one."""
-    project = client.projects.get(conf.named().project)
-    targets = hold_targets(project.id) if job is None else hold_targets(project.id, job.id)
-    return [one for one in client.holds.list() if (one.scope, one.target_id) in targets]
+    if job is not None:
+        return list(client.holds.list(job=job))
+    return list(client.holds.list(project=conf.named().project))
 
 
 def can_release(hold: Hold) -> bool:

@@ -60,15 +60,15 @@ def _app_of(record: Record) -> str:
 
 def read_jobs(client: Client) -> JobList:
     """Return the jobs of this project, with all attributes of the model."""
-    held = {hold.target_id for hold in client.holds.list() if hold.scope == "job"}
-    jobs = JobList(as_model(record) for record in list_jobs(client))
+    jobs = JobList(as_model(record) for record in list_jobs(client, ("held_by", "overdue")))
     before: dict[str, list[Job]] = {}
     for job in jobs:
         for then in job.record.then:
             before.setdefault(then.job, []).append(job)
     for job in jobs:
         job.app = _app_of(job.record)
-        job.is_held, job.before = job.pk in held, before.get(job.name, [])
+        job.is_held = any(hold.scope == "job" for hold in job.record.held_by)
+        job.before = before.get(job.name, [])
     return jobs
 
 

@@ -6,7 +6,7 @@ They run, hold and release jobs, and show runs.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial, wraps
 from typing import Any, NamedTuple
 
@@ -39,7 +39,6 @@ from everbell.domain.errors import DatabaseMissing, EverbellError
 
 RUNS_ON_PAGE = 50
 OUTPUT_BYTES = 4000
-OVERDUE = timedelta(minutes=5)
 CHOICES = {
     "once": "Run each job that missed runs once, now",
     "each": "Run every missed run now",
@@ -97,21 +96,12 @@ class Situation(NamedTuple):
 def situation(client: Client, jobs: Sequence[Job] = (), job: Record | None = None) -> Situation:
     """Return whether ``jobs`` start, or one ``job``."""
     connected, holds = len(runners(client)), held_by(client, job)
-    ready = [one.record for one in jobs if not (one.is_held or one.record.parked)]
     return Situation(
         runners=connected,
         holds=holds,
-        late=_count_overdue(client, ready) if ready and connected and not holds else 0,
+        late=sum(bool(one.record.overdue) for one in jobs) if connected else 0,
         last_run=max((one.record.last_run for one in jobs if one.record.last_run), default=None),
     )
-
-
-def _count_overdue(client: Client, jobs: Sequence[Record]) -> int:
-    """Return how many jobs should have started long ago, also those that wait for a worker."""
-    limit = conf.local_now() - OVERDUE
-    queued = client.runs.list(project=conf.named().project, state={"queued", "claimed"}, limit=200)
-    waiting = {run.job_id for run in queued.first().items if run.due_at < limit}
-    return len(_due_before(jobs, limit) | {job.id for job in jobs if job.id in waiting})
 
 
 def _due_before(jobs: Iterable[Record], limit: datetime) -> set[int]:

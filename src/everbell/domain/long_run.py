@@ -7,6 +7,7 @@ from statistics import median
 
 from everbell.domain.job import Record
 from everbell.domain.run import Run
+from everbell.domain.times import rough_duration
 
 SHORTEST_S = 60.0
 """Runs shorter than a minute are never reported."""
@@ -40,3 +41,10 @@ def is_long(running_s: float, durations_s: Sequence[float]) -> bool:
 def usual_s(durations_s: Sequence[float]) -> float | None:
     """Return the usual duration; None if it is unknown."""
     return median(durations_s) if durations_s else None
+
+
+def long_run_text(job: str, running_s: float, usual_s: float | None, blocked: int) -> str:
+    """Return how long a run has taken, how long it usually takes, and what it blocks."""
+    usual = "the job never succeeded" if usual_s is None else f"usually {rough_duration(usual_s)}"
+    blocks = f"; it blocks {blocked} scheduled run{'s' * (blocked > 1)}" if blocked else ""
+    return f"`{job}` has been running for {rough_duration(running_s)} ({usual}){blocks}"

@@ -71,6 +71,19 @@ def duration_text(seconds: float, *, days: bool = True) -> str:
     return parts
 
 
+def rough_duration(seconds: float) -> str:
+    """Return a duration in its two largest units."""
+    left = round(abs(seconds))
+    parts: list[str] = []
+    for unit, size in (("d", 86400), ("h", 3600), ("min", 60), ("s", 1)):
+        if left >= size and len(parts) < 2:
+            parts.append(f"{left // size} {unit}")
+            left %= size
+        elif parts:
+            break
+    return " ".join(parts) or "0 s"
+
+
 def time_text(at_us: int) -> str:
     """Format a time (us) in UTC, in whole seconds: ``2026-03-29T01:00:00Z``."""
     return f"{datetime.fromtimestamp(at_us // US, UTC):%Y-%m-%dT%H:%M:%SZ}"

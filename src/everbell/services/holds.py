@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
-from everbell.domain.records import Hold, ReleaseChoice
+from everbell.domain.records import Hold, ReleaseChoice, hold_targets
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
@@ -99,6 +99,23 @@ async def list_all(services: Services, actor: Actor) -> list[Hold]:
     """Return the holds that affect projects of the actor."""
     actor.require("read")
     return await _visible(services, actor)
+
+
+async def pausing(
+    services: Services, actor: Actor, job: int | str | None, project: int | str | None
+) -> list[Hold]:
+    """Return the holds that pause a job, or else all jobs of a project; without either, all.
+
+    Raises ForbiddenError, NotFoundError.
+    """
+    found = await list_all(services, actor)
+    if job is not None:
+        paused = await jobs.find(services, actor, job, project)
+        return [hold for hold in found if hold.covers(paused)]
+    if project is not None:
+        targets = hold_targets((await projects.find(services, actor, project)).id)
+        return [hold for hold in found if (hold.scope, hold.target_id) in targets]
+    return found
 
 
 def held_by(job: Job, holds: Iterable[Hold]) -> Hold | None:

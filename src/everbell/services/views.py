@@ -118,6 +118,7 @@ def _job(it: Job, owner: Project | None, last: Run | None, skipped: Run | None) 
         next_run=iso(it.next_slot_us) if it.enabled else None,
         last_run=iso(last.started_us or last.key.slot_us) if last else None,
         last_status=last.state if last else None,
+        copy_of=it.copy_of or msgspec.UNSET,
         last_skipped=iso(skipped.key.slot_us) if skipped else None,
         **compat.shown_fields(it.definition, iso(it.created_us)),
     )
@@ -316,9 +317,19 @@ def _simulated_job(it: JobResult) -> JobFateOut:
 # --- the rest ------------------------------------------------------------------------------------
 
 
-def hold(it: Hold) -> HoldOut:
-    """Show a hold."""
-    return show(HoldOut, it, then=it.then if it.until_us is not None else None)
+def hold(it: Hold, target: str | None = None) -> HoldOut:
+    """Show a hold; ``target`` is the name of its job or project."""
+    return show(HoldOut, it, target=target, then=it.then if it.until_us is not None else None)
+
+
+async def holds(services: Services, found: Sequence[Hold]) -> list[HoldOut]:
+    """Show holds with the names of their jobs and projects."""
+    job_ids = sorted({one.target_id for one in found if one.scope == "job"})
+    stored = await services.store.get_jobs(job_ids) if job_ids else []
+    owners = await by_ids(services, {one.target_id for one in found if one.scope == "project"})
+    names = {("job", job.id): job.name for job in stored}
+    names |= {("project", one.id): one.name for one in owners.values()}
+    return [hold(one, names.get((one.scope, one.target_id))) for one in found]
 
 
 def audit(it: AuditEntry) -> AuditOut:

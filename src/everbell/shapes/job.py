@@ -15,6 +15,7 @@ from everbell.domain.run import State
 from everbell.domain.times import parse_duration, parse_time
 from everbell.shapes.forms import In, Out, Time, show, shows, takes
 from everbell.shapes.reading import Key, as_given, convert, structs_in, unknown_field
+from everbell.shapes.records import HoldOut, RunOut
 from everbell.shapes.times import TIME_HINT, zone_of
 
 
@@ -31,7 +32,11 @@ class JobIn(In, frozen=True, kw_only=True):
 class JobOut(Out, frozen=True, kw_only=True):
     """A job. ``spec`` is ``schedule`` under its name in Scheduler0.
 
-    ``ping_url``: the address to which an ``external`` job reports.
+    ``ping_url``: the address to which an ``external`` job reports. ``copy_of``: the id of the job
+    that this one runs on one machine.
+
+    Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
+    median of the last ten successful runs; ``held_by``; ``overdue``, as in the status.
     """
 
     id: int
@@ -52,6 +57,12 @@ class JobOut(Out, frozen=True, kw_only=True):
     callback_url: str | msgspec.UnsetType = msgspec.UNSET
     frequency: float | msgspec.UnsetType = msgspec.UNSET
     ping_url: str | msgspec.UnsetType = msgspec.UNSET
+    copy_of: int | msgspec.UnsetType = msgspec.UNSET
+    schedule_words: str | msgspec.UnsetType | None = msgspec.UNSET
+    last: RunOut | msgspec.UnsetType | None = msgspec.UNSET
+    usual_s: float | msgspec.UnsetType | None = msgspec.UNSET
+    held_by: tuple[HoldOut, ...] | msgspec.UnsetType = msgspec.UNSET
+    overdue: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 _FIELDS = [field.encode_name for field in msgspec.structs.fields(JobIn)]

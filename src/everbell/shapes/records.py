@@ -121,7 +121,8 @@ class RunOut(Out, frozen=True, kw_only=True):
     """A run. ``until`` and ``count`` describe several slots in one row.
 
     ``parent`` is the id of the previous run in a chain. ``why`` explains in words why the run is in
-    its state: its error, what it waits for, or why it didn't run.
+    its state: its error, what it waits for, or why it didn't run. ``node_name`` is in lists
+    only if ``include`` names it.
     """
 
     id: str
@@ -134,6 +135,7 @@ class RunOut(Out, frozen=True, kw_only=True):
     lateness_ms: float | None
     parent: str | None
     why: str
+    node_name: str | msgspec.UnsetType | None = msgspec.UNSET
     input: RunInputOut | msgspec.UnsetType | None = msgspec.UNSET
     attempts: tuple[AttemptOut, ...] | msgspec.UnsetType = msgspec.UNSET
 
@@ -174,14 +176,18 @@ class ReleaseIn(In, frozen=True, kw_only=True):
 
 @shows(Hold)
 class HoldOut(Out, frozen=True, kw_only=True):
-    """A hold: no new runs start in its scope."""
+    """A hold: no new runs start in its scope. ``target``: the name of its job or project."""
 
     scope: str
+    target: str | None
     then: ReleaseChoice | None
 
 
 class PreviewIn(In, frozen=True, kw_only=True):
-    """A schedule to explain, with its next ``n`` slots after ``after``, or now."""
+    """A schedule to explain, with its next ``n`` slots after ``after``, or now.
+
+    With ``nearby``, the response counts the jobs that start around the first of them.
+    """
 
     schedule: Cron
     timezone: Zone = "UTC"
@@ -192,6 +198,7 @@ class PreviewIn(In, frozen=True, kw_only=True):
     exclude: Excluded = ()
     dst: Dst = Dst()
     week_start: str = "monday"
+    nearby: bool = False
 
 
 @shows(Slot, "excluded")
@@ -211,10 +218,23 @@ class ClockChangeOut(Out, frozen=True, kw_only=True):
     local: str
 
 
+class NearbyOut(Out, frozen=True, kw_only=True):
+    """The jobs that start in the same minute, and in each minute from ``first`` on.
+
+    ``quietest``: the nearest of these minutes with the fewest starts.
+    """
+
+    others: int
+    first: Time
+    starts: tuple[int, ...]
+    quietest: Time
+
+
 class PreviewOut(Out, frozen=True, kw_only=True):
     """A schedule in words, its next slots, and warnings.
 
     ``excluded`` lists times that the exclusions remove, ``clock_changes`` the zone's next two.
+    ``nearby`` is null without a next slot, and until the jobs are counted.
     """
 
     schedule: str | None
@@ -224,6 +244,7 @@ class PreviewOut(Out, frozen=True, kw_only=True):
     next: tuple[SlotOut, ...]
     excluded: tuple[SlotOut, ...]
     clock_changes: tuple[ClockChangeOut, ...]
+    nearby: NearbyOut | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class DrainIn(In, frozen=True, kw_only=True):

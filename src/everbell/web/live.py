@@ -10,7 +10,7 @@ from contextlib import aclosing
 import msgspec
 from starlette.responses import Response, StreamingResponse
 
-from everbell.api.connections import ENDLESS
+from everbell.api.call import ENDLESS
 from everbell.domain.errors import EverbellError
 from everbell.domain.run import FINAL, Run
 from everbell.services import runs

@@ -45,6 +45,7 @@ async def test_every_way_to_send_a_key(world):
 )
 async def test_without_a_good_key_nothing_opens(world, headers):
     for one in ENDPOINTS:
+        world.clock.us += 60_000_000  # so that the address isn't blocked for its failures
         answer = await world.anyone.request(
             one.method, one.path.replace("{id}", "1"), {}, headers=headers
         )
@@ -120,6 +121,7 @@ async def test_another_projects_things_do_not_exist(world):
         "holds": [hold["id"]],
         "credentials": [credential["id"], credential["uuid"], credential["api_key"]],
         "limits": ["db?project=yours"],
+        "sessions": [credential["id"]],
     }
     bodies = {
         "credentials_change": {"scopes": ["read"]},

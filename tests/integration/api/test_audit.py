@@ -20,6 +20,16 @@ STEPS = [
     ("jobs_create", "POST", "/jobs", {**JOB, "project": "q"}, "job.create"),
     ("jobs_change", "PATCH", "/jobs/j", {"description": "x"}, "job.change"),
     ("jobs_replace", "PUT", "/jobs/j", JOB, "job.change"),
+    ("jobs_restore", "POST", "/jobs/j/restore", {"version": 2}, "job.change"),
+    ("jobs_run_many", "POST", "/batch/runs", {"jobs": ["j"]}, "run.start"),
+    (
+        "jobs_change_many",
+        "POST",
+        "/batch/changes",
+        {"action": "disable", "jobs": ["j"]},
+        "job.disable",
+    ),
+    ("jobs_enable", "POST", "/jobs/j/enable", None, "job.enable"),
     ("jobs_disable", "POST", "/jobs/j/disable", None, "job.disable"),
     ("jobs_enable", "POST", "/jobs/j/enable", None, "job.enable"),
     ("jobs_skip_next", "POST", "/jobs/j/skip-next", None, "job.skip_next"),
@@ -50,7 +60,7 @@ STEPS = [
     ("jobs_delete", "DELETE", "/jobs/j", None, "job.delete"),
     ("projects_delete", "DELETE", "/projects/q", None, "project.delete"),
 ]
-READS = {"schedules_preview"}
+READS = {"schedules_preview", "crontabs_preview"}
 
 
 def test_no_route_is_forgotten():

@@ -90,6 +90,7 @@ def test_the_api_keeps_to_its_description(server, tmp_path):
         *("-H", f"x-secret-key: {server.key['api_secret']}"),
         *("--max-examples", EXAMPLES, "--seed", SEED, "--generation-database", "none"),
         *(("--max-time", str(SECONDS)) if SECONDS else ("--phases", "fuzzing")),
+        *("--exclude-path", "/events"),  # its response never ends
         *("--workers", "1", "--warnings", "off", "--no-color"),
     ]
     env = {**os.environ, "PYTHONPATH": python_path(HERE), "SCHEMATHESIS_HOOKS": "hooks"}

@@ -21,6 +21,10 @@ BODIES = {
     "jobs_change": {"description": "x"},
     "jobs_apply": {"jobs": [{"name": "x", "action": HOOK}]},
     "holds_create": {"scope": "job", "target": 1},
+    "jobs_restore": {"version": 1},
+    "jobs_run_many": {"jobs": [1]},
+    "jobs_change_many": {"action": "disable", "jobs": [1]},
+    "crontabs_preview": {"text": "@daily true"},
     "holds_release": {"missed": "skip"},
     "limits_set": {"most": 2},
     "credentials_change": {"scopes": ["read"]},
@@ -77,6 +81,8 @@ async def state(world):
 
 
 def targets(world, one):
+    if one.name == "events":
+        return ["/events?limit=1"]
     if "{id}" not in one.path:
         return [one.path]
     kind = one.path.split("/")[1]

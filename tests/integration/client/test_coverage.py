@@ -40,6 +40,8 @@ SCHEMAS = SPEC["components"]["schemas"]
 NOON = datetime(2027, 3, 28, 12, tzinfo=UTC)
 PATH = "/api/v1"
 
+FILTERS = {"kind": "http", "run_on": "a", "owner": "b", "uses_limit": "c", "without_copies": True}
+HOLD = {"reason": "x", "until": NOON, "then": "skip", "pause_retries": True}
 POLICIES = {
     "description": "all that can be said",
     "schedule": "0 5 * * *",
@@ -142,11 +144,19 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             notifies=False,
             tag="c",
             refers_to="d",
+            running=True,
+            held=True,
+            last_state="failed",
+            copy_of=1,
+            without_alerts=True,
+            order="name",
+            include=["last"],
+            **FILTERS,
             limit=2,
             offset=4,
         ),
     ),
-    "jobs.get": ("jobs_get", lambda c: c.jobs.get("nightly", project="ops")),
+    "jobs.get": ("jobs_get", lambda c: c.jobs.get("nightly", project="ops", include=["last"])),
     "jobs.replace": ("jobs_replace", lambda c: c.jobs.replace("nightly", JOB, **WHOLE)),
     "jobs.change": ("jobs_change", lambda c: c.jobs.change("nightly", PATCH, **WHOLE)),
     "jobs.delete": ("jobs_delete", lambda c: c.jobs.delete("nightly", **WHOLE)),
@@ -211,6 +221,10 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             start=NOON,
             end=NOON,
             node="n1",
+            late=True,
+            parent="1-2",
+            without_alerts=True,
+            include=["node_name"],
             limit=2,
             cursor="1-2",
         ),
@@ -229,7 +243,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             "job", "nightly", project="ops", reason="x", until=NOON, then="once", pause_retries=True
         ),
     ),
-    "holds.list": ("holds_list", lambda c: c.holds.list()),
+    "holds.list": ("holds_list", lambda c: c.holds.list(job="a", project="ops")),
     "holds.release": ("holds_release", lambda c: c.holds.release(1, "once")),
     "limits.list": (
         "limits_list",
@@ -240,7 +254,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "limits.delete": ("limits_delete", lambda c: c.limits.delete("db", project="ops")),
     "secrets.list": (
         "secrets_list",
-        lambda c: c.secrets.list(project="ops", limit=2, offset=4),
+        lambda c: c.secrets.list(include=["used_by"], project="ops", limit=2, offset=4),
     ),
     "secrets.get": ("secrets_get", lambda c: c.secrets.get("key", project="ops")),
     "secrets.set": (
@@ -264,6 +278,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             exclude=["--12-25"],
             dst=Dst(),
             week_start="monday",
+            nearby=True,
         ),
     ),
     "nodes.list": ("nodes_list", lambda c: c.nodes.list()),
@@ -271,7 +286,34 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "nodes.resume": ("nodes_resume", lambda c: c.nodes.resume("n1")),
     "nodes.remove": ("nodes_remove", lambda c: c.nodes.remove("n1")),
     "nodes.cluster": ("cluster_get", lambda c: c.nodes.cluster()),
-    "audit.list": ("audit_list", lambda c: c.audit.list(limit=2, cursor=9)),
+    "overview.status": ("status_get", lambda c: c.overview.status()),
+    "overview.doctor": ("doctor", lambda c: c.overview.doctor()),
+    "overview.settings": ("settings_list", lambda c: c.overview.settings()),
+    "overview.totals": ("totals", lambda c: c.overview.totals("week")),
+    "overview.ledger": (
+        "ledger",
+        lambda c: c.overview.ledger(
+            jobs=[1], project=1, start=NOON, end=NOON, step=60, limit=2, offset=4
+        ),
+    ),
+    "overview.slots": ("slots", lambda c: c.overview.slots(start=NOON, end=NOON, step=60)),
+    "overview.events": ("events", lambda c: c.overview.events(limit=1)),
+    "jobs.count": ("jobs_count", lambda c: c.jobs.count(project=1, search="a", tag="b", **FILTERS)),
+    "jobs.versions": ("jobs_versions", lambda c: c.jobs.versions("a", limit=2, project=1)),
+    "jobs.restore": ("jobs_restore", lambda c: c.jobs.restore("a", 1, **WHOLE)),
+    "jobs.alerts": ("jobs_alerts", lambda c: c.jobs.alerts("a", project=1)),
+    "jobs.run_many": ("jobs_run_many", lambda c: c.jobs.run_many([1, "a"], reason="x")),
+    "jobs.change_many": ("jobs_change_many", lambda c: c.jobs.change_many("hold", [1], **HOLD)),
+    "jobs.from_crontab": (
+        "crontabs_preview",
+        lambda c: c.jobs.from_crontab("@daily true", timezone="UTC", system=False, project=1),
+    ),
+    "runs.lines": ("runs_lines", lambda c: c.runs.lines("1-2", attempt=1, before=9, limit=2)),
+    "holds.get": ("holds_get", lambda c: c.holds.get(1)),
+    "audit.list": (
+        "audit_list",
+        lambda c: c.audit.list(who="a", kind="job", target=1, limit=2, cursor=9),
+    ),
     "health.live": ("health_live", lambda c: c.health.live()),
     "health.ready": ("health_ready", lambda c: c.health.ready()),
     "health.openapi": ("openapi", lambda c: c.health.openapi()),
@@ -302,6 +344,7 @@ class Recorder:
     def __init__(self, kind: str) -> None:
         self.requests: list[Any] = []
         self.send = self._wait if kind == "async" else self._send
+        self.stream = self._send
 
     def _send(self, request: Any) -> Any:
         self.requests.append(request)

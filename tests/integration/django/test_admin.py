@@ -1,7 +1,7 @@
 """The jobs in Django's admin, without a browser and without a runner."""
 
 import re
-from datetime import datetime, timedelta
+from datetime import datetime
 from html import unescape
 
 import pytest
@@ -294,7 +294,9 @@ def test_overdue_jobs_are_counted_except_those_on_hold(monkeypatch):
     from everbell.django import job_pages
 
     monkeypatch.setattr(job_pages, "runners", lambda _: ["one"])
-    monkeypatch.setattr(job_pages, "OVERDUE", timedelta(days=-2))  # what runs until then
+    monkeypatch.setattr(
+        "everbell.services.status.OVERDUE_US", -2 * 86_400 * 10**6
+    )  # what runs until then
 
     def overdue():
         return int(re.search(r"(\d+) jobs? (is|are) overdue", text(admin.get(HOME)))[1])

@@ -65,11 +65,14 @@ def test_status_counts_the_nodes_that_should_be_up(ready):
         assert ("everbell node remove web2" in ready.out) == (shown == "1 of 2 up")
 
 
-def test_status_lists_failing_and_parked_jobs(cli, monkeypatch):
+def test_status_lists_failing_and_parked_jobs_of_an_older_server(cli, monkeypatch):
     from everbell.cli import node as node_module
+    from everbell.client.errors import api_error
 
     class Server:
         def call(self, operation, query=None):
+            if operation == "status_get":
+                raise api_error(404, b'{"code": "not_found"}')
             return {"data": {"cluster_get": {}}.get(operation, [])}
 
         def pages(self, _operation, query, _limit):

@@ -186,10 +186,17 @@ class AsyncAudit:
         self._core = core
 
     def list(
-        self, *, limit: int | None = None, cursor: int | str | None = None
+        self,
+        *,
+        who: str | None = None,
+        kind: str | None = None,
+        target: int | str | None = None,
+        limit: int | None = None,
+        cursor: int | str | None = None,
     ) -> AsyncPages[AuditEntry]:
         """List changes, newest first; ``cursor`` is the ``next`` of an earlier page."""
-        ask = Ask("audit_list", query={"limit": limit, "cursor": cursor})
+        query = {"who": who, "kind": kind, "target": target, "limit": limit, "cursor": cursor}
+        ask = Ask("audit_list", query=query)
         return AsyncPages(self._core, ask, AuditEntry)
 
 

@@ -16,6 +16,7 @@ from everbell.client.aio.admin import (
 )
 from everbell.client.aio.core import AsyncCore
 from everbell.client.aio.jobs import AsyncJobs, AsyncSchedules
+from everbell.client.aio.overview import AsyncOverview
 from everbell.client.aio.runs import AsyncHolds, AsyncLimits, AsyncRuns, AsyncSecrets
 from everbell.client.aio.transport import AsyncTransport
 from everbell.client.wire import options
@@ -54,6 +55,7 @@ class AsyncClient:
         self.secrets = AsyncSecrets(self._core)
         self.schedules = AsyncSchedules(self._core)
         self.nodes = AsyncNodes(self._core)
+        self.overview = AsyncOverview(self._core)
         self.audit = AsyncAudit(self._core)
         self.health = AsyncHealthChecks(self._core)
 

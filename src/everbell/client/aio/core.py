@@ -101,7 +101,14 @@ class AsyncCore:
     ) -> AsyncGenerator[Output | End]:
         headers = {"accept": "text/event-stream", "last-event-id": after}
         query = {"follow": True, "attempt": attempt}
-        request = wire.request(self.at, wire.Ask("runs_output", run, query=query, headers=headers))
+        ask = wire.Ask("runs_output", run, query=query, headers=headers)
+        async with aclosing(self.stream(ask)) as events:
+            async for event in events:
+                yield read(event)
+
+    async def stream(self, ask: wire.Ask) -> AsyncGenerator[wire.Event]:
+        """Yield the server-sent events of one response. Raises ClientError."""
+        request = wire.request(self.at, ask)
         parser = wire.Events()
         async with self.transport.stream(request) as answer:
             if answer.status != 200:
@@ -109,7 +116,7 @@ class AsyncCore:
             async with aclosing(answer.chunks()) as chunks:
                 async for chunk in chunks:
                     for event in parser.feed(chunk):
-                        yield read(event)
+                        yield event
 
 
 def read(event: wire.Event) -> Output | End:

@@ -11,7 +11,7 @@ from everbell.client.aio.core import AsyncCore, AsyncPages
 from everbell.client.aio.jobs import JobRef, ProjectRef
 from everbell.client.base import Output
 from everbell.client.errors import WaitTimeout
-from everbell.client.records import Hold, Limit, Run, Secret, Verification
+from everbell.client.records import Hold, HoldEffect, Limit, Lines, Run, Secret, Verification
 from everbell.client.wire import Ask, End, given
 
 RunRef = str | Run
@@ -35,6 +35,10 @@ class AsyncRuns:
         start: datetime | str | None = None,
         end: datetime | str | None = None,
         node: str | None = None,
+        late: bool | None = None,
+        parent: str | None = None,
+        without_alerts: bool | None = None,
+        include: Collection[str] | None = None,
         limit: int | None = None,
         cursor: str | None = None,
     ) -> AsyncPages[Run]:
@@ -50,6 +54,10 @@ class AsyncRuns:
             "from": start,
             "to": end,
             "node": node,
+            "late": late,
+            "parent": parent,
+            "without_alerts": without_alerts,
+            "include": include,
             "limit": limit,
             "cursor": cursor,
         }
@@ -66,6 +74,18 @@ class AsyncRuns:
         query = {"attempt": attempt, "offset": offset}
         ask = Ask("runs_output", run, query, headers={"accept": "text/plain"})
         return (await self._core.reply(ask)).body
+
+    async def lines(
+        self,
+        run: RunRef,
+        *,
+        attempt: int | None = None,
+        before: int | None = None,
+        limit: int | None = None,
+    ) -> Lines:
+        """Return the last lines of output with their times; ``before``: a line's ``offset``."""
+        query = {"attempt": attempt, "before": before, "limit": limit}
+        return await self._core.data(Ask("runs_lines", run, query), Lines)
 
     async def follow(
         self, run: RunRef, *, attempt: int | None = None, after: str | None = None
@@ -158,9 +178,17 @@ class AsyncHolds:
         )
         return await self._core.data(Ask("holds_create", body=body), Hold)
 
-    def list(self) -> AsyncPages[Hold]:
-        """List the holds."""
-        return AsyncPages(self._core, Ask("holds_list"), Hold)
+    def list(
+        self, *, job: JobRef | None = None, project: ProjectRef | None = None
+    ) -> AsyncPages[Hold]:
+        """List the holds; or those that pause a ``job``, or else all jobs of a ``project``."""
+        ask = Ask("holds_list", query={"job": job, "project": project})
+        return AsyncPages(self._core, ask, Hold)
+
+    async def get(self, hold: int | Hold) -> HoldEffect:
+        """Return a hold with the slots that have passed under it. Raises NotFound."""
+        key = hold.id if isinstance(hold, Hold) else hold
+        return await self._core.data(Ask("holds_get", key), HoldEffect)
 
     async def release(self, hold: int | Hold, missed: str) -> Hold:
         """Release a hold; ``missed`` decides on runs missed during it: once, each or skip."""
@@ -211,9 +239,10 @@ class AsyncSecrets:
         project: ProjectRef | None = None,
         limit: int | None = None,
         offset: int | None = None,
+        include: Collection[str] | None = None,
     ) -> AsyncPages[Secret]:
-        """List secrets, without their values."""
-        query = {"project": project, "limit": limit, "offset": offset}
+        """List secrets, without their values. ``include=["used_by"]`` adds their jobs."""
+        query = {"project": project, "limit": limit, "offset": offset, "include": include}
         return AsyncPages(self._core, Ask("secrets_list", query=query), Secret)
 
     async def get(self, name: str, *, project: ProjectRef | None = None) -> Secret:

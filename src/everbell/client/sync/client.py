@@ -17,6 +17,7 @@ from everbell.client.sync.admin import (
 )
 from everbell.client.sync.core import Core
 from everbell.client.sync.jobs import Jobs, Schedules
+from everbell.client.sync.overview import Overview
 from everbell.client.sync.runs import Holds, Limits, Runs, Secrets
 from everbell.client.sync.transport import Transport
 from everbell.client.wire import options
@@ -55,6 +56,7 @@ class Client:
         self.secrets = Secrets(self._core)
         self.schedules = Schedules(self._core)
         self.nodes = Nodes(self._core)
+        self.overview = Overview(self._core)
         self.audit = Audit(self._core)
         self.health = HealthChecks(self._core)
 

@@ -98,7 +98,14 @@ class Core:
     def _events(self, run: object, attempt: int | None, after: str) -> Generator[Output | End]:
         headers = {"accept": "text/event-stream", "last-event-id": after}
         query = {"follow": True, "attempt": attempt}
-        request = wire.request(self.at, wire.Ask("runs_output", run, query=query, headers=headers))
+        ask = wire.Ask("runs_output", run, query=query, headers=headers)
+        with closing(self.stream(ask)) as events:
+            for event in events:
+                yield read(event)
+
+    def stream(self, ask: wire.Ask) -> Generator[wire.Event]:
+        """Yield the server-sent events of one response. Raises ClientError."""
+        request = wire.request(self.at, ask)
         parser = wire.Events()
         with self.transport.stream(request) as answer:
             if answer.status != 200:
@@ -106,7 +113,7 @@ class Core:
             with closing(answer.chunks()) as chunks:
                 for chunk in chunks:
                     for event in parser.feed(chunk):
-                        yield read(event)
+                        yield event
 
 
 def read(event: wire.Event) -> Output | End:

@@ -3,16 +3,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import date, datetime
 from typing import Any, overload
 
 from everbell.client.base import Key
 from everbell.client.records import (
+    Alert,
     Backfill,
+    BatchResult,
+    Crontab,
     Dst,
     Hold,
     Job,
+    JobCounts,
     JobIn,
     JobPatch,
     Plan,
@@ -22,6 +26,7 @@ from everbell.client.records import (
     Simulation,
     Skipped,
     Slot,
+    Version,
     Why,
 )
 from everbell.client.sync.core import Core, Pages
@@ -109,10 +114,25 @@ class Jobs:
         notifies: bool | None = None,
         tag: str | None = None,
         refers_to: int | str | None = None,
+        kind: str | None = None,
+        run_on: str | None = None,
+        owner: str | None = None,
+        uses_limit: str | None = None,
+        without_copies: bool | None = None,
+        running: bool | None = None,
+        held: bool | None = None,
+        last_state: str | None = None,
+        copy_of: int | None = None,
+        without_alerts: bool | None = None,
+        order: str | None = None,
+        include: Collection[str] | None = None,
         limit: int | None = None,
         offset: int | None = None,
     ) -> Pages[Job]:
-        """List jobs sorted by id; ``limit`` is the size of a page."""
+        """List jobs, by id unless ``order`` is given; ``limit`` is the size of a page.
+
+        ``include`` names the fields of ``Job`` that are only read on request.
+        """
         query = {
             "project": project,
             "name": name,
@@ -123,14 +143,57 @@ class Jobs:
             "notifies": notifies,
             "tag": tag,
             "refers_to": refers_to,
+            "kind": kind,
+            "run_on": run_on,
+            "owner": owner,
+            "uses_limit": uses_limit,
+            "without_copies": without_copies,
+            "running": running,
+            "held": held,
+            "last_state": last_state,
+            "copy_of": copy_of,
+            "without_alerts": without_alerts,
+            "order": order,
+            "include": include,
             "limit": limit,
             "offset": offset,
         }
         return Pages(self._core, Ask("jobs_list", query=query), Job)
 
-    def get(self, job: JobRef, *, project: ProjectRef | None = None) -> Job:
+    def count(
+        self,
+        *,
+        project: ProjectRef | None = None,
+        search: str | None = None,
+        tag: str | None = None,
+        kind: str | None = None,
+        run_on: str | None = None,
+        owner: str | None = None,
+        uses_limit: str | None = None,
+        without_copies: bool | None = None,
+    ) -> JobCounts:
+        """Count all, failing, running, held, parked and disabled jobs."""
+        query = {
+            "project": project,
+            "search": search,
+            "tag": tag,
+            "kind": kind,
+            "run_on": run_on,
+            "owner": owner,
+            "uses_limit": uses_limit,
+            "without_copies": without_copies,
+        }
+        return self._core.data(Ask("jobs_count", query=query), JobCounts)
+
+    def get(
+        self,
+        job: JobRef,
+        *,
+        project: ProjectRef | None = None,
+        include: Collection[str] | None = None,
+    ) -> Job:
         """Return a job by id, uuid or name. Raises NotFound."""
-        return self._core.data(Ask("jobs_get", job, {"project": project}), Job)
+        return self._core.data(Ask("jobs_get", job, {"project": project, "include": include}), Job)
 
     def replace(
         self,
@@ -322,6 +385,68 @@ class Jobs:
         ask = Ask("jobs_run", job, {"project": project}, body, idempotency_key=idempotency_key)
         return self._core.data(ask, Run)
 
+    def run_many(self, jobs: Sequence[JobRef], *, reason: str = "") -> Sequence[BatchResult]:
+        """Run jobs now. Each succeeds or fails alone, so check the ``error`` of each result."""
+        ask = Ask("jobs_run_many", body=given(jobs=_keys(jobs), reason=reason))
+        return self._core.data(ask, tuple[BatchResult, ...])
+
+    def change_many(
+        self,
+        action: str,
+        jobs: Sequence[JobRef],
+        *,
+        reason: str = "",
+        until: datetime | str | None = None,
+        then: str | None = None,
+        pause_retries: bool | None = None,
+    ) -> Sequence[BatchResult]:
+        """``hold``, ``enable`` or ``disable`` jobs. Each succeeds or fails alone."""
+        hold = given(reason=reason, until=until, then=then, pause_retries=pause_retries)
+        ask = Ask("jobs_change_many", body={"action": action, "jobs": _keys(jobs), **hold})
+        return self._core.data(ask, tuple[BatchResult, ...])
+
+    def versions(
+        self, job: JobRef, *, limit: int | None = None, project: ProjectRef | None = None
+    ) -> Sequence[Version]:
+        """Return a job's latest versions and what they changed, newest first."""
+        ask = Ask("jobs_versions", job, {"project": project, "limit": limit})
+        return self._core.data(ask, tuple[Version, ...])
+
+    def restore(
+        self,
+        job: JobRef,
+        version: int,
+        *,
+        project: ProjectRef | None = None,
+        if_match: str | None = None,
+    ) -> Job:
+        """Bring back the name, schedule and policies of a version. Raises VersionMismatch."""
+        ask = Ask("jobs_restore", job, {"project": project}, {"version": version}, if_match)
+        return self._core.data(ask, Job)
+
+    def alerts(self, job: JobRef, *, project: ProjectRef | None = None) -> Sequence[Alert]:
+        """Return the alerts that cover a job with their last deliveries; for an alert, itself."""
+        ask = Ask("jobs_alerts", job, {"project": project})
+        return self._core.data(ask, tuple[Alert, ...])
+
+    def from_crontab(
+        self,
+        text: str,
+        *,
+        timezone: str | None = None,
+        system: bool | None = None,
+        project: ProjectRef | None = None,
+    ) -> Crontab:
+        """Convert a crontab to ``jobs`` that you can pass to ``create``. Nothing is stored."""
+        body = given(text=text, timezone=timezone, system=system, project=project)
+        return self._core.data(Ask("crontabs_preview", body=body), Crontab)
+
+
+def _keys(jobs: Sequence[JobRef]) -> list[Key]:
+    if isinstance(jobs, str):
+        raise TypeError("jobs must be a list, not one name")
+    return [job.id if isinstance(job, Job) else job for job in jobs]
+
 
 class Schedules:
     """``client.schedules``."""
@@ -341,6 +466,7 @@ class Schedules:
         exclude: Sequence[str] | None = None,
         dst: Dst | None = None,
         week_start: str | None = None,
+        nearby: bool | None = None,
     ) -> Preview:
         """Explain a schedule, with its next ``n`` slots and warnings. Raises InvalidSchedule."""
         body = given(
@@ -353,5 +479,6 @@ class Schedules:
             exclude=exclude,
             dst=dst,
             week_start=week_start,
+            nearby=nearby,
         )
         return self._core.data(Ask("schedules_preview", body=body), Preview)

@@ -10,7 +10,7 @@ from typing import Any
 
 from everbell.client.base import Output
 from everbell.client.errors import WaitTimeout
-from everbell.client.records import Hold, Limit, Run, Secret, Verification
+from everbell.client.records import Hold, HoldEffect, Limit, Lines, Run, Secret, Verification
 from everbell.client.sync.core import Core, Pages
 from everbell.client.sync.jobs import JobRef, ProjectRef
 from everbell.client.wire import Ask, End, given
@@ -36,6 +36,10 @@ class Runs:
         start: datetime | str | None = None,
         end: datetime | str | None = None,
         node: str | None = None,
+        late: bool | None = None,
+        parent: str | None = None,
+        without_alerts: bool | None = None,
+        include: Collection[str] | None = None,
         limit: int | None = None,
         cursor: str | None = None,
     ) -> Pages[Run]:
@@ -51,6 +55,10 @@ class Runs:
             "from": start,
             "to": end,
             "node": node,
+            "late": late,
+            "parent": parent,
+            "without_alerts": without_alerts,
+            "include": include,
             "limit": limit,
             "cursor": cursor,
         }
@@ -67,6 +75,18 @@ class Runs:
         query = {"attempt": attempt, "offset": offset}
         ask = Ask("runs_output", run, query, headers={"accept": "text/plain"})
         return (self._core.reply(ask)).body
+
+    def lines(
+        self,
+        run: RunRef,
+        *,
+        attempt: int | None = None,
+        before: int | None = None,
+        limit: int | None = None,
+    ) -> Lines:
+        """Return the last lines of output with their times; ``before``: a line's ``offset``."""
+        query = {"attempt": attempt, "before": before, "limit": limit}
+        return self._core.data(Ask("runs_lines", run, query), Lines)
 
     def follow(
         self, run: RunRef, *, attempt: int | None = None, after: str | None = None
@@ -159,9 +179,15 @@ class Holds:
         )
         return self._core.data(Ask("holds_create", body=body), Hold)
 
-    def list(self) -> Pages[Hold]:
-        """List the holds."""
-        return Pages(self._core, Ask("holds_list"), Hold)
+    def list(self, *, job: JobRef | None = None, project: ProjectRef | None = None) -> Pages[Hold]:
+        """List the holds; or those that pause a ``job``, or else all jobs of a ``project``."""
+        ask = Ask("holds_list", query={"job": job, "project": project})
+        return Pages(self._core, ask, Hold)
+
+    def get(self, hold: int | Hold) -> HoldEffect:
+        """Return a hold with the slots that have passed under it. Raises NotFound."""
+        key = hold.id if isinstance(hold, Hold) else hold
+        return self._core.data(Ask("holds_get", key), HoldEffect)
 
     def release(self, hold: int | Hold, missed: str) -> Hold:
         """Release a hold; ``missed`` decides on runs missed during it: once, each or skip."""
@@ -212,9 +238,10 @@ class Secrets:
         project: ProjectRef | None = None,
         limit: int | None = None,
         offset: int | None = None,
+        include: Collection[str] | None = None,
     ) -> Pages[Secret]:
-        """List secrets, without their values."""
-        query = {"project": project, "limit": limit, "offset": offset}
+        """List secrets, without their values. ``include=["used_by"]`` adds their jobs."""
+        query = {"project": project, "limit": limit, "offset": offset, "include": include}
         return Pages(self._core, Ask("secrets_list", query=query), Secret)
 
     def get(self, name: str, *, project: ProjectRef | None = None) -> Secret:

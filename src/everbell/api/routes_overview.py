@@ -1,0 +1,242 @@
+"""All jobs at once: status, checks, sums, the ledger, coming slots, and changes as they happen."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import Counter
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import get_args
+
+from msgspec.structs import replace
+from starlette.responses import Response, StreamingResponse
+
+from everbell.api.call import ENDLESS, NAMED, PAGED, PROJECT, Call, Endpoint, Param, answer, listing
+from everbell.api.problems import ParameterError
+from everbell.api.routes_jobs import FILTERS, job_filter
+from everbell.api.stream import event
+from everbell.domain.errors import EverbellError
+from everbell.domain.job import US, Job
+from everbell.ports.store import PAGE_BYTES, JobFilter
+from everbell.services import doctor, holds, jobs, outlook, overview, status, timeline, totals
+from everbell.services.changes import Changes
+from everbell.services.credentials import check_still_valid
+from everbell.shapes.forms import show
+from everbell.shapes.overview import (
+    ChangedOut,
+    CheckedOut,
+    CountOut,
+    DiagnosisOut,
+    JobCountsOut,
+    LedgerRowOut,
+    OutlookOut,
+    StatusOut,
+    StretchOut,
+    TotalsOut,
+)
+from everbell.shapes.times import iso
+
+DAY_US = 86_400 * US
+MAX_STEPS, DEFAULT_STEPS, MAX_ROWS = 500, 100, 50
+MAX_STEP_S = MAX_EVENTS = 1_000_000_000
+_TIME = {"type": "string", "format": "date-time"}
+_STEP = Param(
+    "step",
+    f"Seconds in a step; at most {MAX_STEPS} steps fit in the range (default: {DEFAULT_STEPS}).",
+    {"type": "integer", "minimum": 1, "maximum": MAX_STEP_S},
+)
+
+
+@Endpoint("GET /status", "status_get", "read", answer=StatusOut, large=True)
+async def get_status(call: Call) -> Response:
+    """Show nodes, holds, active runs, and the jobs that need attention."""
+    return answer(await status.status(call.services, call.actor))
+
+
+@Endpoint("GET /doctor", "doctor", "admin", answer=list[DiagnosisOut])
+async def diagnose(call: Call) -> Response:
+    """Run the checks of ``everbell doctor`` that need only the database and the nodes."""
+    found = await doctor.examine(call.services, call.actor)
+    return answer([show(DiagnosisOut, **one._asdict()) for one in found])
+
+
+@Endpoint("GET /job-counts", "jobs_count", "read", query=(PROJECT, *FILTERS), answer=JobCountsOut)
+async def count_jobs(call: Call) -> Response:
+    """Count all, failing, running, held, parked and disabled jobs."""
+    where, groups = await job_filter(call), tuple(overview.GROUPS)
+    sizes = await overview.group_sizes(call.services, call.actor, where, groups)
+    return answer(JobCountsOut(groups=None if sizes is None else dict(sizes.items())))
+
+
+@Endpoint(
+    "GET /totals",
+    "totals",
+    "read",
+    query=(Param("period", "Up to now (default: day).", {"enum": list(get_args(totals.Period))}),),
+    answer=TotalsOut,
+)
+async def get_totals(call: Call) -> Response:
+    """Sum up what happened to the slots of the last hour, day, week or month."""
+    period: totals.Period = call.word("period", get_args(totals.Period)) or "day"
+    found = await totals.totals(call.services, call.actor, period)
+    check, marks = found.check, found.marks
+    checked = None
+    if check is not None:
+        checked = CheckedOut(
+            at=iso(check.to_us),
+            jobs=check.jobs,
+            slots=check.slots,
+            unaccounted=check.unaccounted.total(),
+            other_findings=check.others,
+        )
+    at = iso(found.counted.at_us) if found.counted else None
+    by_mark: dict[str, int] = dict(marks.items())
+    return answer(
+        TotalsOut(period=period, at=at, planned=marks.total(), marks=by_mark, checked=checked)
+    )
+
+
+@Endpoint(
+    "GET /ledger",
+    "ledger",
+    "read",
+    query=(
+        Param("jobs", f"Up to {MAX_ROWS} ids, separated by commas (default: all jobs).", NAMED),
+        PROJECT,
+        Param("from", "First slot, ISO 8601 (default: a day before to).", _TIME),
+        Param("to", "Last slot, ISO 8601 (default: now).", _TIME),
+        _STEP,
+        *PAGED,
+    ),
+    answer=LedgerRowOut,
+    many=True,
+    large=True,
+    errors=(413,),
+)
+async def get_ledger(call: Call) -> Response:
+    """Show what happened to the slots of many jobs, merged by steps of time."""
+    services, actor, now_us = call.services, call.actor, call.services.clock.now_us()
+    to_us = _or(call.instant("to"), now_us)
+    from_us = _or(call.instant("from"), to_us - DAY_US)
+    step_us = _step(call, from_us, to_us)
+    page = replace(call.page(), limit=min(call.limit(), MAX_ROWS), max_bytes=PAGE_BYTES)
+    if (named := await _named(call)) is not None:
+        found, total = named[page.offset :][: page.limit], len(named)
+    else:
+        where = JobFilter(project_ids=(await job_filter(call)).project_ids, without_alerts=True)
+        found, total = await jobs.list_all(services, actor, where, page)
+    held, rows = await holds.list_all(services, actor), []
+    for job in found:
+        slots = await timeline.recorded(services, actor, job, (from_us, to_us), step_us)
+        times = (from_us, now_us, to_us)
+        slots += await services.offload.run(timeline.undecided, job, held, times, step_us)
+        rows.append(_row(job, slots))
+    return listing(rows, page, total)
+
+
+async def _named(call: Call) -> list[Job] | None:
+    if (text := call.typed("jobs")) is None:
+        return None
+    keys = list(dict.fromkeys(key.strip() for key in text.split(",")))
+    if len(keys) > MAX_ROWS:
+        raise ParameterError(f"jobs has {len(keys)} items", hint=f"at most {MAX_ROWS}")
+    return [await jobs.get(call.services, call.actor, key, call.typed("project")) for key in keys]
+
+
+def _row(job: Job, slots: list[timeline.Stretch]) -> LedgerRowOut:
+    stretches = tuple(
+        StretchOut(
+            mark=it.mark, first=iso(it.first_us), last=iso(it.last_us), slots=it.slots, why=it.why
+        )
+        for it in sorted(slots, key=lambda it: it.first_us)
+    )
+    return LedgerRowOut(job_id=job.id, job=job.name, project_id=job.project_id, stretches=stretches)
+
+
+@Endpoint(
+    "GET /slots",
+    "slots",
+    "read",
+    query=(
+        Param("from", "Count slots after this time, ISO 8601 (default: now).", _TIME),
+        Param("to", "Last slot, ISO 8601 (default: a day after from).", _TIME),
+        _STEP,
+    ),
+    answer=OutlookOut,
+    errors=(413,),
+)
+async def get_slots(call: Call) -> Response:
+    """Count the coming slots of all jobs, and find the busiest minute."""
+    from_us = _or(call.instant("from"), call.services.clock.now_us())
+    to_us = _or(call.instant("to"), from_us + DAY_US)
+    step_us = _step(call, from_us, to_us)
+    # The caller chooses the range, so the work counts as processor time of this request.
+    services = dataclasses.replace(call.services, background=lambda: call.services.offload)
+    found = await outlook.outlook(services, call.actor, (from_us, to_us), step_us, _no_pause)
+    slots = sum(found.slots.values(), Counter[int]())
+    steps = tuple(CountOut(at=iso(step * step_us), count=slots[step]) for step in sorted(slots))
+    peak = found.peak(from_us - outlook.MINUTE_US)
+    busiest = None if peak is None else CountOut(at=iso(peak[0]), count=peak[1])
+    return answer(OutlookOut(steps=steps, peak=busiest))
+
+
+async def _no_pause() -> None:
+    """Don't pause, because the caller is waiting."""
+
+
+def _or(given_us: int | None, default_us: int) -> int:
+    return default_us if given_us is None else given_us
+
+
+def _step(call: Call, from_us: int, to_us: int) -> int:
+    """Return the length of a step in microseconds. Raises ParameterError."""
+    if to_us < from_us:
+        raise ParameterError("to is before from", hint="give the earlier time as from")
+    length_s = (to_us - from_us) // US
+    least_s = -(-length_s // MAX_STEPS)
+    step_s = call.integer("step", length_s // DEFAULT_STEPS + 1, 1, MAX_STEP_S)
+    if step_s < least_s:
+        message = f"the range has more than {MAX_STEPS} steps"
+        raise ParameterError(message, hint=f"give a step of at least {least_s}, or a shorter range")
+    return step_s * US
+
+
+@Endpoint(
+    "GET /events",
+    "events",
+    "read",
+    query=(
+        Param(
+            "limit",
+            "End after this many events (default: never).",
+            {"type": "integer", "minimum": 1, "maximum": MAX_EVENTS},
+        ),
+    ),
+    answer=ChangedOut,
+    media="text/event-stream",
+)
+async def follow_changes(call: Call) -> Response:
+    """Follow which jobs change, as server-sent events."""
+    limit = call.integer("limit", MAX_EVENTS, 1, MAX_EVENTS)
+    call.held.enter_context(call.share.following())
+    call.request.scope[ENDLESS] = True
+    events = _events(call, 1 if call.request.method == "HEAD" else limit)
+    return StreamingResponse(
+        await call.held.enter_async_context(aclosing(events)),
+        media_type="text/event-stream",
+        headers={"cache-control": "no-store", "x-accel-buffering": "no"},
+    )
+
+
+async def _events(call: Call, limit: int) -> AsyncGenerator[bytes]:
+    changes: Changes = call.request.app.state.changes
+    # Anything may have changed while the caller wasn't connected.
+    yield event("changed", ChangedOut(jobs=(), others=True), None)
+    try:
+        async with aclosing(changes.follow(call.actor)) as reports:
+            for _ in range(limit - 1):
+                it = await anext(reports)
+                await check_still_valid(call.services, call.actor)
+                yield event("changed", ChangedOut(jobs=it.jobs, others=it.others), None)
+    except EverbellError as error:
+        yield event("error", {"code": error.code, "detail": error.message}, None)

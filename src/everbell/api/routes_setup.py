@@ -1,0 +1,66 @@
+"""What helps to set a server up: crontabs as jobs, the settings, and whether alerts work."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.api.call import PROJECT, Call, Endpoint, answer
+from everbell.domain.job import NotifyAction
+from everbell.services import crontabs, deliveries, jobs, settings, views
+from everbell.shapes.overview import AlertOut, CrontabIn, CrontabOut, RemarkOut, SettingOut
+
+
+@Endpoint(
+    "POST /crontabs/preview",
+    "crontabs_preview",
+    "read",
+    body=CrontabIn,
+    answer=CrontabOut,
+    errors=(404,),
+)
+async def preview_crontab(call: Call) -> Response:
+    """Convert the text of a crontab to jobs, without storing them."""
+    given = await call.body(CrontabIn)
+    it = await crontabs.convert(
+        call.services,
+        call.actor,
+        given.text,
+        timezone=given.timezone,
+        system=given.system,
+        project=given.project,
+    )
+    owner = {} if given.project is None else {"project": given.project}
+    pairs = zip(it.crontab.entries, it.bodies, strict=True)
+    shown = CrontabOut(
+        jobs=tuple(body | owner for entry, body in pairs if entry.line not in it.existing),
+        existing=tuple(job.name for job in it.existing.values()),
+        remarks=tuple(
+            RemarkOut(line=one.line, level=one.level, message=one.message, hint=one.hint)
+            for one in it.crontab.findings
+        ),
+    )
+    return answer(shown)
+
+
+@Endpoint("GET /settings", "settings_list", "admin", answer=list[SettingOut])
+async def list_settings(call: Call) -> Response:
+    """List the settings of the node that answers, without secret values."""
+    found = await settings.visible(call.services, call.actor)
+    return answer([SettingOut(**one._asdict()) for one in found])
+
+
+@Endpoint("GET /jobs/{id}/alerts", "jobs_alerts", "read", query=(PROJECT,), answer=list[AlertOut])
+async def list_alerts(call: Call) -> Response:
+    """List the alerts that cover a job, each with its last delivery.
+
+    For an alert, the list has only that alert.
+    """
+    services, actor = call.services, call.actor
+    job = await jobs.get(services, actor, call.key, call.typed("project"))
+    is_alert = isinstance(job.definition.action, NotifyAction)
+    shown = []
+    for alert in [job] if is_alert else await deliveries.covering(services, actor, job):
+        last = await deliveries.last(services, actor, alert)
+        run, error = (None, "") if last is None else (views.run(last.run, alert), last.error)
+        shown.append(AlertOut(id=alert.id, name=alert.name, last_delivery=run, error=error))
+    return answer(shown)

@@ -1,0 +1,124 @@
+"""The checks of ``everbell doctor`` that need only the database and the nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from everbell.domain.long_run import long_run_text
+from everbell.domain.records import Node
+from everbell.ports.store import JobFilter, Page, Store
+from everbell.services import holds, status
+from everbell.services.alerts import unsent
+from everbell.services.context import Actor, Services
+from everbell.services.long_runs import long_runs
+from everbell.services.machines import other_user, without_machine
+from everbell.services.referrers import broken_references
+from everbell.services.secrets import MISSING_KEY_HINT, missing_key
+from everbell.services.stalls import stalls
+
+OK, WARN, BAD = "ok", "warn", "bad"
+NAMED = 5
+"""How many names a finding lists."""
+
+
+class Finding(NamedTuple):
+    """One line of the report: severity, subject, what was found, how to fix it."""
+
+    level: str
+    what: str
+    found: str
+    hint: str = ""
+
+
+async def examine(services: Services, actor: Actor) -> list[Finding]:
+    """Check nodes, jobs, runs, alerts and secrets. Raises ForbiddenError."""
+    actor.require("admin")
+    actor.require_all_projects("check the server")
+    store, now_us = services.store, services.clock.now_us()
+    found = [*check_nodes(await store.list_nodes(), now_us), *await _jobs(services, actor)]
+    found += await check_work(store, now_us)
+    if problem := await missing_key(store, (*services.encryption_keys, services.secret_key)):
+        found.append(Finding(BAD, "secrets", problem, MISSING_KEY_HINT))
+    return found
+
+
+async def _jobs(services: Services, actor: Actor) -> list[Finding]:
+    late = await status.overdue(services, actor, await holds.list_all(services, actor))
+    groups = [((late, len(late)), BAD, "overdue", "check that a node is up, and its log")]
+    for where, text, hint in (
+        (JobFilter(failing=True), "failing", "`everbell logs NAME` shows the last output"),
+        (JobFilter(parked=True), "parked or quarantined", "`everbell job resolve NAME`"),
+        (JobFilter(held=True), "on hold", "`everbell hold list`, `everbell hold release ID`"),
+    ):
+        groups.append((await services.store.list_jobs(where, Page(limit=NAMED)), WARN, text, hint))
+    found = [
+        Finding(level, "jobs", f"{total} {text}: {_some([it.name for it in jobs], total)}", hint)
+        for (jobs, total), level, text, hint in groups
+        if total
+    ]
+    return found or [Finding(OK, "jobs", "none is failing, overdue, parked or on hold")]
+
+
+def _some(names: Sequence[str], total: int) -> str:
+    return ", ".join(names[:NAMED]) + (", ..." if total > NAMED else "")
+
+
+def is_alive(node: Node, now_us: int) -> bool:
+    """Return whether a node has neither ended nor lost its lease."""
+    return node.state not in {"dead", "left"} and node.lease_until_us >= now_us
+
+
+def check_nodes(nodes: Sequence[Node], now_us: int) -> Iterable[Finding]:
+    """Check that nodes are up, take runs, and agree on the time."""
+    up = [one for one in nodes if is_alive(one, now_us)]
+    names = ", ".join(f"{one.name} ({one.state})" for one in up)
+    if up:
+        yield Finding(OK, "nodes", f"{len(up)} up: {names}")
+    else:
+        yield Finding(WARN, "nodes", "no node is up, so nothing runs", "`everbell start`")
+    for one in up:
+        if one.heartbeat_us > now_us + 2_000_000:
+            ahead = (one.heartbeat_us - now_us) / 1e6
+            text = f"the clock of {one.name} is {ahead:.1f} s ahead of this machine's"
+            yield Finding(BAD, "clock", text, "synchronize the clocks of all machines (NTP)")
+        if one.state == "throttled":
+            text = f"{one.name} starts no new runs: {one.reason or 'its limits are reached'}"
+            yield Finding(WARN, "nodes", text, "see node.max_memory and node.max_cpu")
+    dead = [one.name for one in nodes if one.state != "left" and not is_alive(one, now_us)]
+    if dead:
+        text = f"{len(dead)} crashed or were killed in the last 24 hours: {', '.join(dead[:5])}"
+        yield Finding(WARN, "nodes", text, "check the system log, for example for lack of memory")
+
+
+async def check_work(store: Store, now_us: int) -> list[Finding]:
+    """Find jobs that can't start, runs that take long, broken references, and failing alerts."""
+    found = []
+    if changed := await other_user(store):
+        text = f"{len(changed)} imported jobs don't run as the user of their crontab"
+        hint = "choose the user: `everbell job edit NAME --user root`"
+        found.append(Finding(WARN, "jobs", f"{text}: {_some(changed, len(changed))}", hint))
+    bound, _ = await store.list_jobs(JobFilter(bound=True, enabled=True), Page(limit=1000))
+    waiting = await without_machine(store, [job.definition for job in bound], now_us)
+    for name, why in list(waiting.items())[:10]:
+        hint = "`everbell node list` shows the labels of nodes"
+        found.append(Finding(WARN, "machines", f"job `{name}` can't run: {why}", hint))
+    long = await long_runs(store, now_us)
+    names = {job.id: job.name for job in await store.get_jobs([it.run.key.job_id for it in long])}
+    for one in long:
+        name, hint = names.get(one.run.key.job_id, "?"), f"`everbell run cancel {one.run.id}`"
+        text = long_run_text(name, one.running_s, one.usual_s, one.blocked)
+        found.append(Finding(WARN, "long run", text, f"cancel it: {hint}"))
+    found += [
+        Finding(WARN, "stalled", f"job `{it.job.name}` {it.text}", f"`{it.hint}`")
+        for it in await stalls(store, now_us, limit=10)
+    ]
+    for job, name in (await broken_references(store))[:10]:
+        text = f"`{job.name}` refers to job `{name}`, which doesn't exist"
+        found.append(Finding(WARN, "jobs", text, f"create that job, or edit `{job.name}`"))
+    # No alert reports that an alert can't send its messages.
+    hint = "check notifications.smtp and the alert's addresses; messages are retried"
+    failing = await unsent(store)
+    return found + [
+        Finding(WARN, "alerts", f"`{it}` can't send: {why}", hint) for it, why in failing
+    ]

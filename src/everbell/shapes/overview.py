@@ -1,0 +1,245 @@
+"""Requests and responses about many jobs at once: status, sums, the ledger, versions and lines."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+from msgspec import Meta
+
+from everbell.domain.marks import Mark
+from everbell.domain.records import ReleaseChoice
+from everbell.shapes.forms import In, Out, Time, TimeIn
+from everbell.shapes.job import JobOut
+from everbell.shapes.ledger import FieldOut
+from everbell.shapes.reading import Key
+from everbell.shapes.records import HoldOut, LongRunOut, NodeOut, Reason, RunOut, StallOut, Zone
+
+
+class StatusOut(Out, frozen=True, kw_only=True):
+    """What is going on, with up to 200 runs and 50 jobs in each list.
+
+    ``overdue``: jobs that should have started five minutes ago, and aren't held or parked.
+    """
+
+    nodes: tuple[NodeOut, ...]
+    holds: tuple[HoldOut, ...]
+    running: tuple[RunOut, ...]
+    waiting: tuple[RunOut, ...]
+    long_runs: tuple[LongRunOut, ...]
+    stalled: tuple[StallOut, ...]
+    failing: tuple[JobOut, ...]
+    parked: tuple[JobOut, ...]
+    overdue: tuple[JobOut, ...]
+
+
+class DiagnosisOut(Out, frozen=True, kw_only=True):
+    """The result of a check: its subject, what was found, and how to fix it."""
+
+    level: Literal["ok", "warn", "bad"]
+    what: str
+    found: str
+    hint: str
+
+
+class JobCountsOut(Out, frozen=True, kw_only=True):
+    """How many jobs are in each group, without alerts. ``groups`` is null until they're counted."""
+
+    groups: dict[str, int] | None
+
+
+class CheckedOut(Out, frozen=True, kw_only=True):
+    """The last verification of a period.
+
+    ``unaccounted``: slots without a row that nothing explains. ``other_findings``: other
+    unexplained findings, such as a slot with two rows.
+    """
+
+    at: Time
+    jobs: int
+    slots: int
+    unaccounted: int
+    other_findings: int
+
+
+class TotalsOut(Out, frozen=True, kw_only=True):
+    """The slots of the period that ended ``at``, by mark; ``planned`` is their sum.
+
+    ``at`` and ``checked`` are null until their first result is ready.
+    """
+
+    period: str
+    at: Time | None
+    planned: int
+    marks: dict[str, int]
+    checked: CheckedOut | None
+
+
+class StretchOut(Out, frozen=True, kw_only=True):
+    """``slots`` of a job with the same mark; ``why`` explains one of them."""
+
+    mark: Mark
+    first: Time
+    last: Time
+    slots: int
+    why: str
+
+
+class LedgerRowOut(Out, frozen=True, kw_only=True):
+    """The slots of a job, oldest first. Those that are alike and in one step are merged."""
+
+    job_id: int
+    job: str
+    project_id: int
+    stretches: tuple[StretchOut, ...]
+
+
+class CountOut(Out, frozen=True, kw_only=True):
+    """A number for the step or minute that begins ``at``."""
+
+    at: Time
+    count: int
+
+
+class OutlookOut(Out, frozen=True, kw_only=True):
+    """Planned slots by step; above 8 slots of a job in a step, their number is estimated.
+
+    ``peak``: the first minute in which the most jobs start.
+    """
+
+    steps: tuple[CountOut, ...]
+    peak: CountOut | None
+
+
+class LineOut(Out, frozen=True, kw_only=True):
+    """A line of output, without its end. ``cut``: how many of its bytes are left out."""
+
+    number: int
+    offset: int
+    stream: str
+    at: Time
+    text: str
+    cut: int
+
+
+class LinesOut(Out, frozen=True, kw_only=True):
+    """Some of the ``total`` lines of an attempt's output, which has ``size`` bytes."""
+
+    attempt: int
+    total: int
+    size: int
+    lines: tuple[LineOut, ...]
+
+
+class VersionOut(Out, frozen=True, kw_only=True):
+    """A version of a job, and how it differs from the one before.
+
+    Versions don't record the action, the check or the data.
+    """
+
+    version: int
+    since: Time
+    enabled: bool
+    fields: tuple[FieldOut, ...]
+
+
+class RestoreIn(In, frozen=True, kw_only=True):
+    """The version whose name, schedule and policies the job gets again."""
+
+    version: Annotated[int, Meta(ge=1, le=1 << 53)]
+
+
+class HeldBackOut(Out, frozen=True, kw_only=True):
+    """A job, and how many of its slots have passed under a hold."""
+
+    job_id: int
+    job: str
+    slots: int
+
+
+class HoldEffectOut(Out, frozen=True, kw_only=True):
+    """A hold and the ``slots`` that have passed under it. Without ``is_whole``, there are more."""
+
+    hold: HoldOut
+    slots: int
+    jobs: tuple[HeldBackOut, ...]
+    is_whole: bool
+
+
+class RunManyIn(In, frozen=True, kw_only=True):
+    """Jobs to run now, by id, uuid or name."""
+
+    jobs: tuple[Key, ...]
+    reason: Reason = ""
+
+
+class ChangeManyIn(In, frozen=True, kw_only=True):
+    """Jobs to hold, enable or disable. The other fields are those of a hold."""
+
+    action: Literal["hold", "enable", "disable"]
+    jobs: tuple[Key, ...]
+    reason: Reason = ""
+    until: TimeIn | None = None
+    then: ReleaseChoice | None = None
+    pause_retries: bool = False
+
+
+class BatchResultOut(Out, frozen=True, kw_only=True):
+    """What happened to the job ``key``. If it failed, ``code`` and ``error`` say why."""
+
+    key: str
+    job_id: int | None
+    run: RunOut | None
+    hold: HoldOut | None
+    code: str | None
+    error: str | None
+
+
+class ChangedOut(Out, frozen=True, kw_only=True):
+    """``jobs``: the ids of those with a changed run. ``others``: anything else may have changed."""
+
+    jobs: tuple[int, ...]
+    others: bool
+
+
+class CrontabIn(In, frozen=True, kw_only=True):
+    """A crontab of up to 100,000 characters. ``system``: each line names a user."""
+
+    text: str
+    timezone: Zone = "UTC"
+    system: bool = False
+    project: Key | None = None
+
+
+class RemarkOut(Out, frozen=True, kw_only=True):
+    """An error, warning or note about a line of a crontab. A line with an error has no job."""
+
+    line: int
+    level: str
+    message: str
+    hint: str
+
+
+class CrontabOut(Out, frozen=True, kw_only=True):
+    """``jobs`` to create, and the names of ``existing`` ones that already match their line."""
+
+    jobs: tuple[dict[str, Any], ...]
+    existing: tuple[str, ...]
+    remarks: tuple[RemarkOut, ...]
+
+
+class SettingOut(Out, frozen=True, kw_only=True):
+    """A setting with its dotted name."""
+
+    name: str
+    value: Any
+    is_default: bool
+    description: str
+
+
+class AlertOut(Out, frozen=True, kw_only=True):
+    """An alert with its newest message that was sent or has failed; ``error``: why it failed."""
+
+    id: int
+    name: str
+    last_delivery: RunOut | None
+    error: str
