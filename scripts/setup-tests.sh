@@ -38,7 +38,7 @@ need caddy caddy
 need tinyproxy tinyproxy-bin
 need chromium chromium
 
-for folder in tests/e2e/seed_client tests/support/rqlite tests/support/axe; do
+for folder in tests/e2e/seed_client tests/support/rqlite tests/support/axe tests/support/oidc; do
     stamp="$folder/node_modules/.everbell-lock"
     if ! cmp -s "$folder/package-lock.json" "$stamp"; then
         (cd "$folder" && npm ci --loglevel=error >/dev/null)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from everbell import __version__
 from everbell.api.app import create_app
 from everbell.api.routes_metrics import metrics_route
+from everbell.bootstrap.identity import identity_provider
 from everbell.config.addresses import is_shared
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
@@ -118,6 +119,7 @@ def assemble(
         hints=engine,
         on_ping=external.wake,
         background=partial(offload, "background"),
+        identity=identity_provider(settings, clock),
     )
     return engine, _create_api(engine, services, instruments, offload), services
 

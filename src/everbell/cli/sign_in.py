@@ -10,9 +10,10 @@ import click
 
 from everbell.cli.base import Command, LazyGroup, state
 from everbell.cli.connection import connect
-from everbell.cli.messages import note, say
+from everbell.cli.messages import UsageError, note, say
 from everbell.cli.output import Column, count, print_answer
-from everbell.domain.errors import NotFoundError
+from everbell.domain.access import ROLES, Person, rules_for
+from everbell.domain.errors import ForbiddenError, NotFoundError
 from everbell.domain.records import LIVING
 
 if TYPE_CHECKING:
@@ -87,6 +88,29 @@ def _own_address(api: Api) -> str:
 @click.group("sign-in", cls=LazyGroup)
 def sign_in() -> None:
     """Check the dashboard's access rules, and list and end its sessions."""
+
+
+@sign_in.command("check")
+@click.option("--email", help="The person's verified email.")
+@click.option("--group", "groups", multiple=True, help="A group of the person. Repeatable.")
+@click.option("--subject", help="The person's id at the provider, or the name from the proxy.")
+def check(email: str | None, groups: tuple[str, ...], subject: str | None) -> None:
+    """Print the access rules that would apply to a person; exit code 4 if none does."""
+    if not (email or groups or subject):
+        raise UsageError("no person is given", hint="add --email, --group or --subject")
+    texts = state().load_here("sign-in check").settings.sign_in.access
+    rules = rules_for(texts, Person(subject=subject or "", email=email or "", groups=groups))
+    if not rules:
+        hint = "see `sign_in.access` in `everbell config show`"
+        raise ForbiddenError("no access rule matches, so this person can't sign in", hint=hint)
+    rows = [
+        {"rule": it.text, "role": it.role, "project": it.project or None, "scopes": ROLES[it.role]}
+        for it in rules
+    ]
+    if state().form == "table":
+        click.echo("\n".join(it.text for it in rules))
+    else:
+        print_answer({"data": rows}, [("RULE", "rule"), ("ROLE", "role"), ("PROJECT", "project")])
 
 
 @sign_in.command("list")

@@ -15,6 +15,7 @@ from everbell.config.addresses import (
 )
 from everbell.config.fields import Collector, without_password
 from everbell.config.schema import Database, Execution, Queues, Redis, Settings
+from everbell.config.sign_in import check_sign_in
 
 PARTS = ("addr", "name", "username", "password")
 CLUSTER_PORT = 1000
@@ -100,6 +101,7 @@ def check_together(into: Collector, settings: Settings) -> None:
         hint = "set `ca`, `cert` and `key` of `cluster.tls`, or none of them"
         _incomplete_tls(into, absent, hint)
     _check_users(into, settings.execution)
+    check_sign_in(into, settings)
     _check_database(into, settings.database)
     _check_redis(into, settings.redis)
     _check_queues(into, settings.queues)

@@ -96,7 +96,14 @@ def descriptions() -> dict[tuple[str, str], str]:
 
 
 SECRET = frozenset(
-    {"database.password", "redis.password", "notifications.smtp.password", "crypto.salt"}
+    {
+        "database.password",
+        "redis.password",
+        "notifications.smtp.password",
+        "crypto.salt",
+        "sign_in.oidc.client_secret",
+        "sign_in.proxy.secret",
+    }
 )
 """Settings whose values are never shown."""
 

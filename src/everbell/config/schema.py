@@ -431,11 +431,46 @@ class Log(Record, frozen=True):
     10 MB; 5 old ones are kept."""
 
 
+class Oidc(Record, frozen=True):
+    """Signing in with an OpenID Connect provider; needs `server.public_url`."""
+
+    issuer: str = ""
+    """URL of the OpenID Connect provider; empty = none."""
+    client_id: str = ""
+    """Everbell's client id at the provider."""
+    client_secret: str = ""
+    """The client's secret; empty for a public client."""
+    groups_claim: str = "groups"
+    """Claim with the groups of a person."""
+    scopes: tuple[str, ...] = ()
+    """Scopes to request besides `openid`; empty = `email`, `profile`, and `groups` if the provider
+    offers it."""
+
+
+HeaderName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9_-]*$")]
+
+
+class SignInProxy(Record, frozen=True):
+    """Signing in through a reverse proxy that has identified the person."""
+
+    user_header: HeaderName = ""
+    """Header in which the proxy sends a person's name or email; empty = no proxy."""
+    groups_header: HeaderName = ""
+    """Header with the person's groups, separated by commas."""
+    secret: str = ""
+    """Secret that the proxy sends in the header `x-everbell-proxy`; at least 16 characters."""
+
+
 class SignIn(Record, frozen=True):
     """Signing in to the dashboard."""
 
     hours: Annotated[float, Meta(gt=0, le=744)] = 12.0
     """How long a session lasts."""
+    access: tuple[str, ...] = ()
+    """Rules that give roles to people from the provider or the proxy, such as `admin
+    group=platform`. The first match wins; without one, there is no access."""
+    oidc: Oidc = Oidc()
+    proxy: SignInProxy = SignInProxy()
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

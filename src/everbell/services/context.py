@@ -13,6 +13,7 @@ from everbell.domain.project_use import DAY_S, ProjectUse
 from everbell.domain.records import SCOPES, Scope
 from everbell.domain.rights import has_scope, names_user, scope_for
 from everbell.ports.clock import Clock, Entropy
+from everbell.ports.identity import IdentityProvider
 from everbell.ports.observer import Change, Hints
 from everbell.ports.store import Store
 from everbell.services.offload import InPlace, Offload
@@ -62,6 +63,7 @@ class Services:
     offload: Offload = field(default_factory=InPlace)
     background: Callable[[], Offload] = InPlace
     recent: Recent = field(default_factory=Recent)
+    identity: IdentityProvider | None = None
 
 
 class Actor(Record, frozen=True, kw_only=True):

@@ -126,6 +126,11 @@ async def _check_exec(
     if "exec" not in scopes or project_id is None:
         return
     actor.require_all_projects("grant the scope 'exec'")
+    await require_separate_users(services)
+
+
+async def require_separate_users(services: Services) -> None:
+    """Raise ConflictError unless all nodes run the commands of each project as its own user."""
     message = "a credential of one project gets 'exec' only where execution.project_uids is set"
     if not services.settings.execution.project_uids:
         hint = "without it, its commands could read the secrets of other projects"

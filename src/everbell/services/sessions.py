@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 import hmac
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from everbell.domain.errors import AuthenticationError, NotFoundError, StoreConflict
+from everbell.domain.access import ROLES, AccessRule, Person, rules_for
+from everbell.domain.errors import (
+    AuthenticationError,
+    ConflictError,
+    ForbiddenError,
+    NotFoundError,
+    StoreConflict,
+)
 from everbell.domain.job import US
 from everbell.domain.records import Credential, CredentialKind
 from everbell.domain.secrets import derive_cluster_secret, hash_secret
@@ -18,6 +26,7 @@ from everbell.services.context import Actor, Services, as_key, missing
 from everbell.services.ids import api_key, api_secret, uuid7
 
 LINK_S = 600
+PROXY = "proxy"
 PER_PERSON = 20
 """Maximum sessions of one person; a further one ends the oldest."""
 _ALL = Page(limit=1_000_000)
@@ -25,10 +34,25 @@ _KINDS: tuple[CredentialKind, ...] = ("session", "link")
 
 
 class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a session depends on: the API key with the id ``key``, and the hash of its secret."""
+    """What a session depends on: the API key with the id ``key``, and the hash of its secret.
+
+    Or an access ``rule``, and the ``person`` that an ``issuer`` has identified: the URL of a
+    provider, or ``PROXY``.
+    """
 
     key: int = 0
     secret_hash: str = ""
+    issuer: str = ""
+    person: Person | None = None
+    rule: str = ""
+
+
+class Session(NamedTuple):
+    """A valid session, with the rights that it has now."""
+
+    actor: Actor
+    stored: Credential
+    origin: Origin
 
 
 def _hash(services: Services, secret: str) -> str:
@@ -36,7 +60,9 @@ def _hash(services: Services, secret: str) -> str:
     return hash_secret(derive_cluster_secret(services.secret_key, "session"), secret)
 
 
-async def _add(services: Services, person: Actor, kind: CredentialKind, origin: Origin) -> str:
+async def _add(
+    services: Services, person: Actor, kind: CredentialKind, origin: Origin, until_us: int = 0
+) -> str:
     """Store a session or a link with a person's rights, and return its token."""
     now_us, secret = services.clock.now_us(), api_secret(services.entropy)
     lasts_s = LINK_S if kind == "link" else services.settings.sign_in.hours * 3600
@@ -49,7 +75,7 @@ async def _add(services: Services, person: Actor, kind: CredentialKind, origin: 
         scopes=person.scopes,
         project_id=person.project_id,
         created_us=now_us,
-        expires_us=now_us + int(lasts_s * US),
+        expires_us=until_us or now_us + int(lasts_s * US),
         kind=kind,
         origin=msgspec.json.encode(origin).decode(),
     )
@@ -85,12 +111,84 @@ async def _find(services: Services, token: str, kind: CredentialKind) -> Credent
 async def _person(services: Services, it: Credential) -> Actor | None:
     """Return the rights that a session or link has now; None = its origin has ended it."""
     origin = msgspec.json.decode(it.origin, type=Origin)
+    if origin.issuer and origin.rule not in {rule.text for rule in choices(services, origin)}:
+        return None
     if not origin.key:
-        return credentials.actor_of(services, it)
+        return await _without_unsafe_exec(services, credentials.actor_of(services, it))
     key, now_us = await services.store.get_credential(origin.key), services.clock.now_us()
     if not credentials.accepts(key, origin.secret_hash, now_us):
         return None
     return replace(credentials.actor_of(services, key), name=it.name)
+
+
+async def _without_unsafe_exec(services: Services, actor: Actor) -> Actor:
+    """Return the rights without commands, if those of one project could read others' secrets."""
+    if actor.project_id is not None and "exec" in actor.scopes:
+        try:
+            await credentials.require_separate_users(services)
+        except ConflictError:
+            return replace(actor, scopes=tuple(it for it in actor.scopes if it != "exec"))
+    return actor
+
+
+def choices(services: Services, origin: Origin) -> list[AccessRule]:
+    """Return the access rules that match a session's person now, one for each project."""
+    settings = services.settings.sign_in
+    trusted = (settings.oidc.issuer, PROXY if settings.proxy.user_header else "")
+    if origin.person is None or origin.issuer not in trusted:
+        return []
+    return rules_for(settings.access, origin.person)
+
+
+async def start_with_person(services: Services, caller: Actor, issuer: str, person: Person) -> str:
+    """Return the token of a session for a person that a provider or the proxy has identified.
+
+    Raises AuthenticationError, and ForbiddenError if no access rule matches.
+    """
+    if not person.is_readable:
+        message = "the person's name or groups are empty, too long, or have control characters"
+        raise AuthenticationError(message)
+    origin = Origin(issuer=issuer, person=person)
+    groups = ", ".join(person.groups[:50]) or "none"
+    error = ForbiddenError(
+        f"no access rule matches subject `{person.subject}`, verified email"
+        f" `{person.email or 'none'}`, groups `{groups}`",
+        hint="ask an administrator to add a rule to sign_in.access",
+    )
+    for rule in choices(services, origin):
+        try:
+            return await _start_with_rule(services, caller, origin, rule)
+        except ForbiddenError as without_project:
+            error = without_project
+    raise error
+
+
+async def _start_with_rule(
+    services: Services, caller: Actor, origin: Origin, rule: AccessRule, until_us: int = 0
+) -> str:
+    assert origin.person is not None
+    try:
+        project_id = (await services.store.get_project(rule.project)).id if rule.project else None
+    except NotFoundError:
+        message = f"your access rule names the project `{rule.project}`, which doesn't exist"
+        raise ForbiddenError(message, hint="ask an administrator to create it") from None
+    person = Actor(name=origin.person.name, scopes=ROLES[rule.role], project_id=project_id)
+    chosen = replace(origin, rule=rule.text)
+    return await _add(services, _from(caller, person), "session", chosen, until_us)
+
+
+async def switch(services: Services, caller: Actor, session: Session, project: str) -> str:
+    """Replace a session by one for another project ("" = all), with the same expiry.
+
+    Return its token. Raises ForbiddenError.
+    """
+    for rule in choices(services, session.origin):
+        if rule.project == project:
+            until_us = session.stored.expires_us or 0
+            token = await _start_with_rule(services, caller, session.origin, rule, until_us)
+            await _archive(services, caller, session.stored)
+            return token
+    raise ForbiddenError("no access rule gives you this project")
 
 
 async def _origin(services: Services, actor: Actor) -> Origin:
@@ -141,18 +239,19 @@ def _from(caller: Actor, person: Actor) -> Actor:
     return replace(person, address=caller.address, request_id=caller.request_id)
 
 
-async def check(services: Services, token: str) -> Actor:
-    """Return the person of a session. Raises AuthenticationError."""
+async def check(services: Services, token: str) -> Session:
+    """Return the session of a token. Raises AuthenticationError."""
     session = await _find(services, token, "session")
     person = None if session is None else await _person(services, session)
-    if person is None:
+    if session is None or person is None:
         raise AuthenticationError("your session has ended", hint="sign in again")
-    return person
+    return Session(person, session, msgspec.json.decode(session.origin, type=Origin))
 
 
-async def end(services: Services, caller: Actor, token: str) -> None:
-    """End the session of a token, if it has one."""
-    if session := await _find(services, token, "session"):
+async def end(services: Services, caller: Actor, token: str, only_of: str = "") -> None:
+    """End the session of a token, if it has one; with ``only_of``, if it began with that method."""
+    session = await _find(services, token, "session")
+    if session is not None and only_of in {"", method_of(session)}:
         await _archive(services, caller, session)
 
 
@@ -186,5 +285,8 @@ async def revoke(services: Services, actor: Actor, key: int | str) -> Credential
 
 
 def method_of(it: Credential) -> str:
-    """Return how a session began: ``key``, or ``local`` for a command on a node's machine."""
-    return "key" if msgspec.json.decode(it.origin, type=Origin).key else "local"
+    """Return how a session began: ``key``, ``oidc``, ``proxy``, or ``local`` on a node."""
+    origin = msgspec.json.decode(it.origin, type=Origin)
+    if origin.issuer:
+        return PROXY if origin.issuer == PROXY else "oidc"
+    return "key" if origin.key else "local"

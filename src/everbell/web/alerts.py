@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from starlette.responses import Response
 
 from everbell.domain.errors import ConflictError, NotFoundError
-from everbell.domain.job import AlertOn, Job, NotifyAction
+from everbell.domain.job import Job, NotifyAction
 from everbell.domain.masking import MASK, masked_addresses
 from everbell.ports.store import JobFilter, Page
 from everbell.services import deliveries, jobs, runs
@@ -21,7 +21,7 @@ from everbell.web.rows import run_row
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit, invalid
 
-EVENTS: dict[AlertOn, str] = {
+EVENTS = {
     "failure": "A job fails",
     "recovered": "It works again",
     "parked": "It is parked",
@@ -103,7 +103,7 @@ def _fields(name: str, action: NotifyAction, zone: str) -> list[Field]:
     return [
         Field("name", "Name", value=name),
         Field("to", "Send to", "area", "\n".join(to), about),
-        Field("on", "When", "checks", " ".join(action.on), options={**EVENTS}),
+        Field("on", "When", "checks", " ".join(action.on), options=EVENTS),
         Field("after", "Failed runs in a row before a message", value=str(action.after)),
         Field("jobs", "Only these jobs", "area", "\n".join(action.jobs), "One name on each line."),
         Field(

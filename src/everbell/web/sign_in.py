@@ -1,75 +1,150 @@
-"""Signing in and out."""
+"""Signing in and out, and choosing a project."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from starlette.responses import Response
 
 from everbell.api.refusals import Refusals
-from everbell.domain.errors import AuthenticationError, UserError
+from everbell.domain.errors import AuthenticationError, EverbellError, UserError
 from everbell.services import sessions
 from everbell.services.context import Actor
-from everbell.web import cookies
+from everbell.web import cookies, proxy
 from everbell.web.render import bare
-from everbell.web.visit import Route, Visit
+from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.visit import Route, Visit, is_page
+
+
+def _token(visit: Visit) -> str:
+    return cookies.read(visit.request, cookies.session_name(visit.services.secret_key))
 
 
 async def identify(visit: Visit) -> tuple[Actor, str]:
-    """Return the person, and the cookie that their forms belong to. Raises AuthenticationError."""
-    token = cookies.read(visit.request, cookies.session_name(visit.services.secret_key))
-    return await sessions.check(visit.services, token), token
+    """Return the person, and the cookie that their forms belong to.
+
+    Raises AuthenticationError, and UserError for invalid headers of the proxy.
+    """
+    token, person = _token(visit), proxy.person_of(visit)
+    actor, _, origin = await sessions.check(visit.services, token)
+    if origin.issuer == sessions.PROXY and origin.person != person:
+        raise AuthenticationError("the proxy names another person", hint="sign in again")
+    visit.can_switch = len(sessions.choices(visit.services, origin)) > 1
+    return actor, token
 
 
 @Route("GET POST", "sign-in", is_public=True)
 async def sign_in(visit: Visit) -> Response:
-    """Sign in with a key and its secret, or with a link.
+    """Sign in with a key and its secret, with a link, or as the person that the proxy names.
 
     A link only opens a page with a button, so that a preview in a chat doesn't use it up.
     """
-    services, link, status = visit.services, visit.text("link"), 200
-    if visit.is_post:
-        try:
-            return _with_session(visit, visit.done(""), await _start(visit, link))
-        except UserError as error:
-            hint = "" if error.hint.startswith("send ") else error.hint  # about the API's headers
-            visit.refuse(UserError(error.message, hint=hint))
-            link, status = "", error.status
+    services, link, person = visit.services, visit.text("link"), proxy.person_of(visit)
+    try:
+        if visit.is_post:
+            return await enter(visit, await _start(visit, link), visit.text("back"))
+        if person is not None and not link and not visit.text("out"):
+            await sessions.end(services, visit.actor, _token(visit), only_of=sessions.PROXY)
+            token = await sessions.start_with_person(services, visit.actor, sessions.PROXY, person)
+            return await enter(visit, token, visit.text("back"))
+    except UserError as error:
+        return refused(visit, error)
+    return _door(visit, 200, link)
+
+
+def refused(visit: Visit, error: EverbellError) -> Response:
+    """Return the page for signing in, with the reason why an attempt has failed."""
+    hint = "" if error.hint.startswith("send ") else error.hint  # about the API's headers
+    visit.refuse(UserError(error.message, hint=hint))
+    return _door(visit, error.status, "")
+
+
+def _door(visit: Visit, status: int, link: str) -> Response:
+    services = visit.services
     visitor = cookies.read(visit.request, cookies.VISITOR) or services.entropy.token_bytes(16).hex()
     visit.csrf = cookies.csrf_token(services.secret_key, visitor)
-    response = bare(visit, "sign-in.html", status, link=link)
+    response = bare(visit, "sign-in.html", status, link=link, person=proxy.person_of(visit))
     cookies.write(visit.request, response, cookies.VISITOR, visitor, lasts_s=cookies.YEAR_S)
     return response
 
 
+@contextmanager
+def counting_failures(visit: Visit) -> Iterator[None]:
+    """Log and count failures like those of the API. Raises RateLimited after too many."""
+    refusals: Refusals = visit.request.app.state.refusals
+    try:
+        yield
+    except UserError as error:
+        address, now_s = visit.actor.address, visit.services.clock.monotonic()
+        refusals.note(error, f"{visit.request.method} /ui/{visit.path}", address, now_s)
+        if isinstance(error, AuthenticationError):
+            refusals.failed(address, now_s)
+        raise
+
+
 async def _start(visit: Visit, link: str) -> str:
-    """Return the token of a new session. Failures count like those of the API."""
+    """Return the token of a new session."""
     services, caller = visit.services, visit.actor
     refusals: Refusals = visit.request.app.state.refusals
-    now_s = services.clock.monotonic()
-    async with refusals.turn(caller.address, now_s):
-        try:
+    async with refusals.turn(caller.address, services.clock.monotonic()):
+        with counting_failures(visit):
             if link:
                 return await sessions.start_with_link(services, caller, link)
             key, secret = visit.text("key"), visit.text("secret")
             return await sessions.start_with_key(services, caller, key, secret)
-        except AuthenticationError as error:
-            refusals.note(error, "POST /ui/sign-in", caller.address, now_s)
-            refusals.failed(caller.address, now_s)
-            raise
 
 
-def _with_session(visit: Visit, response: Response, token: str) -> Response:
+async def enter(visit: Visit, token: str, back: str, path: str | None = None) -> Response:
+    """Go to the page ``back`` with a new session; first to the choice of a project, if any.
+
+    ``path``: that of the cookie, for pages that are not directly below ``/ui/``.
+    """
+    back = back if is_page(back) else ""
+    session = await sessions.check(visit.services, token)
+    has_choice = len(sessions.choices(visit.services, session.origin)) > 1
+    url = visit.url("switch", back=back) if has_choice else visit.base + back
+    return _with_session(visit, visit.go(url), token, path)
+
+
+def _with_session(
+    visit: Visit, response: Response, token: str, path: str | None = None
+) -> Response:
     services = visit.services
-    name, lasts_s = (
-        cookies.session_name(services.secret_key),
-        services.settings.sign_in.hours * 3600,
-    )
-    cookies.write(visit.request, response, name, token, lasts_s=lasts_s, path=None)
+    name = cookies.session_name(services.secret_key)
+    lasts_s = services.settings.sign_in.hours * 3600
+    cookies.write(visit.request, response, name, token, lasts_s=lasts_s, path=path)
     return response
+
+
+@Route("GET POST", "switch")
+async def switch_project(visit: Visit) -> Response:
+    """Choose one of the projects that the access rules give the person."""
+    session = await sessions.check(visit.services, _token(visit))
+    rules = sessions.choices(visit.services, session.origin)
+    if not rules:
+        return visit.go(visit.url())
+    options = {
+        str(n): f"{it.project or 'All projects'}, as {it.role}" for n, it in enumerate(rules)
+    }
+
+    async def switch() -> Response:
+        project = rules[int(visit.choice("rule", options))].project
+        token = await sessions.switch(visit.services, visit.actor, session, project)
+        return _with_session(visit, visit.done(""), token)
+
+    current = str([it.text for it in rules].index(session.origin.rule))
+    field = Field("rule", "Project", "radio", current, options=options)
+    text = "You can switch at any time, in the menu under your name."
+    return await ask(
+        visit, Sheet("Choose a project", text, "Continue", visit.url(), [field]), switch
+    )
 
 
 @Route("POST", "sign-out")
 async def sign_out(visit: Visit) -> Response:
     """End the session, on every node."""
-    _, token = await identify(visit)
-    await sessions.end(visit.services, visit.actor, token)
-    return _with_session(visit, visit.go(visit.url("sign-in"), "Signed out"), "")
+    await sessions.end(visit.services, visit.actor, _token(visit))
+    # Without `out`, the proxy's headers would start the next session at once.
+    url = visit.url("sign-in", out="yes" if proxy.person_of(visit) else "")
+    return _with_session(visit, visit.go(url, "Signed out"), "")

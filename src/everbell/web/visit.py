@@ -35,6 +35,7 @@ class Visit:
     prefix. ``form``: the fields of a POST, or those to show. ``errors``: messages by field; ""
     is the whole form. ``is_refresh``: a script reads the page again, to update it.
     ``is_pending``: a part of the page is still being computed, so it should do that soon.
+    ``can_switch``: the access rules give the person several projects to choose from.
     """
 
     request: Request
@@ -47,6 +48,7 @@ class Visit:
     csrf: str = ""
     is_refresh: bool = False
     is_pending: bool = False
+    can_switch: bool = False
     form: MultiDict = field(default_factory=MultiDict)
     errors: dict[str, str] = field(default_factory=dict)
 

@@ -1,0 +1,98 @@
+"""Access rules: which role a person gets in the dashboard. Pure."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from everbell.domain.job import Record
+from everbell.domain.records import Scope
+
+ROLES: dict[str, tuple[Scope, ...]] = {
+    "viewer": ("read",),
+    "operator": ("read", "run", "write"),
+    "developer": ("read", "run", "write", "exec"),
+    "admin": ("admin",),
+}
+MAX_TEXT, MAX_GROUPS = 255, 1000
+"""Maximum characters of a subject, email or group, and maximum groups of a person."""
+_KEYS = ("group", "email", "subject", "project")
+
+
+class Person(Record, frozen=True, kw_only=True):
+    """What a provider or a proxy says about a person. ``email`` is empty unless it is verified."""
+
+    subject: str
+    email: str = ""
+    groups: tuple[str, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """The name for pages and the audit log."""
+        return self.email or self.subject
+
+    @property
+    def is_readable(self) -> bool:
+        """Whether it has a subject, and its texts are printable and within the limits."""
+        texts = (self.subject, self.email, *self.groups)
+        is_plain = all(len(it) <= MAX_TEXT and it.isprintable() for it in texts)
+        return bool(self.subject) and len(self.groups) <= MAX_GROUPS and is_plain
+
+
+class AccessRule(NamedTuple):
+    """A role for people who meet all ``conditions``, in one project or ("") in all."""
+
+    text: str
+    role: str
+    project: str
+    conditions: dict[str, str]
+
+    def matches(self, person: Person) -> bool:
+        """Return whether a person meets all conditions."""
+        known = {"group": person.groups, "email": (person.email,), "subject": (person.subject,)}
+        return all(
+            any(value and _fits(key, pattern, value) for value in known[key])
+            for key, pattern in self.conditions.items()
+        )
+
+
+def _fits(key: str, pattern: str, value: str) -> bool:
+    # ASCII only: otherwise, letters of other scripts would match a domain too.
+    flags = re.IGNORECASE | re.ASCII if key == "email" else re.NOFLAG
+    return bool(re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), value, flags))
+
+
+def parse_rule(text: str) -> AccessRule:
+    """Parse ``operator group=shop project=shop``. Raises ValueError with the reason."""
+    try:
+        role, *words = shlex.split(text) or [""]
+    except ValueError:
+        raise ValueError("has a quote that isn't closed") from None
+    if role not in ROLES:
+        problem = f"must begin with a role: {', '.join(ROLES)}"
+        raise ValueError(problem)
+    given: dict[str, str] = {}
+    for word in words:
+        key, _, value = word.partition("=")
+        if key not in _KEYS or not value or key in given:
+            problem = f"has `{word}`; it takes one value each for {', '.join(_KEYS)}"
+            raise ValueError(problem)
+        given[key] = value
+    project = given.pop("project", "")
+    if not given:
+        raise ValueError("names no group, email or subject")
+    return AccessRule(shlex.join([role, *words]), role, project, given)
+
+
+def rules_for(texts: Iterable[str], person: Person) -> list[AccessRule]:
+    """Return the rules that a person can choose from: the first that matches for each project.
+
+    A rule for all projects is the last one, because it wins in all remaining projects.
+    """
+    found: dict[str, AccessRule] = {}
+    for rule in map(parse_rule, texts):
+        if "" not in found and rule.matches(person):
+            found.setdefault(rule.project, rule)
+    return list(found.values())

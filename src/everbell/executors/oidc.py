@@ -1,0 +1,216 @@
+"""OpenID Connect: discovery, signing keys, and the exchange of a code for a person."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+from typing import Any, TypeVar
+from urllib.parse import quote_plus, urlencode
+
+import aiohttp
+import msgspec
+from joserfc import jwt
+from joserfc.errors import BadSignatureError, InvalidKeyIdError, JoseError
+from joserfc.jwk import KeySet
+from joserfc.jws import JWSRegistry
+
+from everbell.config.schema import Oidc
+from everbell.config.sign_in import is_protected
+from everbell.domain.access import Person
+from everbell.domain.errors import AuthenticationError
+from everbell.domain.job import US
+from everbell.ports.clock import Clock
+from everbell.ports.identity import Flow, ProviderUnavailable
+
+T = TypeVar("T")
+TIMEOUT_S, MAX_BYTES = 10.0, 1024 * 1024
+DISCOVERY_S = 10.0
+"""The document is read this often, so that people aren't sent to a provider that is down."""
+KEYS_MIN_S, KEYS_MAX_S = 60.0, 3600.0
+"""Keys are read again after the first time if a token's key is unknown, else after the second."""
+LEEWAY_S = 60
+ALGORITHMS = [f"{kind}{bits}" for kind in ("RS", "PS", "ES") for bits in (256, 384, 512)]
+"""Only asymmetric ones: with the others, anyone who has the client's secret could sign."""
+
+
+class _Discovery(msgspec.Struct):
+    issuer: str
+    authorization_endpoint: str
+    token_endpoint: str
+    jwks_uri: str
+    userinfo_endpoint: str = ""
+    scopes_supported: tuple[str, ...] = ()
+    token_endpoint_auth_methods_supported: tuple[str, ...] = ("client_secret_basic",)
+
+
+class _Tokens(msgspec.Struct):
+    id_token: str = ""
+    access_token: str = ""
+    error: str = ""
+
+
+class OidcProvider:
+    """Implements ``ports.identity.IdentityProvider``. It keeps no tokens."""
+
+    def __init__(self, settings: Oidc, redirect_url: str, clock: Clock) -> None:
+        self._settings, self._redirect_url, self._clock = settings, redirect_url, clock
+        self._reading = asyncio.Lock()
+        self._discovery: _Discovery | ProviderUnavailable | None = None
+        self._keys: KeySet | None = None
+        self._discovered_s = self._keys_read_s = float("-inf")
+
+    async def authorization_url(self, flow: Flow) -> str:
+        """Return the provider's page at which a person signs in. Raises ProviderUnavailable."""
+        known = await self._discover()
+        digest = hashlib.sha256(flow.verifier.encode()).digest()
+        usual = ("email", "profile", *(("groups",) if "groups" in known.scopes_supported else ()))
+        query = {
+            "response_type": "code",
+            "client_id": self._settings.client_id,
+            "redirect_uri": self._redirect_url,
+            "scope": " ".join(dict.fromkeys(("openid", *(self._settings.scopes or usual)))),
+            "state": flow.state,
+            "nonce": flow.nonce,
+            "code_challenge": base64.urlsafe_b64encode(digest).decode().rstrip("="),
+            "code_challenge_method": "S256",
+        }
+        url = known.authorization_endpoint
+        return f"{url}{'&' if '?' in url else '?'}{urlencode(query)}"
+
+    async def identify(self, flow: Flow, code: str) -> Person:
+        """Return the person of a code. Raises AuthenticationError, ProviderUnavailable."""
+        known, name = await self._discover(), self._settings.groups_claim
+        tokens = await self._exchange(known, flow, code)
+        claims = await self._verified(known, tokens.id_token, flow.nonce)
+        more: dict[str, Any] = {}
+        if known.userinfo_endpoint and not (name in claims and "email" in claims):
+            headers = {"authorization": f"Bearer {tokens.access_token}"}
+            more = await self._request(known.userinfo_endpoint, dict[str, Any], headers)
+            if more.get("sub") != claims["sub"]:
+                raise AuthenticationError("the provider's user info is about another person")
+        # An address and its verification must come from the same answer.
+        mail = claims if "email" in claims else more
+        groups = claims.get(name, more.get(name)) or ()
+        given = {
+            "subject": claims["sub"],
+            "email": mail.get("email") or ""
+            if mail.get("email_verified") in (True, "true")
+            else "",
+            "groups": (groups,) if isinstance(groups, str) else groups,
+        }
+        try:
+            return msgspec.convert(given, Person)
+        except msgspec.ValidationError as error:
+            raise AuthenticationError(f"the provider's claims can't be read: {error}") from None
+
+    async def _exchange(self, known: _Discovery, flow: Flow, code: str) -> _Tokens:
+        client, secret = self._settings.client_id, self._settings.client_secret
+        form = {"grant_type": "authorization_code", "code": code, "code_verifier": flow.verifier}
+        form["redirect_uri"], headers = self._redirect_url, {}
+        if secret and "client_secret_basic" in known.token_endpoint_auth_methods_supported:
+            pair = f"{quote_plus(client)}:{quote_plus(secret)}"
+            headers["authorization"] = f"Basic {base64.b64encode(pair.encode()).decode()}"
+        else:
+            form |= {"client_id": client} | ({"client_secret": secret} if secret else {})
+        tokens = await self._request(known.token_endpoint, _Tokens, headers, form)
+        if tokens.error or not tokens.id_token:
+            is_ours = tokens.error == "invalid_client"
+            raise AuthenticationError(
+                f"the provider refused the code: {tokens.error[:80] or 'no ID token'}",
+                hint="check sign_in.oidc.client_id and client_secret" if is_ours else "try again",
+            )
+        return tokens
+
+    async def _verified(self, known: _Discovery, token: str, nonce: str) -> dict[str, Any]:
+        """Return the claims of an ID token that is meant for this attempt."""
+        client = self._settings.client_id
+        registry = JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
+        try:
+            try:
+                found = jwt.decode(token, await self._key_set(known, KEYS_MAX_S), registry=registry)
+            except (InvalidKeyIdError, BadSignatureError):
+                found = jwt.decode(token, await self._key_set(known, KEYS_MIN_S), registry=registry)
+            jwt.JWTClaimsRegistry(
+                now=self._clock.now_us() // US,
+                leeway=LEEWAY_S,
+                iss={"essential": True, "value": known.issuer},
+                aud={"essential": True, "value": client},
+                azp={"value": client},
+                nonce={"essential": True, "value": nonce},
+                sub={"essential": True},
+                exp={"essential": True},
+            ).validate(found.claims)
+        except (JoseError, ValueError, TypeError) as error:
+            cause = str(error) if isinstance(error, JoseError) else "it can't be read"
+            raise AuthenticationError(f"the provider's ID token is invalid: {cause:.200}") from None
+        return found.claims
+
+    async def _key_set(self, known: _Discovery, max_age_s: float) -> KeySet:
+        async with self._reading:
+            if self._keys is None or self._clock.monotonic() - self._keys_read_s >= max_age_s:
+                published: Any = await self._request(known.jwks_uri, dict[str, Any])
+                try:
+                    self._keys = KeySet.import_key_set(published)
+                except (JoseError, KeyError, ValueError, TypeError):
+                    raise self._unavailable("its signing keys can't be read") from None
+                self._keys_read_s = self._clock.monotonic()
+            return self._keys
+
+    async def _discover(self) -> _Discovery:
+        async with self._reading:
+            is_old = self._clock.monotonic() - self._discovered_s >= DISCOVERY_S
+            if self._discovery is None or is_old:
+                try:
+                    self._discovery = await self._read_discovery()
+                except ProviderUnavailable as error:
+                    self._discovery = error
+                self._discovered_s = self._clock.monotonic()
+        if isinstance(self._discovery, ProviderUnavailable):
+            raise self._discovery.with_traceback(None)
+        return self._discovery
+
+    async def _read_discovery(self) -> _Discovery:
+        issuer = self._settings.issuer.rstrip("/")
+        found = await self._request(f"{issuer}/.well-known/openid-configuration", _Discovery)
+        if found.issuer.rstrip("/") != issuer:
+            raise self._unavailable(f"it names another issuer, {found.issuer:.200}")
+        urls = (found.authorization_endpoint, found.token_endpoint, found.jwks_uri)
+        if not all(map(is_protected, (*urls, found.userinfo_endpoint or issuer))):
+            raise self._unavailable("one of its endpoints is not an https:// URL")
+        return found
+
+    async def _request(
+        self,
+        url: str,
+        kind: type[T],
+        headers: dict[str, str] | None = None,
+        form: dict[str, str] | None = None,
+    ) -> T:
+        """Return the JSON of a GET, or of a POST of ``form``. Raises ProviderUnavailable."""
+        method, body = "POST" if form else "GET", b""
+        try:
+            async with (
+                aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S)) as session,
+                session.request(
+                    method, url, headers=headers, data=form, allow_redirects=False
+                ) as answer,
+            ):
+                if answer.status not in ((200, 400, 401) if form else (200,)):
+                    raise self._unavailable(f"{url} answered with status {answer.status}")
+                async for chunk in answer.content.iter_any():
+                    if len(body := body + chunk) > MAX_BYTES:
+                        raise self._unavailable(f"the answer of {url} is larger than 1 MiB")
+            return msgspec.json.decode(body, type=kind)
+        except TimeoutError:
+            raise self._unavailable(f"no answer within {TIMEOUT_S:g} s") from None
+        except aiohttp.ClientError as error:
+            raise self._unavailable(str(error) or type(error).__name__) from None
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            raise self._unavailable(f"the answer of {url} can't be read: {error}") from None
+
+    def _unavailable(self, why: str) -> ProviderUnavailable:
+        return ProviderUnavailable(
+            f"the provider {self._settings.issuer} is unavailable: {why:.300}",
+            hint="try again later, or get a link with `everbell open` on a node's machine",
+        )

@@ -1,0 +1,223 @@
+"""Roles, the proxy, and OpenID Connect with a provider that can send invalid answers."""
+
+import dataclasses
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+from aiohttp import web
+from joserfc import jwt
+from joserfc.jwk import ECKey, OctKey
+from msgspec.structs import replace
+
+from everbell.api.app import create_app
+from everbell.bootstrap.identity import identity_provider
+from everbell.config.schema import Oidc, Server, SignIn, SignInProxy
+from everbell.domain.access import ROLES
+from everbell.web.app import routes
+from support.free_ports import free_port
+from support.visitor import Visitor
+
+SECRET = "0123456789abcdef0123456789abcdef"
+ACCESS = (
+    *(f"{role} group={role}s" for role in ROLES),
+    "operator group=shop project=shop",
+    "viewer email=*@example.com",
+)
+
+
+def site_of(world, **sign_in):
+    settings = replace(
+        world.services.settings,
+        server=Server(public_url="https://cron.example.com"),
+        sign_in=SignIn(**{"access": ACCESS, **sign_in}),
+    )
+    identity = identity_provider(settings, world.clock)
+    services = dataclasses.replace(world.services, settings=settings, identity=identity)
+    return create_app(services, extra_routes=routes(services))
+
+
+class Proxied(Visitor):
+    def __init__(self, world, user, groups="", secret=SECRET, **sign_in):
+        super().__init__(site_of(world, proxy=SignInProxy("x-user", "x-groups", SECRET), **sign_in))
+        self.added = {"x-user": user, "x-groups": groups, "x-everbell-proxy": secret}
+
+    async def send(self, method, url, fields=(), headers=None):
+        return await super().send(method, url, fields, self.added)
+
+
+@pytest.mark.parametrize(("allowed", "role"), list(enumerate(ROLES)))
+async def test_each_role_can_do_more_than_the_one_before(world, role, allowed):
+    await world.job()
+    person = Proxied(world, "ann", f"others, {role}s")
+    assert (await person.open("jobs/1/delete")).url == "/ui/jobs/1/delete"
+    await person.press("Delete")
+    await person.open("jobs/crontab")
+    await person.press("Show the jobs", text="@daily /bin/backup")
+    await person.press("Create 1 job")
+    jobs = [it["name"] for it in (await world.local.get("/jobs")).data]
+    done = ["nightly" not in jobs, "backup" in jobs, (await person.open("audit")).status == 200]
+    assert done == [number < allowed for number in range(3)]
+    assert (await world.local.get("/audit")).data[0]["who"] == "ann"
+
+
+async def test_headers_without_the_secret_are_ignored_and_logged_once(world, caplog):
+    person = Proxied(world, "ann", "admins", secret="wrong")
+    assert "API key" in (await person.open()).text
+    assert caplog.text.count("ignoring x-user") == 1
+
+
+async def test_a_header_that_is_sent_twice_is_refused(world):
+    person = Proxied(world, "ann", "admins")
+    app = person.client.app
+
+    async def adding(scope, receive, send):
+        await app({**scope, "headers": [*scope["headers"], (b"x-user", b"bob")]}, receive, send)
+
+    person.client.app = adding
+    assert (await person.open()).status == 400
+
+
+async def test_the_session_follows_the_headers_and_the_rules(world):
+    person = Proxied(world, "ann", "admins")
+    assert (await person.open("audit")).status == 200
+    later = Proxied(world, "ann", "admins", access=("viewer group=admins",))
+    later.cookies = dict(person.cookies)
+    assert (await later.open("audit")).status == 403
+    person.added |= {"x-user": "bob@example.org", "x-groups": "guests"}
+    page = await person.open()
+    assert (page.status, "bob@example.org, groups guests" in page.text) == (403, True)
+
+
+async def test_signing_out_behind_a_proxy_does_not_sign_in_again(world):
+    person = Proxied(world, "ann", "viewers")
+    await person.open()
+    await person.press("Sign out")
+    assert (await person.click("Continue as ann")).url == "/ui/"
+
+
+async def test_a_person_with_several_projects_chooses_and_switches(world):
+    await world.local.post("/projects", {"name": "shop"})
+    await world.job(name="elsewhere")
+    person = Proxied(world, "ann@example.com", "shop")
+    assert "shop, as operator" in (await person.open("jobs")).text
+    page = await person.press("Continue")
+    assert ("New job" in page.links, "elsewhere" in page.links) == (True, False)
+    world.clock.us += 11 * 3_600_000_000
+    await person.click("Switch project…")
+    await person.press("Continue", rule="1")
+    page = await person.open("jobs")
+    assert ("New job" in page.links, "elsewhere" in page.links) == (False, True)
+    world.clock.us += 2 * 3_600_000_000
+    assert (await person.open("jobs")).url.startswith("/ui/switch")  # switching doesn't prolong
+
+
+class Provider:
+    """Answers each code once, with an ID token that has `claims` and is signed by `signer`."""
+
+    def __init__(self, world):
+        self.world, self.port, self.claims, self.key_reads = world, free_port(), {}, 0
+        self.url, self.document = f"http://127.0.0.1:{self.port}", {}
+        self.key = self.signer = ECKey.generate_key("P-256", {"kid": "1"})
+        self.site = site_of(world, oidc=Oidc(self.url, "everbell", SECRET))
+
+    async def answer(self, request):
+        if request.path == "/keys":
+            self.key_reads += 1
+            return web.json_response({"keys": [self.key.as_dict(private=False)]})
+        if request.path != "/token":
+            urls = {"authorization_endpoint": "/", "token_endpoint": "/token", "jwks_uri": "/keys"}
+            urls = {name: self.url + path for name, path in urls.items()}
+            return web.json_response({"issuer": self.url, **urls, **self.document})
+        if not (nonce := vars(self).pop("nonce", None)):
+            return web.json_response({"error": "invalid_grant"}, status=400)
+        claims = {"iss": self.url, "aud": "everbell", "sub": "7", "nonce": nonce}
+        claims |= {"exp": self.world.clock.us // 10**6 + 60}
+        claims |= {"email": "ann@example.com", "email_verified": True, **self.claims}
+        alg = "HS256" if isinstance(self.signer, OctKey) else "ES256"
+        given = {name: value for name, value in claims.items() if value is not None}
+        self.token = jwt.encode({"alg": alg, "kid": self.signer.kid}, given, self.signer)
+        return web.json_response({"id_token": self.token})
+
+    async def begin(self, back=""):
+        answer = await Visitor(self.site).client.get(f"/ui/sign-in/oidc?back={back}")
+        query = dict(parse_qsl(urlsplit(answer.headers["location"]).query))
+        self.nonce, person = query["nonce"], Visitor(self.site)
+        person.cookies = dict([answer.headers["set-cookie"].partition(";")[0].split("=", 1)])
+        return person, f"sign-in/callback?code=abc&state={query['state']}"
+
+    async def sign_in(self, back=""):
+        person, callback = await self.begin(back)
+        return await person.open(callback)
+
+
+@pytest.fixture
+async def provider(world):
+    made = Provider(world)
+    made.runner = web.ServerRunner(web.Server(made.answer))
+    await made.runner.setup()
+    await web.TCPSite(made.runner, "127.0.0.1", made.port).start()
+    yield made
+    await made.runner.cleanup()
+
+
+async def test_a_person_returns_only_to_a_page_of_the_dashboard(provider):
+    assert (await provider.sign_in("runs")).url == "/ui/runs"
+    assert (await provider.sign_in("//example.org/")).url == "/ui/"
+
+
+async def test_invalid_tokens_start_no_session(world, provider, caplog):
+    wrong = [{"iss": "https://example.org"}, {"aud": "other"}, {"azp": "other"}, {"exp": 1}]
+    wrong += [{"nonce": "other"}, {"nonce": None}, {"exp": None}, {"sub": None}, {"groups": [1]}]
+    for provider.claims in [*wrong, {"sub": "a\0b"}]:
+        assert (await provider.sign_in()).status == 401, provider.claims
+    provider.claims = {}
+    for provider.signer in (
+        ECKey.generate_key("P-256", {"kid": "1"}),
+        OctKey.import_key(SECRET, {"kid": "1"}),
+    ):
+        assert (await provider.sign_in()).status == 401
+    assert "ID token is invalid" in caplog.text
+    assert provider.token not in caplog.text
+    assert "session.create" not in (await world.local.get("/audit")).text
+
+
+async def test_an_unverified_email_matches_no_rule(provider):
+    provider.claims = {"email_verified": False, "groups": ["guests"]}
+    page = await provider.sign_in()
+    assert (page.status, "verified email none, groups guests" in page.text) == (403, True)
+
+
+async def test_an_attempt_belongs_to_one_browser_and_works_once(world, provider):
+    person, callback = await provider.begin()
+    begun = dict(person.cookies)
+    assert (await Visitor(provider.site).open(callback)).status == 401
+    assert (await person.open(callback + "0")).status == 401
+    assert (await person.open(callback)).url == "/ui/"
+    person.cookies = begun
+    assert "invalid_grant" in (await person.open(callback)).text
+    person, callback = await provider.begin()
+    world.clock.us += 601_000_000
+    assert (await person.open(callback)).status == 401
+    statuses = {(await person.open(callback)).status for _ in range(61)}
+    assert statuses == {401, 429}
+
+
+async def test_keys_are_read_again_at_most_once_a_minute(world, provider):
+    await provider.sign_in()
+    provider.key = provider.signer = ECKey.generate_key("P-256", {"kid": "2"})
+    assert ((await provider.sign_in()).status, provider.key_reads) == (401, 1)
+    world.clock.us += 60_000_000
+    assert ((await provider.sign_in()).status, provider.key_reads) == (200, 2)
+
+
+async def test_a_provider_that_is_unusable_is_named(world, provider):
+    person, callback = await provider.begin()
+    await person.open(callback)
+    insecure = {"authorization_endpoint": "javascript:alert(1)"}
+    for provider.document in ({"issuer": "x"}, insecure, {"x": "x" * 2**20}, None):
+        if provider.document is None:
+            await provider.runner.cleanup()
+        world.clock.us += 10_000_000
+        page = await Visitor(provider.site).open("sign-in/oidc")
+        assert (page.status, f"{provider.url} is unavailable" in page.text) == (502, True)
+    assert (await person.open("runs")).url == "/ui/runs"
