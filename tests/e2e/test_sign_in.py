@@ -64,6 +64,9 @@ def test_a_person_signs_in_at_the_provider(new_node, browser, tmp_path):
             page = context.new_page()
             page.set_default_timeout(120_000)
             with serving(provider, f"{issuer}/jwks"):
+                assert f"answers; register this redirect URL with it: {callback}" in first.cli(
+                    "doctor", check=False
+                )
                 page.goto(f"{public}/ui/limits")
                 page.get_by_role("link", name="company account").click()
                 page.fill("[name=login]", "ann")
@@ -81,6 +84,7 @@ def test_a_person_signs_in_at_the_provider(new_node, browser, tmp_path):
             page.get_by_role("button", name="Sign out").click()
             expect(page.get_by_role("heading", level=1)).to_have_text("Sign in")
             assert not [it for it in context.cookies() if "everbell_session" in it["name"]]
+        assert "is unavailable" in first.cli("doctor", check=False)
         assert first.cli("sign-in", "check", "--group", "anns") == "operator group=anns\n"
         assert first.cli("sign-in", "check", "--group", "bobs", check=False) == ""
 

@@ -24,6 +24,7 @@ from everbell.cli.doctor_checks import (
     processes,
     zones,
 )
+from everbell.cli.doctor_sign_in import sign_in
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, plain
 from everbell.cli.output import print_json
 from everbell.config.fields import without_password
@@ -90,6 +91,7 @@ def _examine(at: State) -> Iterable[Finding]:
     yield zones()
     yield from callbacks(loaded.settings)
     yield from encryption(loaded)
+    yield from sign_in(loaded.settings)
 
 
 def _exposed(loaded: Loaded) -> Iterable[Finding]:
@@ -102,6 +104,8 @@ def _exposed(loaded: Loaded) -> Iterable[Finding]:
         "redis.password": bool(settings.redis.password),
         "notifications.smtp.password": bool(settings.notifications.smtp.password),
         "crypto.salt": bool(settings.crypto.salt),
+        "sign_in.oidc.client_secret": bool(settings.sign_in.oidc.client_secret),
+        "sign_in.proxy.secret": bool(settings.sign_in.proxy.secret),
     }
     file = Path(path).name
     exposed = [name for name in kept if kept[name] and loaded.origins[name].startswith(file)]
