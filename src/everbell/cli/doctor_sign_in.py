@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Iterable
 
 from everbell.bootstrap.identity import identity_provider
-from everbell.cli.doctor_checks import BAD, OK, WARN, Finding
 from everbell.config.schema import Settings
 from everbell.config.sign_in import redirect_url
 from everbell.ports.identity import Flow, ProviderUnavailable
+from everbell.services.doctor import BAD, OK, WARN, Finding
 from everbell.telemetry.clock import SystemClock
 
 

@@ -12,7 +12,7 @@ from everbell.domain.access import parse_rule
 
 MIN_SECRET = 16
 _Problem = tuple[str, str, str]
-"""A setting in ``sign_in``, what is wrong with it, and a hint."""
+"""A setting in ``sign_in``, its problem, and a hint."""
 
 
 def redirect_url(settings: Settings) -> str:
