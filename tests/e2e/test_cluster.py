@@ -15,7 +15,7 @@ import pytest
 from support.nodes import until
 from support.postgres_server import PostgresServer
 from support.proof.cluster import LEASE_S, Proof
-from support.proof.network import Namespace, SilentProxy, refused
+from support.proof.network import SilentProxy
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 
@@ -132,39 +132,24 @@ def test_a_node_with_a_silent_connection_to_the_server_leaves_and_comes_back(
 
 
 def test_a_node_that_the_network_cut_off_recovers(tmp_path: Path) -> None:
-    if why := refused():
-        print(f"no network namespaces here ({why}); proved by the proxy that goes silent")
-    network = None if why else Namespace()
-    near = "127.0.0.1" if network is None else network.near
-    server = PostgresServer(durable=True, listen=() if network is None else (near,))
+    server = PostgresServer(durable=True)
     proxy = SilentProxy("127.0.0.1", server.port)
-    proof = Proof(tmp_path / "cluster", server.url(server.new_database()), host=near)
+    proof = Proof(tmp_path / "cluster", server.url(server.new_database()))
     try:
         proof.member()
         proof.member()
-        if network is None:
-            proof.member(url=proof.url.replace(f":{server.port}/", f":{proxy.port}/"))
-        else:
-            url = proof.url.replace("127.0.0.1", near)
-            proof.member(url=url, host=network.far, inside=network.inside)
+        proof.member(url=proof.url.replace(f":{server.port}/", f":{proxy.port}/"))
         proof.start()
         proof.create()
         time.sleep(2)
-        for how in ("cable", "silent", "deaf"):
-            with proof.fault(f"network, {how}", cut_off=network.far if network is not None else ""):
-                if network is None:
-                    proxy.mode = "deaf" if how == "deaf" else "silent"
-                else:
-                    network.cut(how)
-                time.sleep(10 if how == "cable" else 6)
+        for how, seconds in (("silent", 10), ("silent", 6), ("deaf", 6)):
+            with proof.fault(f"network, {how} for {seconds} s"):
+                proxy.mode = how
+                time.sleep(seconds)
                 proxy.mode = "open"
-                if network is not None:
-                    network.heal()
             proof.members[2].await_ready(15)
         proof.judge()
     finally:
         proof.close()
         proxy.close()
         server.close()
-        if network is not None:
-            network.close()

@@ -10,7 +10,7 @@ from encodings.aliases import aliases
 _CHARSET = re.compile(r";\s*charset\s*=\s*\"?([\w.:-]{1,40})", re.ASCII | re.IGNORECASE)
 _UNCHANGED = {"utf_8", "ascii"}
 _CODECS = {name: name for name in (*aliases.values(), "koi8_u", "cp874")} | aliases
-"""Known names only: the registry of codecs remembers each name that it is asked for."""
+"""Known names only: the registry of codecs remembers each name that is requested."""
 _PACKED = frozenset({"gzip", "x-gzip", "deflate"})
 _GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 

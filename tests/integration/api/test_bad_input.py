@@ -86,7 +86,7 @@ BAD_FIELDS = [
     ({"action": {"kind": "http", "url": "http://169.254.169.254/latest"}}, "/action"),
     ({"action": {**HOOK, "headers": {"a b": "c"}}}, "/action/headers/a b"),
     ({"action": {**HOOK, "headers": {"a": "b\r\nc: d"}}}, "/action/headers/a"),
-    ({"action": {**HOOK, "headers": {"Host": "b"}}}, "/action/headers/Host"),
+    ({"action": {**HOOK, "headers": {"Expect": "b"}}}, "/action/headers/Expect"),
     ({"action": {**HOOK, "success": ["9xx"]}}, "/action/success/0"),
     ({"action": {"kind": "command", "argv": []}}, "/action/argv"),
     ({"action": {"kind": "command", "argv": ["a\u0000"]}}, "/action/argv/0"),

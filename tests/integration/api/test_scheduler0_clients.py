@@ -60,6 +60,7 @@ async def test_the_requests_of_the_node_example(memory_world, client):
         "url": "http://a.example/",
         "method": "POST",
         "headers": {"x-team": "a"},
+        "body": None,
         "success": ["2xx"],
         "batch": True,
         "format": "scheduler0",

@@ -51,8 +51,9 @@ def of_entry(entry: Entry, schedule: Schedule, now_us: int) -> list[Finding]:
         what = f"the text after % is standard input ({lines} line{'s' if lines > 1 else ''})"
         found.append(_note("stdin", what, "write \\% for a percent sign"))
     if _BACKGROUND.search(command):
-        what = "ends with &: background processes are killed when the shell exits"
-        found.append(Finding(level="warning", code="background", message=what, hint="remove the &"))
+        what = "ends with &: background processes are stopped soon after the shell exits"
+        hint = "remove the &, or set keep_background"
+        found.append(Finding(level="warning", code="background", message=what, hint=hint))
     if _SYSTEMD_OFF.search(command) or _NEGATED.search(command):
         what = "does nothing on a machine with systemd, where a timer of the package does this work"
         found.append(_note("systemd", what, "`systemctl list-timers` shows it"))

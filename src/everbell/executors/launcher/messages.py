@@ -60,7 +60,8 @@ def now_s() -> float:
 
 def encode(kind: str, mark: int, value: object = None) -> bytes:
     """Return a message with its length in front."""
-    data = marshal.dumps((kind, mark, tuple(value) if isinstance(value, tuple) else value))  # type: ignore[arg-type]
+    plain = tuple(value) if isinstance(value, tuple) else value
+    data = marshal.dumps((kind, mark, plain))  # type: ignore[arg-type]
     return len(data).to_bytes(4) + data
 
 

@@ -13,7 +13,8 @@ from everbell.executors.launcher.messages import Order
 
 CAUGHT = (signal.SIGCHLD, signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 """The launcher survives these signals: it ends when its node does."""
-_IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
+_IGNORED = tuple(one for one in signal.Signals if signal.getsignal(one) == signal.SIG_IGN)
+"""Programs would inherit these: Python ignores SIGPIPE, a shell's ``&`` SIGQUIT, nohup SIGHUP."""
 
 
 class StartError(Exception):
@@ -106,7 +107,7 @@ def _spawn(order: Order, files: list[int]) -> int:
             order.env,
             file_actions=[(os.POSIX_SPAWN_DUP2, fd, number) for number, fd in enumerate(files)],
             setsid=True,
-            setsigdef=_IGNORED_BY_PYTHON,
+            setsigdef=_IGNORED,
         )
     finally:
         os.chdir("/")
@@ -128,7 +129,7 @@ def _become(order: Order, files: list[int]) -> NoReturn:
         os.setsid()
         for number, fd in enumerate(files[:3]):
             os.dup2(fd, number)
-        for number in (*CAUGHT, *_IGNORED_BY_PYTHON):
+        for number in (*CAUGHT, *_IGNORED):
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         if order.ids is not None:
