@@ -76,14 +76,9 @@ def _templates() -> Path:
 
 
 class PostgresServer:
-    """A database cluster in a temporary directory. ``durable`` keeps fsync on.
+    """A database cluster in a temporary directory. ``durable`` keeps fsync on."""
 
-    ``listen``: more addresses of this machine, whose networks (/24) may connect.
-    """
-
-    def __init__(
-        self, *, durable: bool = False, settings: Sequence[str] = (), listen: Sequence[str] = ()
-    ) -> None:
+    def __init__(self, *, durable: bool = False, settings: Sequence[str] = ()) -> None:
         self._bin = programs()
         self._user = server_user()
         self.directory = Path(tempfile.mkdtemp(prefix="everbell-postgres-"))
@@ -92,13 +87,11 @@ class PostgresServer:
         self.port = free_port()
         self.data = self.directory / "data"
         self._settings = (*(() if durable else _FAST), "max_connections=200", *settings)
-        self._listen = ("127.0.0.1", *listen)
         self._databases = 0
         self._emptied: list[str] = []
         try:
             self._create_data()
-            nets = "".join(f"host all all {address}/24 trust\n" for address in listen)
-            (self.data / "pg_hba.conf").write_text(_ACCESS + nets)
+            (self.data / "pg_hba.conf").write_text(_ACCESS)
             self.start()
         except BaseException:
             self.close()
@@ -132,7 +125,7 @@ class PostgresServer:
     def start(self) -> None:
         """Start the server and wait until it answers."""
         options = {
-            "listen_addresses": ",".join(self._listen),
+            "listen_addresses": "127.0.0.1",
             "unix_socket_directories": "",
             "port": self.port,
         }

@@ -58,7 +58,7 @@ ENOUGH = 50
 class Member:
     """One place in the cluster, where a node is started, killed, stopped and started again.
 
-    ``inside`` is a prefix of its command (for another network); its API listens on ``host``.
+    Its API listens on ``host``.
     """
 
     def __init__(
@@ -68,11 +68,9 @@ class Member:
         env: Mapping[str, str],
         *,
         host: str = "127.0.0.1",
-        inside: Sequence[str] = (),
     ) -> None:
         self.directory, self.name, self.host = directory, name, host
         self.port = free_port()
-        self._inside = list(inside)
         self.env = {
             **os.environ, **env, "EVERBELL_SERVER_PORT": str(self.port),
             "EVERBELL_SERVER_HOST": host, "EVERBELL_NODE_NAME": name,
@@ -96,9 +94,7 @@ class Member:
     def launch(self) -> None:
         """Start the node without waiting for it."""
         with self.log_path.open("ab") as log:
-            self.process = program.start(
-                ["start"], self.directory, self.env, log, inside=self._inside
-            )
+            self.process = program.start(["start"], self.directory, self.env, log)
 
     def await_ready(self, seconds: float = 30) -> None:
         """Wait until the node says that it is ready."""
