@@ -20,6 +20,7 @@ SHELL = ["/bin/sh", "-c"]
 _NEEDS_SHELL = re.compile(r"[|&;<>()$`*?~\n]|\A\w+=")
 _THEN = re.compile(r"(.+?)(?: on (success|failure|always))?(?: after (\d\S*))?")
 _PROCESSES = ("command", "script")
+_VERBATIM = ("text", "body")
 
 
 def pairs_of(text: str, separator: str) -> dict[str, str]:
@@ -116,12 +117,17 @@ FIELDS = {
     "url": Field("action/url", kinds=("http",)),
     "method": Field("action/method", kinds=("http",)),
     "headers": _pairs("action/headers", ": ", "http"),
+    "body": Field("action/body", kinds=("http",)),
     "text": Field("action/text", kinds=("script",)),
     "function": Field("action/function", kinds=("python",)),
     "driver": Field("action/driver", kinds=("queue",)),
     "grace": Field("action/grace", str, duration_text, ("external",)),
     "cwd": Field("action/cwd", kinds=_PROCESSES),
     "user": Field("action/user", kinds=_PROCESSES),
+    "umask": Field("action/umask", kinds=_PROCESSES),
+    "background": Field(
+        "action/keep_background", bool, lambda is_kept: "keep" if is_kept else "", _PROCESSES
+    ),
     "env": _pairs("action/env", "=", *_PROCESSES),
     "data": Field("data", _json, lambda value: msgspec.json.encode(value).decode()),
     "timezone": Field("timezone"),
@@ -171,7 +177,7 @@ def changed(body: Body, texts: Mapping[str, str]) -> Body:
         is_same = re.sub("[\r\n]", "", text) == re.sub("[\r\n]", "", before[name])
         if (field.kinds and kind not in field.kinds) or text == before[name]:
             continue
-        if is_same and ("\n" not in text or "\r" in before[name]) and name != "text":
+        if is_same and ("\n" not in text or "\r" in before[name]) and name not in _VERBATIM:
             continue
         *outer, last = field.path.split("/")
         target = body
@@ -181,7 +187,7 @@ def changed(body: Body, texts: Mapping[str, str]) -> Body:
         try:
             target.pop(last, None)
             if text.strip():
-                target[last] = field.read(text if name == "text" else text.strip())
+                target[last] = field.read(text if name in _VERBATIM else text.strip())
         except ValueError as error:
             problems.append(FieldProblem(f"/{field.path}", str(error)))
     if problems:

@@ -28,6 +28,7 @@ MISFIRE = {
     "all": "Run all missed slots",
     "skip": "Run none of the missed slots",
 }
+BACKGROUND = {"": "Stop them after the command", "keep": "Let them continue"}
 DELIVERY = {
     "at_least_once": "Start the run again on another node",
     "at_most_once": "Never start the run twice",
@@ -78,6 +79,9 @@ def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
         ("Runs", target(it.action)[:SHOWN], KINDS.get(kind, kind)),
         ("Directory", fields.get("cwd") or "", ""),
         ("User", fields.get("user") or "", ""),
+        ("Umask", fields.get("umask") or "", ""),
+        ("Background programs", "", BACKGROUND["keep"] if fields.get("keep_background") else ""),
+        ("Body", (fields.get("body") or "")[:SHOWN], ""),
         ("Variables", " ".join(fields.get("env", ()))[:SHOWN], ""),
         ("Schedule", it.schedule or "", ""),
         ("Override", it.override or "", ""),

@@ -141,6 +141,30 @@ async def test_saving_changes_only_what_was_edited(world, admin):
     assert after | {"version": 1} == before
 
 
+@pytest.mark.parametrize(
+    ("typed", "expected", "shown"),
+    [
+        (
+            {"argv": "true", "umask": "027", "background": "keep"},
+            {"umask": "027", "keep_background": True},
+            "Let them continue",
+        ),
+        (
+            {"kind": "http", "url": "https://a.example/", "body": " a=1\n"},
+            {"body": " a=1\n"},
+            "a=1",
+        ),
+    ],
+)
+async def test_the_form_sets_umask_background_and_body(world, admin, typed, expected, shown):
+    await admin.open("jobs/new")
+    assert shown in (await admin.press("Create job", name="a", **typed)).text
+    await admin.open("jobs/1/edit")
+    await admin.press("Save", name="b")
+    job = await stored(world)
+    assert (job["name"], {name: job["action"][name] for name in expected}) == ("b", expected)
+
+
 async def test_saving_over_another_change_needs_a_second_try(world, admin):
     await world.job()
     await admin.open("jobs/1/edit")
