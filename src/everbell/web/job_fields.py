@@ -18,6 +18,7 @@ from everbell.domain.times import duration_text
 Body = dict[str, Any]
 SHELL = ["/bin/sh", "-c"]
 _NEEDS_SHELL = re.compile(r"[|&;<>()$`*?~\n]|\A\w+=")
+SECRET = re.compile(r"\$\{secret\.([\w.-]+)\}")
 _THEN = re.compile(r"(.+?)(?: on (success|failure|always))?(?: after (\d\S*))?")
 _PROCESSES = ("command", "script")
 _VERBATIM = ("text", "body")
@@ -37,9 +38,18 @@ def pairs_of(text: str, separator: str) -> dict[str, str]:
     return found
 
 
+def _needs_shell(text: str) -> bool:
+    return _NEEDS_SHELL.search(SECRET.sub("-", text)) is not None
+
+
 def _argv(text: str) -> list[str]:
     """Return a command's arguments; one with pipes, variables or the like runs in a shell."""
-    if _NEEDS_SHELL.search(text):
+    if _needs_shell(text):
+        if SECRET.search(text):
+            raise ValueError(
+                "runs in a shell, which would execute parts of a secret; put the secret under"
+                ' Variables, and write `"$NAME"` here'
+            )
         return [*SHELL, text]
     try:
         return shlex.split(text)
@@ -49,7 +59,7 @@ def _argv(text: str) -> list[str]:
 
 def command_text(argv: Sequence[str]) -> str:
     """Return a command as people type it."""
-    is_line = len(argv) == 3 and list(argv[:2]) == SHELL and _NEEDS_SHELL.search(argv[2])
+    is_line = len(argv) == 3 and list(argv[:2]) == SHELL and _needs_shell(argv[2])
     return argv[2] if is_line else shlex.join(argv)
 
 

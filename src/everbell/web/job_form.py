@@ -16,7 +16,7 @@ from everbell.domain.masking import masked
 from everbell.domain.times import duration_text, parse_duration
 from everbell.engine.dependencies import job_defaults
 from everbell.ports.store import Page
-from everbell.services import jobs, outlook, preview, projects, runs
+from everbell.services import chains, jobs, outlook, preview, projects, runs
 from everbell.services.outlook import MINUTE_US
 from everbell.shapes.forms import show
 from everbell.shapes.job import Draft, JobIn, as_body, to_draft
@@ -112,9 +112,9 @@ async def create_job(visit: Visit) -> Response:
             _refuse(visit, error)
         else:
             if visit.text("do") != "run" or job.definition.on_each:
-                return visit.done(f"Created {job.name}", "jobs", job.id)
+                return visit.done(await _said(visit, "Created", job), "jobs", job.id)
             run = await runs.trigger(visit.services, job, actor=visit.actor)
-            return visit.done(f"Created and started {job.name}", "runs", run.id)
+            return visit.done(await _said(visit, "Created and started", job), "runs", run.id)
     return await _form(visit, None)
 
 
@@ -127,8 +127,8 @@ async def edit_job(visit: Visit) -> Response:
     if visit.is_post and visit.text("do") != "preview":
         try:
             draft, version = _draft(visit, job), visit.number("version")
-            await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
-            return visit.done(f"Saved {draft.definition.name}", "jobs", job.id)
+            saved = await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
+            return visit.done(await _said(visit, "Saved", saved), "jobs", job.id)
         except UserError as error:
             _refuse(visit, error)
             if error.code == "version_mismatch":
@@ -140,6 +140,12 @@ async def edit_job(visit: Visit) -> Response:
     return await _form(visit, job)
 
 
+async def _said(visit: Visit, verb: str, job: Job) -> str:
+    """Return what was done, and the followers that don't exist, which may be misspelled."""
+    missing = await chains.missing_followers(visit.services.store, [job])
+    return "; ".join([f"{verb} {job.name}", *missing])
+
+
 def _refuse(visit: Visit, error: UserError) -> None:
     if type(error) is ConflictError and "name" in error.hint:
         error = invalid("name", error.message, error.hint)
@@ -147,7 +153,11 @@ def _refuse(visit: Visit, error: UserError) -> None:
     def field_of(pointer: str) -> str:
         if pointer == "/schedule":
             return visit.text("when") if visit.text("when") in WHEN else ""
-        if pointer == "/action":  # the node refuses the command or the address
+        if pointer == "/action":  # the node refuses a secret, the command or the address
+            for name in job_fields.FIELDS:
+                secrets = job_fields.SECRET.findall(visit.text(name))
+                if any(repr(it) in error.message for it in secrets):
+                    return name
             return job_fields.MAIN.get(visit.text("kind"), "")
         return "project" if pointer == "/project" else job_fields.field_of(pointer)
 

@@ -116,6 +116,8 @@ async def test_the_choice_about_passed_slots_is_never_preselected(world, admin):
         ({"retries": "1000"}, "retries"),
         ({"env": "A"}, "env"),
         ({"data": "{"}, "data"),
+        ({"env": "T=${secret.NONE}"}, "env"),
+        ({"data": '"${secret.NONE}"'}, "data"),
     ],
 )
 async def test_a_form_with_an_error_marks_the_field_and_keeps_the_rest(world, admin, typed, field):
@@ -163,6 +165,23 @@ async def test_the_form_sets_umask_background_and_body(world, admin, typed, expe
     await admin.press("Save", name="b")
     job = await stored(world)
     assert (job["name"], {name: job["action"][name] for name in expected}) == ("b", expected)
+
+
+async def test_a_secret_never_becomes_shell_code(world, admin):
+    await world.local.request("PUT", "/secrets/PASS", {"value": "a&b"})
+    await admin.open("jobs/new")
+    page = await admin.press("Create job", name="a", argv="echo ${secret.PASS} | wc")
+    assert (page.invalid, "under Variables" in page.text) == (["argv"], True)
+    await admin.press("Create job", argv="login --password=${secret.PASS}")
+    assert (await stored(world))["action"]["argv"] == ["login", "--password=${secret.PASS}"]
+
+
+async def test_a_follower_that_does_not_exist_is_named(world, admin):
+    await admin.open("jobs/new")
+    page = await admin.press("Create job", name="a", argv="true", then="laod")
+    assert "Created a; job 'laod', which should run after 'a', doesn't exist yet" in page.text
+    await admin.open("jobs/1/edit")
+    assert "Saved a; job 'lod'" in (await admin.press("Save", then="lod")).text
 
 
 async def test_saving_over_another_change_needs_a_second_try(world, admin):
