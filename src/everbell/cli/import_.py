@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import click
 
@@ -13,8 +14,9 @@ from everbell.cli.api import Api
 from everbell.cli.apply import POINTER, confirm_removals, send, summary
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect
+from everbell.cli.imported_jobs import keep_additions, name_jobs, report_other_jobs
 from everbell.cli.input_files import CrontabReader, read_text
-from everbell.cli.messages import EXIT_USAGE, UsageError, caret_lines, note, say
+from everbell.cli.messages import EXIT_USAGE, UsageError, caret_lines, note, plain_json, say
 from everbell.cli.output import count, print_answer, print_json
 from everbell.cli.values import DURATION, field_type, local_zone
 from everbell.client.errors import Conflict, Invalid, NotFound
@@ -22,17 +24,13 @@ from everbell.compat.crontab import (
     Choices,
     Crontab,
     Finding,
-    Line,
-    Owner,
-    Stored,
     files,
     job_bodies,
-    settle_names,
 )
+from everbell.compat.crontab.model import Dialect
 from everbell.config.addresses import is_shared
 from everbell.config.fields import without_password
 from everbell.config.limited_files import CONFIGURATION
-from everbell.domain.errors import ConflictError
 from everbell.domain.job import Definition, Misfire
 from everbell.domain.machines import ALONE, commands_user, is_isolated
 from everbell.telemetry.clock import SystemClock
@@ -57,6 +55,17 @@ def import_() -> None:
 @click.option("--as-node", is_flag=True, help="Run all commands as the node's user.")
 @click.option("--misfire", type=field_type(Misfire, "policy"), help="See `job create`.")
 @click.option("--overlap", type=field_type(Definition, "overlap"))
+@click.option(
+    "--delivery",
+    type=field_type(Definition, "delivery"),
+    help="Default: a run never starts twice, as under cron. Retries need at-least-once.",
+)
+@click.option(
+    "--dialect",
+    type=click.Choice(get_args(Dialect)),
+    default="cron",
+    help="busybox and supercronic pass % to the shell; supercronic has seconds and years.",
+)
 @click.option("--timeout", type=DURATION, help="Stop a run after this time, such as 12h.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be imported.")
 @click.option("--skip-bad", is_flag=True, help="Skip lines that can't be read, import the rest.")
@@ -78,6 +87,8 @@ def crontab(
     cwd: str | None,
     misfire: str | None,
     overlap: str | None,
+    delivery: str | None,
+    dialect: Dialect,
     timeout: float | None,
     take_over: bool | None,
     *,
@@ -95,8 +106,11 @@ def crontab(
     import never changes the jobs of another crontab. In a cluster, they run on this machine.
     """
     zone, now_us = tz or local_zone(), SystemClock().now_us()
-    read, skipped = files.read_crontabs(file, CrontabReader(), zone, prefix, now_us, system=system)
+    read, skipped = files.read_crontabs(
+        file, CrontabReader(), zone, prefix, now_us, system=system, dialect=dialect
+    )
     bad = [one for found in read for one in found.errors]
+    _check_format(read)
     table = state().form == "table"
     if table or bad:
         _report(read, skipped, notes=not no_notes, general=dry_run)
@@ -112,11 +126,11 @@ def crontab(
         misfire=misfire,
         overlap=overlap,
         timeout_s=timeout,
+        delivery=delivery and delivery.replace("-", "_"),
+        login=files.user_of(file),
     )
-    bodies, places = [], []
-    for found in read:
-        bodies += job_bodies(found, choices)
-        places += [f"{found.source.name}:{entry.line}" for entry in found.entries]
+    bodies = [body for found in read for body in job_bodies(found, choices)]
+    places = [f"{found.source.name}:{entry.line}" for found in read for entry in found.entries]
     if not bodies:
         _check_empty(file, read, prune=prune)
     api = connect(state())
@@ -126,27 +140,39 @@ def crontab(
     if not as_node:
         _keep_user(nodes, bodies, owner.host, user or files.user_of(file))
     body = {"jobs": bodies, "owner": str(owner), "prune": prune, "plan": dry_run}
-    body["take_over"] = _rename(api, bodies, owner, project, take_over=take_over)
+    stored = {one["name"]: one for one in _jobs(api, project or "default") if "copy_of" not in one}
+    body["take_over"] = name_jobs(bodies, stored, owner, take_over=take_over)
+    keep_additions(bodies, stored, has_delivery=delivery is not None)
+    report_other_jobs(bodies, stored, owner, prune=prune)
     if project:
         body["project"] = project
     if not dry_run:
         confirm_removals(api, body, places, yes=yes)
-    answer = send(api, body, places)
-    if table:
-        _show_jobs(answer, bodies)
-        if answer["data"]["applied"] and answer["data"]["added"]:
-            say(
-                "next: remove the imported lines from the crontab (`crontab -e`), or they run twice"
-            )
-            if any(entry.env.get("MAILTO") for found in read for entry in found.entries):
-                note("MAILTO has no effect; to get mail, see `everbell alert create --help`")
-            if not no_notes:
-                say(f"`everbell import crontab {file} --dry-run` lists the differences from cron")
-    else:
+    answer = _send_lines(api, body, places)
+    _show_import(answer, bodies, read, skipped, "" if no_notes else file)
+    return None
+
+
+def _show_import(
+    answer: dict[str, Any],
+    bodies: Sequence[dict[str, Any]],
+    read: Sequence[Crontab],
+    skipped: Sequence[str],
+    file: str,
+) -> None:
+    """Print the result of importing crontabs; with a ``file``, also how to list the differences."""
+    if state().form != "table":
         findings = [_finding(found, one) for found in read for one in found.findings]
         data = {**answer["data"], "findings": findings, "jobs": bodies, "skipped": skipped}
         print_json({**answer, "data": data})
-    return None
+        return
+    _show_jobs(answer, bodies, fields=True)
+    if answer["data"]["applied"] and answer["data"]["added"]:
+        say("next: remove the imported lines from the crontab (`crontab -e`), or they run twice")
+        if any(entry.env.get("MAILTO") for found in read for entry in found.entries):
+            note("MAILTO has no effect; to get mail, see `everbell alert create --help`")
+        if file:
+            say(f"`everbell import crontab {file} --dry-run` lists the differences from cron")
 
 
 @import_.command("keiji")
@@ -311,6 +337,28 @@ def _rows(source: str, query: str) -> list[dict[str, Any]]:
         raise UsageError(f"can't read {without_password(source)}: {error}") from None
 
 
+def _send_lines(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[str, Any]:
+    """Apply the jobs of a crontab, without the fields that a running older node can't read."""
+    try:
+        return send(api, body, places)
+    except Conflict as error:
+        if "an older version of Everbell" not in error.message:
+            raise
+    for job in body["jobs"]:
+        job["action"] |= {"umask": None, "keep_background": False}
+    answer = send(api, body, places)
+    say("warning: an older node is running, so jobs get its umask and background programs stop")
+    say("  hint: upgrade every node, then import again")
+    return answer
+
+
+def _check_format(read: Sequence[Crontab]) -> None:
+    """Raise UsageError if the only file belongs to another scheduler."""
+    for found in read[0].errors if len(read) == 1 else ():
+        if found.code == "foreign":
+            raise UsageError(found.message, hint=found.hint)
+
+
 def _check_empty(file: str, read: Sequence[Crontab], *, prune: bool) -> None:
     """Raise UsageError for a crontab without jobs, unless it is there to remove them all."""
     if not prune:
@@ -321,7 +369,9 @@ def _check_empty(file: str, read: Sequence[Crontab], *, prune: bool) -> None:
         raise UsageError(message, hint=hint)
 
 
-def _show_jobs(answer: dict[str, Any], bodies: Sequence[dict[str, Any]]) -> None:
+def _show_jobs(
+    answer: dict[str, Any], bodies: Sequence[dict[str, Any]], *, fields: bool = False
+) -> None:
     """Print one line for each job that was added, changed or removed, and a summary."""
     for text in answer.get("notes") or ():
         note(text)
@@ -339,6 +389,10 @@ def _show_jobs(answer: dict[str, Any], bodies: Sequence[dict[str, Any]]) -> None
     if rows:
         columns = [("CHANGE", "change"), ("JOB", "job"), ("SCHEDULE", "schedule"), ("NEXT", "next")]
         print_answer({"data": rows}, columns)
+    for step in answer["data"]["steps"] if fields else ():
+        for one in step["fields"]:
+            before, after = (plain_json(json.dumps(one[key]))[:200] for key in ("before", "after"))
+            click.echo(f"{step['job']}: {one['field']}: {before} -> {after}")
     click.echo(summary(answer["data"]))
 
 
@@ -376,44 +430,6 @@ def _keep_user(
         action["user"] = user
     other = "a separate user for each project" if node_user == "per-project" else node_user
     note(f"the jobs run as {user}, like the crontab; with --as-node, they run as {other}")
-
-
-def _rename(
-    api: Api,
-    bodies: list[dict[str, Any]],
-    owner: Owner,
-    project: str | None,
-    *,
-    take_over: bool | None,
-) -> bool:
-    """Give the jobs names that no other owner's job has; return whether some change owners.
-
-    Raises ConflictError for jobs that the same crontab has under another owner already.
-    """
-    stored = {
-        one["name"]: Stored(one["owner"], _line(one["action"]))
-        for one in _jobs(api, project or "default")
-    }
-    wanted = [(body["name"], _line(body["action"])) for body in bodies]
-    settled = settle_names(wanted, stored, owner, copy=take_over is False)
-    if settled.same and take_over is None:
-        name, more = settled.same[0], len(settled.same) - 1
-        which = f"`{name}` and {count(more, 'other job')} were" if more else f"`{name}` was"
-        message = f"{which} imported from the same crontab as {stored[name].owner}"
-        hint = "if it was moved, add --take-over; to run both copies, add --no-take-over"
-        raise ConflictError(message, hint=hint)
-    for body, name in zip(bodies, settled.names, strict=True):
-        if name != body["name"]:
-            if there := stored.get(body["name"]):
-                whose = f" of {there.owner}" if there.owner else ""
-                note(f"there is already a job `{body['name']}`{whose}; this one is named `{name}`")
-            body["name"] = name
-    return bool(take_over) or settled.adopted
-
-
-def _line(action: Mapping[str, Any]) -> Line:
-    argv = tuple(action.get("argv") or ())
-    return Line(argv, action.get("user") or "", action.get("cwd") or "")
 
 
 def _jobs(api: Api, project: str | None) -> list[Any]:

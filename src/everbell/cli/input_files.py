@@ -49,7 +49,10 @@ class CrontabReader:
 
     def __call__(self, file: str) -> str:
         """Return the text of a crontab. Raises UsageError."""
-        text = read_text(file, CRONTAB)
+        from everbell.compat.crontab.files import decoded
+
+        with reading(file):
+            text = decoded(CRONTAB.read_bytes(file))
         self._size += len(text)
         self._lines += sum(1 for _ in islice(_STATEMENT.finditer(text), MAX_CRONTAB_LINES + 1))
         if self._size > CRONTAB.max_bytes:

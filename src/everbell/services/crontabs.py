@@ -8,7 +8,8 @@ from typing import Any, NamedTuple
 from everbell.compat.crontab import Choices, Crontab, Source, job_bodies, parse_crontab
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
-from everbell.ports.store import JobFilter, Page
+from everbell.ports.lookup import all_jobs
+from everbell.ports.store import JobFilter
 from everbell.services import projects
 from everbell.services.context import Actor, Services
 from everbell.shapes.times import zone_of
@@ -20,7 +21,7 @@ MAX_TEXT = 100_000
 class Converted(NamedTuple):
     """A crontab with the body of a job for each of its entries.
 
-    ``existing``: by line, the stored jobs with that line's name, command and schedule.
+    ``existing``: by line, the stored jobs with that line's command and schedule.
     """
 
     crontab: Crontab
@@ -58,18 +59,22 @@ async def convert(
         raise ValidationError.of(problem)
     owner = await _project_id(services, actor, project)
     bodies, existing = job_bodies(crontab, Choices()), {}
-    taken = {body["name"] for body in bodies}
-    for entry, body in zip(crontab.entries, bodies, strict=True) if owner else ():
-        for number in count(2):
-            where = JobFilter(project_ids=(owner,), name=body["name"])
-            found, _ = await services.store.list_jobs(where, Page(limit=1))
-            if found and _is_same(found[0], body):
-                existing[entry.line] = found[0]
-            if not found or entry.line in existing:
-                break
-            if (name := f"{entry.name}-{number}") not in taken:
-                body["name"] = name
-        taken.add(body["name"])
+    stored: set[str] = set()
+    wanted = {(tuple(body["action"]["argv"]), body["schedule"]) for body in bodies}
+    same: dict[tuple[tuple[str, ...], str | None], list[Job]] = {}
+    if owner:
+        async for job in all_jobs(services.store, JobFilter(project_ids=(owner,))):
+            stored.add(job.name)
+            key = (tuple(getattr(job.definition.action, "argv", ())), job.definition.schedule)
+            if key in wanted:
+                same.setdefault(key, []).append(job)
+    taken = stored | {body["name"] for body in bodies}
+    for entry, body in zip(crontab.entries, bodies, strict=True):
+        if found := same.get((tuple(body["action"]["argv"]), body["schedule"])):
+            existing[entry.line] = found.pop(0)
+        elif entry.name in stored:
+            body["name"] = next(it for n in count(2) if (it := f"{entry.name}-{n}") not in taken)
+            taken.add(body["name"])
     return Converted(crontab, bodies, existing)
 
 
@@ -82,8 +87,3 @@ async def _project_id(services: Services, actor: Actor, key: int | str | None) -
         if key is not None:
             raise
         return 0
-
-
-def _is_same(job: Job, body: dict[str, Any]) -> bool:
-    argv = list(getattr(job.definition.action, "argv", ()))
-    return (argv, job.definition.schedule) == (body["action"]["argv"], body["schedule"])

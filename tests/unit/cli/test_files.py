@@ -69,12 +69,14 @@ def test_a_crontab_is_imported_once(cli, here):
     assert jobs(cli) == {}
     assert cli(*args) == 0
     stored = jobs(cli)
-    assert set(stored) == {"backup-all", "mail-s-report-ops"}
-    backup = stored["backup-all"]
+    assert set(stored) == {"every-night", "mail-s-report-ops"}
+    backup = stored["every-night"]
     assert (backup["schedule"], backup["timezone"]) == ("30 2 * * *", "Europe/Stockholm")
     assert (backup["description"], backup["owner"]) == ("Every night", owner("", here / "mine"))
     assert backup["action"]["argv"] == ["/bin/sh", "-c", "backup --all > /dev/null"]
-    assert backup["action"]["env"] == {"MAILTO": "ops@example.com", "PATH": "/usr/bin:/bin"}
+    assert (
+        backup["action"]["env"].items() >= {"MAILTO": "ops@example.com", "SHELL": "/bin/sh"}.items()
+    )
     assert cli(*args) == 0
     assert "0 added, 0 changed, 0 removed, 2 unchanged" in cli.out
     assert jobs(cli) == stored
@@ -88,7 +90,7 @@ def test_lines_run_in_the_home_directory_as_with_cron(cli, here):
     found = {name: job["action"]["cwd"] for name, job in jobs(cli).items() if job["action"]["cwd"]}
     mine = pwd.getpwuid(os.getuid()).pw_dir
     assert found == {
-        "backup-all": mine,
+        "every-night": mine,
         "mail-s-report-ops": mine,
         "two": pwd.getpwnam("root").pw_dir,
         "three": "/srv",
@@ -98,7 +100,7 @@ def test_lines_run_in_the_home_directory_as_with_cron(cli, here):
 def test_the_home_directory_is_that_of_the_user_of_the_crontab(cli, here, monkeypatch):
     monkeypatch.setattr("everbell.compat.crontab.files.user_of", lambda _: "daemon")
     assert cli("import", "crontab", "mine") == 0
-    assert jobs(cli)["backup-all"]["action"]["cwd"] == pwd.getpwnam("daemon").pw_dir
+    assert jobs(cli)["every-night"]["action"]["cwd"] == pwd.getpwnam("daemon").pw_dir
 
 
 def test_an_edited_line_changes_its_job_and_prune_removes_jobs_of_deleted_lines(cli, here):
@@ -114,7 +116,7 @@ def test_an_edited_line_changes_its_job_and_prune_removes_jobs_of_deleted_lines(
     assert cli(*args, "--prune") == 2
     assert "- default/mail-s-report-ops" in cli.err
     assert cli(*args, "--prune", "--yes") == 0
-    assert set(jobs(cli)) == {"backup-all"}
+    assert set(jobs(cli)) == {"every-night"}
 
 
 def test_crontabs_of_two_users_do_not_touch_each_other(cli, here, monkeypatch):
@@ -172,7 +174,7 @@ def test_a_moved_crontab_keeps_its_jobs_and_a_copy_does_not_run_twice(cli, here)
     first = jobs(cli)
     (here / "mine").rename(here / "moved")
     assert cli("import", "crontab", "moved", "--no-notes") == 6
-    imported = "`backup-all` and 1 other job were imported from the same crontab as"
+    imported = "`every-night` and 1 other job were imported from the same crontab as"
     assert f"{imported} {owner('', here / 'mine')}" in cli.err
     assert "add --take-over; to run both copies, add --no-take-over" in cli.err
     assert cli("import", "crontab", "moved", "--take-over", "-o", "table") == 0

@@ -187,7 +187,7 @@ def test_a_bad_line_of_a_system_crontab(line, code):
         ("0 3 * * 1#2 tool", "extension"),
         ("-0 3 * * * tool", "nosyslog"),
         ("0 3 * * * -q tool", "bsd_flags"),
-        ("0 3 * * * tool &", "background"),
+        ("0 3 * * * tool $(date +%F)", "cut"),
         ("0 3 * * * cat%x", "stdin"),
         ("0 3 * * * [ -d /run/systemd/system ] || tool", "systemd"),
         ("0 3 * * * if [ ! -d /run/systemd/system ]; then tool; fi", "systemd"),
@@ -200,11 +200,6 @@ def test_differences_from_cron_are_reported(line, code):
     assert code in codes(read)
     assert "tool" in only(read).command or code == "stdin"
     assert "\r" not in only(read).command
-
-
-@pytest.mark.parametrize("line", ["0 3 * * * a && b", "0 3 * * * tool 2>&1", "0 3 * * * a &> b"])
-def test_not_every_ampersand_is_a_background_job(line):
-    assert codes(user(line + "\n")) == []
 
 
 def test_a_last_line_without_a_newline_is_reported():

@@ -10,7 +10,7 @@ from msgspec import structs
 from everbell.compat.crontab.model import Entry, Finding, Source
 from everbell.domain.schedule import Schedule
 
-_BACKGROUND = re.compile(r"(?<![&|>])&\s*\)?\s*$")
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:[^"\\]|\\.)*+"|`[^`]*`""")
 _SYSTEMD_OFF = re.compile(r"(?:test|\[)\s+-[de]\s+[\"']?/run/systemd/system[\"']?\s*\]?\s*\|\|")
 _NEGATED = re.compile(r"!\s+-[de]\s+[\"']?/run/systemd/system")
 _HASHED = re.compile(r"(?:^|[\s,])(?:[Hh](?:[(/\s,]|$)|\S*~)")
@@ -50,10 +50,10 @@ def of_entry(entry: Entry, schedule: Schedule, now_us: int) -> list[Finding]:
         lines = entry.stdin.count("\n")
         what = f"the text after % is standard input ({lines} line{'s' if lines > 1 else ''})"
         found.append(_note("stdin", what, "write \\% for a percent sign"))
-    if _BACKGROUND.search(command):
-        what = "ends with &: background processes are stopped soon after the shell exits"
-        hint = "remove the &, or set keep_background"
-        found.append(Finding(level="warning", code="background", message=what, hint=hint))
+    if entry.stdin is not None and _is_unfinished(command):
+        what = "cron ends the command at the first %, inside quotes or brackets, so it will fail"
+        hint = "write \\%, or add --dialect busybox if your cron passes % to the shell"
+        found.append(Finding(level="warning", code="cut", message=what, hint=hint))
     if _SYSTEMD_OFF.search(command) or _NEGATED.search(command):
         what = "does nothing on a machine with systemd, where a timer of the package does this work"
         found.append(_note("systemd", what, "`systemctl list-timers` shows it"))
@@ -66,6 +66,12 @@ def of_entry(entry: Entry, schedule: Schedule, now_us: int) -> list[Finding]:
     if "sudo " in command:
         found.append(_note("sudo", "sudo can't ask for a password here, as under cron"))
     return [structs.replace(one, line=entry.line) for one in found]
+
+
+def _is_unfinished(command: str) -> bool:
+    """Return whether a command leaves a quote or a bracket open."""
+    bare = _QUOTED.sub("", command)
+    return any(mark in bare for mark in "'\"`") or bare.count("(") > bare.count(")")
 
 
 def of_file(source: Source, entries: Sequence[Entry]) -> list[Finding]:
@@ -82,7 +88,6 @@ def of_file(source: Source, entries: Sequence[Entry]) -> list[Finding]:
     whom = f" to {', '.join(to)[:100]}" if to else ""
     what = f"cron mails the output{whom}; Everbell stores it with the run"
     found.append(_note("mail", what, "`everbell run logs --job NAME` shows it"))
-    if any("PATH" not in entry.env for entry in entries):
-        what = "cron sets PATH=/usr/bin:/bin; here commands use the PATH of the node"
-        found.append(_note("environment", what, "to change it, set PATH in the crontab"))
+    what = "as under cron, a run never starts twice, so these jobs are not retried"
+    found.append(_note("delivery", what, "to allow retries: --delivery at-least-once"))
     return [*found, *_ALWAYS]

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import pwd
 import re
+import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from everbell.compat.crontab.model import Crontab, Source
+from msgspec.structs import replace
+
+from everbell.compat.crontab.model import Crontab, Dialect, Source
 from everbell.compat.crontab.names import STDIN, Names, Owner
 from everbell.compat.crontab.parse import parse_crontab
 
@@ -24,6 +28,7 @@ def read_crontabs(
     now_us: int,
     *,
     system: bool,
+    dialect: Dialect = "cron",
 ) -> tuple[list[Crontab], list[str]]:
     """Return the crontabs of a file or directory, and the names that cron would skip."""
     path = Path(file)
@@ -34,7 +39,9 @@ def read_crontabs(
         start = prefix or (path.name if in_cron_d else "")
         shown = "stdin" if file == "-" else str(path)
         source = Source(name=shown, timezone=zone, system=system, prefix=start, now_us=now_us)
-        return [parse_crontab(read_text(file), source, names)], []
+        text = read_text(file)
+        source = replace(source, dialect=dialect, users=_users_in(text))
+        return [parse_crontab(text, source, names)], []
     found, skipped = [], []
     for one in sorted(path.iterdir()):
         if not one.is_file() or not _CRON_D_NAME.match(one.name):
@@ -42,8 +49,38 @@ def read_crontabs(
             continue
         start = f"{prefix}-{one.name}" if prefix else one.name
         source = Source(name=str(one), timezone=zone, system=True, prefix=start, now_us=now_us)
-        found.append(parse_crontab(read_text(str(one)), source, names))
+        found.append(parse_crontab(read_text(str(one)), replace(source, dialect=dialect), names))
     return found, skipped
+
+
+def _users_in(text: str) -> frozenset[str]:
+    """Return the users of this machine that a text names, unless a program has the same name."""
+    paths = re.findall(r"(?m)^PATH[ \t]*=[ \t\"']*([^\"'\s]*)", text)
+    path = ":".join([*paths, os.environ.get("PATH", ""), "/usr/sbin:/usr/bin:/sbin:/bin"])
+    named = {user.pw_name for user in pwd.getpwall()} & set(text.split())
+    return frozenset(name for name in named if not shutil.which(name, path=path))
+
+
+def decoded(raw: bytes) -> str:
+    """Return the text of a crontab in UTF-8, UTF-16 or UTF-32, with any line ending.
+
+    Other bytes become surrogates. Comments that have them are read as Windows-1252.
+    """
+    encoding = "utf-8-sig"
+    if raw.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
+        encoding = "utf-32"
+    elif raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        encoding = "utf-16"
+    try:
+        text = raw.decode(encoding, "surrogateescape")
+    except UnicodeDecodeError:
+        text = raw.decode("utf-8", "surrogateescape")
+    text = re.sub(r"\r(?!\n)", "\n", text) if "\n" not in text.rstrip("\n") else text
+    return re.sub(r"(?m)^[ \t]*#.*[\udc80-\udcff].*", _as_windows_1252, text)
+
+
+def _as_windows_1252(comment: re.Match[str]) -> str:
+    return comment[0].encode("utf-8", "surrogateescape").decode("cp1252", "replace")
 
 
 def home_directories(read: Sequence[Crontab], user: str) -> dict[str, str]:

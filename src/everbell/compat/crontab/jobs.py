@@ -9,13 +9,15 @@ from typing import Any
 
 import msgspec
 
-from everbell.compat.crontab.model import Crontab, Entry
+from everbell.compat.crontab.model import Crontab, Entry, Source
 from everbell.compat.crontab.parse import split_percent
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.masking import MASK
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
 """A shell command that passes its second argument as input to its first, like cron's ``%``."""
+CRON_PATH = "/usr/bin:/bin"
+CRON_UMASK = "022"
 
 
 class Choices(msgspec.Struct, frozen=True, kw_only=True):
@@ -23,7 +25,8 @@ class Choices(msgspec.Struct, frozen=True, kw_only=True):
 
     ``user`` runs the commands of a user's crontab; with ``as_node``, the node's own user runs all.
     Commands start in ``cwd``, else in HOME from the crontab, else in the user's home directory from
-    ``homes``. Policies that are None get Everbell's defaults, not cron's behavior.
+    ``homes``. Policies that are None get Everbell's defaults, not cron's behavior. ``login`` is
+    the crontab's user if ``user`` is not given.
     """
 
     user: str | None = None
@@ -33,19 +36,22 @@ class Choices(msgspec.Struct, frozen=True, kw_only=True):
     misfire: str | None = None
     overlap: str | None = None
     timeout_s: float | None = None
+    delivery: str | None = None
+    login: str | None = None
 
 
 def job_bodies(crontab: Crontab, choices: Choices) -> list[dict[str, Any]]:
     """Return the body of a job for each entry, in order."""
-    return [_body(entry, choices) for entry in crontab.entries]
+    return [_body(entry, choices, crontab.source) for entry in crontab.entries]
 
 
-def _body(entry: Entry, choices: Choices) -> dict[str, Any]:
+def _body(entry: Entry, choices: Choices, source: Source) -> dict[str, Any]:
     body: dict[str, Any] = {
         "name": entry.name,
         "schedule": entry.schedule,
         "timezone": entry.timezone,
-        "action": _action(entry, choices),
+        "action": _action(entry, choices, source),
+        "delivery": choices.delivery or "at_most_once",
     }
     said = {
         "description": entry.description,
@@ -57,7 +63,7 @@ def _body(entry: Entry, choices: Choices) -> dict[str, Any]:
     return body | {name: value for name, value in said.items() if value}
 
 
-def _action(entry: Entry, choices: Choices) -> dict[str, Any]:
+def _action(entry: Entry, choices: Choices, source: Source) -> dict[str, Any]:
     argv = [entry.shell, "-c", entry.command]
     if entry.stdin is not None:
         argv = ["/bin/sh", "-c", WITH_INPUT, entry.shell, entry.command, entry.stdin]
@@ -67,8 +73,14 @@ def _action(entry: Entry, choices: Choices) -> dict[str, Any]:
     cwd = choices.cwd or (home if home.startswith("/") else choices.homes.get(user or ""))
     if cwd:
         action["cwd"] = cwd
-    if entry.env:
-        action["env"] = dict(entry.env)
+    env = {"SHELL": entry.shell}
+    if source.dialect == "cron":  # the others pass on their own PATH
+        env["PATH"] = CRON_PATH
+    if login := user or choices.login:
+        env |= {"LOGNAME": login, "USER": login}
+    if own_home := choices.homes.get(user or ""):
+        env["HOME"] = own_home
+    action |= {"env": env | entry.env, "umask": CRON_UMASK, "keep_background": True}
     if user and not choices.as_node:
         action["user"] = user
     return action
@@ -99,7 +111,6 @@ _LOST = {
     "overlap": "an overlap policy",
     "misfire": "a misfire policy",
     "on_failure": "parking",
-    "delivery": "a delivery guarantee",
     "dst": "rules for clock changes",
 }
 """Fields that cron ignores."""
@@ -187,7 +198,7 @@ def _line(command: str, stdin: str | None) -> str:
 def _command(action: Mapping[str, Any]) -> tuple[str, str | None]:
     """Return the text for the shell, and its standard input."""
     argv = list(action["argv"])
-    env = {name: text for name, text in action.get("env", {}).items() if name != "SHELL"}
+    env = _own_variables(action)
     stdin = None
     if len(argv) == 6 and argv[:3] == ["/bin/sh", "-c", WITH_INPUT]:
         stdin = argv[5]
@@ -201,7 +212,19 @@ def _command(action: Mapping[str, Any]) -> tuple[str, str | None]:
         text = f"{pairs} {text}"
     if action.get("cwd"):
         text = f"cd {shlex.quote(action['cwd'])} && {text}"
+    if action.get("umask") and int(action["umask"], 8) != int(CRON_UMASK, 8):
+        text = f"umask {action['umask']}; {text}"
     return text, stdin
+
+
+def _own_variables(action: Mapping[str, Any]) -> dict[str, str]:
+    """Return the variables of an action without those that cron sets itself."""
+    env = dict(action.get("env", {}))
+    if env.pop("SHELL", None) and env.get("PATH") == CRON_PATH:
+        del env["PATH"]
+    if "LOGNAME" in env and env["LOGNAME"] == env.get("USER"):
+        del env["LOGNAME"], env["USER"]
+    return env
 
 
 def _input(text: str) -> str:

@@ -9,6 +9,7 @@ import msgspec
 from everbell.domain.schedule.base import LINT_FROM_US
 
 Level = Literal["error", "warning", "note"]
+Dialect = Literal["cron", "busybox", "supercronic"]
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
@@ -16,7 +17,9 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
     ``name`` is shown in messages, ``timezone`` is that of the machine. With ``system``, each line
     has a user before the command. The jobs' names begin with ``prefix``. ``now_us`` is the current
-    time: warnings about clock changes leave out earlier ones.
+    time: warnings about clock changes leave out earlier ones. Only the ``dialect`` cron gives
+    ``%`` a meaning, and only supercronic has seconds and years. ``users`` are names that exist on
+    the machine as a user but not as a program.
     """
 
     name: str
@@ -24,6 +27,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     system: bool = False
     prefix: str = ""
     now_us: int = LINT_FROM_US
+    dialect: Dialect = "cron"
+    users: frozenset[str] = frozenset()
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,6 +1,6 @@
 """Names and owners of imported jobs.
 
-A name depends on the command alone, so that a changed time keeps its job. An owner names the
+A new job is named after the comment above its line, or after its command. An owner names the
 crontab, so that an import never changes the jobs of another crontab.
 """
 
@@ -50,6 +50,15 @@ def slug(command: str) -> str:
     return name or f"command-{digest(command)}"
 
 
+def title(comment: str) -> str:
+    """Return a name from the first words of a comment; "" if it has none."""
+    words = re.findall(r"[^\W_]+", re.split(r"\n|[.:;,] ", comment.lower(), maxsplit=1)[0])
+    name = "-".join(words)
+    if len(name) > MAX_SLUG:
+        name = name[: MAX_SLUG + 1].rpartition("-")[0]
+    return name if name[:1].isalpha() else ""
+
+
 def digest(text: str) -> str:
     """Return a hash of six characters."""
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:6]
@@ -62,9 +71,9 @@ class Names:
         self._first: dict[str, str] = {}
         self._used: set[str] = set()
 
-    def take(self, prefix: str, command: str) -> str:
+    def take(self, prefix: str, command: str, comment: str = "") -> str:
         """Return a free name; a repeated command gets a number: ``tool``, ``tool-2``."""
-        name = slug(command)
+        name = title(comment) or slug(command)
         if prefix and not name.lower().startswith(prefix.lower()):
             name = f"{prefix}-{name}"
         if self._first.setdefault(name, command) != command:

@@ -1,7 +1,8 @@
 """Parses a crontab as Debian's cron does (crontab(5), Vixie cron 3.0).
 
 It also accepts what cronie (CRON_TZ, RANDOM_DELAY, ``-``) and the BSDs (``-n``, ``-q``, ``-s``)
-add, with a finding for each.
+add, with a finding for each. BusyBox and supercronic read some lines differently, so they are
+dialects that the caller chooses.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import re
 from collections.abc import Sequence
 
 from everbell.compat.crontab.differences import of_entry, of_file
+from everbell.compat.crontab.foreign import foreign_format
 from everbell.compat.crontab.model import Crontab, Entry, Finding, Level, Source
 from everbell.compat.crontab.names import Names
 from everbell.domain.errors import ScheduleError
@@ -20,6 +22,8 @@ _SETTING = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([^\s="']+))\s*=\s*(.*)\Z"""
 _VALUE = re.compile(r"""(?:"([^"]*)"|'([^']*)')\s*\Z""")
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z")
 _FIELDS = re.compile(r"(\S+\s+\S+\s+\S+\s+\S+\s+\S+)(?:\s+|\Z)")
+_TIME_FIELD = r"(?:[\d*?][\w*?/,#-]*|(?i:sun|mon|tue|wed|thu|fri|sat)(?:[,#-]\S+)?)"
+_LONG_FIELDS = re.compile(rf"(\S+(?:\s+\S+){{4}}(?:\s+{_TIME_FIELD}){{0,2}})(?:\s+|\Z)")
 _WORD = re.compile(r"(\S+)(?:\s+|\Z)")
 _USER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]*\$?\Z")
 _FLAGS = re.compile(r"-[nqs]+\s+")
@@ -42,6 +46,11 @@ def parse_crontab(text: str, source: Source, names: Names | None = None) -> Cron
     lines = text.split("\n")
     for number, line in enumerate(lines, 1):
         reader.read(number, line)
+    is_bad = any(one.level == "error" for one in reader.findings)
+    if is_bad and not reader.entries and (foreign := foreign_format(text)):
+        message = f"{source.name} looks like {foreign[0]}, not a crontab"
+        found = Finding(level="error", code="foreign", message=message, hint=foreign[1])
+        return Crontab(source=source, entries=(), findings=(found,))
     if lines[-1].strip() and not lines[-1].lstrip().startswith("#"):
         reader.report(
             "warning",
@@ -114,6 +123,10 @@ class _Reader:
             if wrong is not None:
                 hint = "is this a text file?"
                 raise _Refused("control_character", "contains a control character", wrong + 1, hint)
+            if byte := re.search(r"[\ud800-\udfff]", line):
+                # A guessed encoding could make the command name another file.
+                hint = "convert the file, as with `iconv -f latin1 -t utf-8`, and check its paths"
+                raise _Refused("encoding", "is not UTF-8 text", byte.start() + 1, hint)
             setting = _SETTING.match(line)
             if setting is not None:
                 self._set(number, setting)
@@ -161,7 +174,7 @@ class _Reader:
                 line=number,
                 hint="set CRON_TZ for the times",
             )
-        elif "$" in value:
+        elif "$" in value.replace("${secret.", ""):
             self.report(
                 "warning",
                 "no_expansion",
@@ -211,7 +224,8 @@ class _Reader:
                 line=number,
             )
             at += 1 + len(line[at + 1 :]) - len(line[at + 1 :].lstrip())
-        when = (_WORD if line[at : at + 1] == "@" else _FIELDS).match(line, at)
+        fields = _LONG_FIELDS if self.source.dialect == "supercronic" else _FIELDS
+        when = (_WORD if line[at : at + 1] == "@" else fields).match(line, at)
         if when is None:
             what = "5 time fields (or a word such as @daily), "
             what += "a user and a command" if self.source.system else "then a command"
@@ -220,17 +234,22 @@ class _Reader:
         user = None
         if self.source.system:
             user, at = self._user(line, at)
-        command, stdin = split_percent(self._command(number, line, at))
+        command, stdin = self._command(number, line, at), None
+        if self.source.dialect == "cron":
+            command, stdin = split_percent(command)
         if when[1] == "@reboot":
             message = "@reboot is not imported: Everbell has no schedule for the start of a machine"
             hint = "use a systemd service with WantedBy=multi-user.target"
             self.report("warning", "reboot", message, line=number, hint=hint)
             return
-        schedule = self._schedule(when)
+        text = " ".join(when[1].split())
+        if text.count(" ") == 5:  # supercronic's sixth field is the year, not the second
+            text = f"0 {text}"
+        schedule = self._schedule(when, text)
         entry = Entry(
             line=number,
-            name=self._names.take(self.source.prefix, command),
-            schedule=" ".join(when[1].split()),
+            name=self._names.take(self.source.prefix, command, description(self._comments)),
+            schedule=text,
             timezone=self._zone,
             command=command,
             stdin=stdin,
@@ -266,7 +285,7 @@ class _Reader:
                 "six_fields",
                 "more than 5 time fields",
                 at + 1,
-                "a crontab has no seconds and no year; remove a field",
+                "cron has no seconds and no year; remove a field, or add --dialect supercronic",
             )
         flags = _FLAGS.match(line, at)
         if flags is not None:
@@ -291,13 +310,20 @@ class _Reader:
                 at + 1,
                 "add --system",
             )
+        # Only a warning: the program may be missing here, but installed where the job runs.
+        is_user = first[0] in self.source.users and len(first) > 1 and first[1][0] != "-"
+        if is_user and not self.source.system:
+            message = f"{first[0]!r} is a user of this machine, not a program"
+            hint = "if the lines name a user, add --system"
+            self.report("warning", "user_column", message, line=number, hint=hint)
         return command
 
-    def _schedule(self, when: re.Match[str]) -> Schedule:
+    def _schedule(self, when: re.Match[str], text: str) -> Schedule:
+        added = "0 " if len(text.split()) > len(when[1].split()) else ""
         try:
-            return parse_schedule(when[1], self._zone, jitter_s=self._jitter_s)
+            return parse_schedule(added + when[1], self._zone, jitter_s=self._jitter_s)
         except ScheduleError as error:
-            column = when.start(1) + error.position + 1
+            column = when.start(1) + max(error.position - len(added), 0) + 1
             raise _Refused("bad_schedule", error.message, column, error.hint) from None
 
 

@@ -15,6 +15,7 @@ _AROUND = {"second": "minute", "minute": "hour", "hour": "day"}
 def lint_cron(parsed: tuple[Field, ...], *, six: bool = False) -> tuple[str, ...]:
     """Return warnings for cron fields, most important first; ``six``: it has six fields."""
     warnings = [*_and_or(parsed[3], parsed[5]), *_seconds_first(parsed, six=six)]
+    warnings += _quartz(parsed[3], parsed[5])
     for field in parsed[:3]:
         warnings += _uneven(field)
     warnings += _days(parsed[3], parsed[4], parsed[5])
@@ -24,6 +25,14 @@ def lint_cron(parsed: tuple[Field, ...], *, six: bool = False) -> tuple[str, ...
     elif minute.text == "*" and not hour.every and second.mask.bit_count() == 1:
         warnings.append(f"runs every minute of the hour field {hour.text}: write 0 as minute?")
     return tuple(warnings)
+
+
+def _quartz(day: Field, weekday: Field) -> list[str]:
+    """Warn about weekday numbers beside Quartz's ``?``: Quartz counts from Sunday = 1."""
+    if day.text != "?" or not any(part[:1].isdigit() for part in weekday.text.split(",")):
+        return []
+    counts = "1 is Monday here, but Sunday in Quartz"
+    return [f"day of week {weekday.text}: {counts}; write names such as MON-FRI or FRIL"]
 
 
 def _and_or(day: Field, weekday: Field) -> list[str]:

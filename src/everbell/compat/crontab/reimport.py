@@ -1,0 +1,100 @@
+"""Finds the job of each line when a crontab is imported again, and keeps what was added to it.
+
+Jobs are in the form of request bodies.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import Any
+
+from everbell.compat.crontab.jobs import WITH_INPUT
+
+Body = Mapping[str, Any]
+MAX_PAIRS = 250_000
+"""Comparisons of edited lines with jobs. With more, only equal commands and names match."""
+_WORD = re.compile(r"\w+")
+_REDIRECT = re.compile(r">\s*/dev/null|2>&1")
+_SET_ONCE = ("umask", "keep_background")
+
+
+def _argv(job: Body) -> tuple[str, ...]:
+    return tuple(job["action"].get("argv") or ())
+
+
+def _words(job: Body) -> frozenset[str]:
+    argv = _argv(job)
+    text = " ".join(argv[4:] if WITH_INPUT in argv else argv[2:])
+    return frozenset(_WORD.findall(_REDIRECT.sub("", text)))
+
+
+_KEYS: tuple[Callable[[Body], Hashable], ...] = (
+    lambda job: (_argv(job), job.get("schedule"), job["action"].get("user"), job["timezone"]),
+    lambda job: (_argv(job), job.get("schedule")),
+    lambda job: (_argv(job), job["action"].get("user")),
+    _argv,
+)
+
+
+def match_lines(lines: Sequence[Body], jobs: Sequence[Body]) -> dict[int, str]:
+    """Return the name of each line's job, by the index of the line. New lines have none.
+
+    Unchanged lines get their jobs first, then lines with a new time, then edited commands.
+    """
+    found: dict[int, str] = {}
+    free = {job["name"]: job for job in jobs}
+
+    def match_equal(key: Callable[[Body], Hashable]) -> None:
+        waiting: dict[Hashable, list[str]] = {}
+        for name, job in free.items():
+            waiting.setdefault(key(job), []).append(name)
+        for index, line in enumerate(lines):
+            if index not in found and (names := waiting.get(key(line))):
+                found[index] = line["name"] if line["name"] in names else names[0]
+                names.remove(found[index])
+                del free[found[index]]
+
+    for key in _KEYS:
+        match_equal(key)
+    edited = {index: line for index, line in enumerate(lines) if index not in found}
+    for index, name in _similar(edited, free):
+        if index not in found and name in free:
+            found[index] = name
+            del free[name]
+    match_equal(lambda job: job["name"])
+    return found
+
+
+def _similar(lines: Mapping[int, Body], jobs: Mapping[str, Body]) -> list[tuple[int, str]]:
+    """Return the lines and jobs that share enough words, the most similar first."""
+    if len(lines) * len(jobs) > MAX_PAIRS:
+        return []
+    stored = {name: _words(job) for name, job in jobs.items()}
+    pairs = []
+    for index, line in lines.items():
+        words = _words(line)
+        for name, job in jobs.items():
+            score = len(words & stored[name]) / max(len(words), len(stored[name]), 1)
+            score += 0.25 * (line["schedule"] == job.get("schedule"))
+            if line.get("description") and line["description"] == job.get("description"):
+                score += 0.5
+            if score >= 0.75:
+                pairs.append((-score, index, name))
+    return [(index, name) for _, index, name in sorted(pairs)]
+
+
+def merged(line: Body, job: Body, *, has_delivery: bool) -> dict[str, Any]:
+    """Return a line's body with the fields of its stored job that a crontab can't set.
+
+    ``job`` has no default values. ``has_delivery``: the import asks for the line's ``delivery``.
+    """
+    body = {**job, **line}
+    # Without a umask, the job predates cron's settings, and its values are not a person's choice.
+    is_current = bool(job["action"].get("umask"))
+    if is_current:
+        body["action"] = {k: v for k, v in line["action"].items() if k not in _SET_ONCE}
+        body["action"] |= {k: v for k, v in job["action"].items() if k in _SET_ONCE}
+    if not has_delivery and (is_current or job.get("retry")):
+        body["delivery"] = job.get("delivery", "at_least_once")
+    return body

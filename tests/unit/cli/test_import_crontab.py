@@ -1,0 +1,120 @@
+"""Imported lines behave as under cron, and importing again loses nothing."""
+
+import json
+import os
+import pwd
+from pathlib import Path
+
+import pytest
+
+from everbell.compat.crontab import Source, parse_crontab
+from everbell.compat.crontab.files import decoded
+from everbell.domain.schedule import parse_schedule
+
+pytestmark = pytest.mark.slow
+
+
+def imported(cli, text, *more):
+    Path("tab").write_bytes(text if isinstance(text, bytes) else text.encode())
+    assert cli("import", "crontab", "tab", "-o", "table", *more) == 0, cli.err
+    printed = cli.out + cli.err
+    assert cli("job", "list", "--json") == 0
+    return {job["name"]: job for job in json.loads(cli.out)["data"]}, printed
+
+
+def test_a_line_gets_the_settings_of_cron(ready):
+    jobs, _ = imported(ready, "# Nightly dump, für alle\n0 1 * * * dump &\n".encode("latin-1"))
+    job, me = jobs["nightly-dump"], pwd.getpwuid(os.getuid())
+    assert (job["delivery"], job["description"]) == ("at_most_once", "Nightly dump, für alle")
+    assert (job["action"]["umask"], job["action"]["keep_background"]) == ("022", True)
+    assert job["action"]["env"] == {
+        "SHELL": "/bin/sh",
+        "PATH": "/usr/bin:/bin",
+        "HOME": me.pw_dir,
+        "LOGNAME": me.pw_name,
+        "USER": me.pw_name,
+    }
+
+
+def test_an_edited_command_keeps_its_job_and_what_was_added(ready):
+    imported(ready, "0 1 * * * echo backup --keep 7\n")
+    added = ("--name", "db", "--timeout", "1h", "--retries", "2", "--delivery", "at-least-once")
+    assert ready("job", "edit", "1", *added) == 0, ready.err
+    jobs, printed = imported(ready, "0 1 * * * echo backup --keep 14\n")
+    (job,) = jobs.values()
+    assert (job["name"], job["timeout"], job["retry"]["max"]) == ("db", 3600, 2)
+    assert job["delivery"] == "at_least_once"
+    assert "db: action.argv: " in printed
+    assert job["action"]["argv"][2] == "echo backup --keep 14"
+
+
+def test_removing_one_of_several_equal_commands_changes_no_other_job(ready):
+    lines = [f"0 {hour} * * * tool\n" for hour in (6, 12, 18)]
+    before, _ = imported(ready, "".join(lines))
+    after, printed = imported(ready, "".join(lines[1:]))
+    assert after == before
+    assert "`tool` has no line any more" in printed
+
+
+def test_a_command_that_another_job_runs_gets_a_warning(ready):
+    assert ready("job", "create", "old", "--every", "1h", "--", "/bin/sh", "-c", "bill") == 0
+    assert "same command as the job `old`" in imported(ready, "@daily bill\n")[1]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32", "cp1252"])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+def test_encodings_and_line_endings(encoding, end):
+    text = decoded(f"# Café{end}0 1 * * * tool{end}".encode(encoding))
+    (entry,) = parse_crontab(text, Source(name="c")).entries
+    assert (entry.description, entry.command) == ("Café", "tool")
+
+
+@pytest.mark.parametrize(("days", "is_noted"), [("6L", True), ("2-6", True), ("FRIL", False)])
+def test_weekday_numbers_of_quartz_get_a_note(days, is_noted):
+    notes = parse_schedule(f"0 15 10 ? * {days}", "UTC").lint()
+    assert any("Quartz" in note for note in notes) == is_noted
+
+
+def test_a_user_in_place_of_a_program_gets_a_warning():
+    read = parse_crontab("@daily postgres vacuum\n", Source(name="c", users={"postgres"}))
+    assert [one.code for one in read.findings if one.line] == ["user_column"]
+
+
+def test_the_encoding_of_a_command_is_not_guessed():
+    (error,) = parse_crontab(decoded(b"0 1 * * * rm caf\xe9\n"), Source(name="c")).errors
+    assert error.code == "encoding"
+
+
+@pytest.mark.parametrize(
+    ("dialect", "when", "schedule"),
+    [
+        ("busybox", "0 1 * * *", "0 1 * * *"),
+        ("supercronic", "0 1 * * *", "0 1 * * *"),
+        ("supercronic", "5 1 * * * *", "0 5 1 * * * *"),
+        ("supercronic", "0 */5 * * * mon-fri *", "0 */5 * * * mon-fri *"),
+    ],
+)
+def test_dialects(dialect, when, schedule):
+    (entry,) = parse_crontab(f"{when} date +%F\n", Source(name="c", dialect=dialect)).entries
+    assert (entry.schedule, entry.command) == (schedule, "date +%F")
+
+
+@pytest.mark.parametrize(
+    ("text", "section"),
+    [
+        ("1\t5\tcron.daily\trun-parts /etc/cron.daily", "anacron"),
+        ("[Timer]\nOnCalendar=daily", "systemd timers"),
+        ("apiVersion: batch/v1\nkind: CronJob", "Kubernetes"),
+        ("on:\n  schedule:\n    - cron: '0 1 * * *'", "GitHub Actions"),
+        ('{"crons": []}', "Vercel"),
+        ("cron:\n- url: /task", "App Engine"),
+        ('{"executor_config": {}}', "Dkron"),
+        ('{"plugin": "shellplug", "timing": {}}', "Cronicle"),
+        ('[job-exec "a"]\nschedule = @hourly', "Ofelia"),
+    ],
+)
+def test_a_file_of_another_scheduler_gets_one_message(text, section):
+    (found,) = parse_crontab(text + "\n", Source(name="c")).findings
+    assert f'"{section}"' in found.hint
+    guide = Path(__file__).parents[3] / "docs/how-to/from-another-scheduler.md"
+    assert f"## {section}\n" in guide.read_text()
