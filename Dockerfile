@@ -6,6 +6,7 @@ RUN apt-get update -q && apt-get install -yq --no-install-recommends tini && mkd
 COPY pyproject.toml README.md LICENSE /src/
 COPY requirements/dev.lock /src/requirements/
 COPY src /src/src
+COPY deploy /src/deploy
 RUN python3 -m venv --without-pip /opt/everbell \
  && python3 -m venv /tmp/pip \
  && /tmp/pip/bin/pip --python /opt/everbell/bin/python install --no-cache-dir \

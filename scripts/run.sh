@@ -14,7 +14,8 @@ if [ ! -e .first-job ]; then
     # Commands write to the database, so a job can be created before the node starts.
     # The job may exist without the marker file, if this script was interrupted.
     everbell job get hello >/dev/null 2>&1 ||
-        everbell job create hello --every 10s -- /bin/echo "hello from everbell"
+        everbell job create hello --every 10s -- /bin/echo "hello from everbell" 2>&1 |
+        grep -v "no node is running"
     : >.first-job
 fi
 echo "for commands: cd $dir, and put $bin into your PATH"

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from everbell.config import service
 from everbell.stores.sqlite.connection import empty_database
 from support.effort import EFFORT
 from support.offline import loopback_only
@@ -31,6 +32,8 @@ settings.load_profile("own")
 signal.signal(signal.SIGINT, signal.default_int_handler)
 # No test calls a public server, and each process would parse the certificates of all authorities.
 os.environ["SSL_CERT_FILE"] = os.devnull
+# Commands in an empty directory must not find the service of the machine that runs the tests.
+service.HOME = Path("/nonexistent/everbell")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -49,6 +49,7 @@ class Machine:
         words = [
             "systemd-nspawn", f"--directory={self.root}", f"--bind-ro={CHECKOUT}:/opt/checkout",
             f"--bind-ro={sys.prefix}:/opt/venv",
+            "--system-call-filter=adjtimex clock_adjtime",  # as on a real machine
             "--register=no", "--keep-unit", "--console=pipe", "--boot",
         ]  # fmt: skip
         with (place / "console").open("wb") as console:
@@ -124,24 +125,34 @@ def node(machine: Machine) -> NodeProcess:
         PROGRAM,
         "#!/bin/sh\nPYTHONPATH=/opt/checkout/src:/opt/checkout/tests/support/offline"
         " PYTHONDONTWRITEBYTECODE=1"
-        ' exec /opt/venv/bin/python -m everbell "$@"\n',
+        ' exec /opt/everbell/bin/python -m everbell "$@"\n',
         0o755,
     )
-    machine.run("useradd", "--system", "--home-dir", HOME, "--create-home", "everbell")
+    venv = machine.root / "opt/everbell"
+    (venv / "bin/python").symlink_to(Path(sys.executable).resolve())
+    (venv / "lib").symlink_to("/opt/venv/lib")
+    shutil.copy(Path(sys.prefix) / "pyvenv.cfg", venv)
     made = NodeProcess.__new__(NodeProcess)
     made._place(machine.root / HOME.lstrip("/"))
-    as_everbell(machine, "init")
-    machine.file(
-        f"{HOME}/everbell.toml",
-        f"[server]\nport = {made.port}\n[execution]\nproject_uids = {UIDS}\n",
+    # The container shares this machine's ports.
+    port = f"[Service]\nEnvironment=EVERBELL_SERVER_PORT={made.port}\n"
+    port += f"Environment=EVERBELL_EXECUTION_PROJECT_UIDS={UIDS}\n"  # from the first start on
+    machine.file("/etc/systemd/system/everbell.service.d/port.conf", port)
+    shown = as_root(machine, "service install; echo exit $?")
+    assert "will create the system user" in shown
+    assert ("exit 2" in shown, made.directory.exists()) == (True, False), "it asks first"
+    assert f"http://127.0.0.1:{made.port}/ui/sign-in?link=" in as_root(
+        machine, "service install -y"
     )
-    created = json.loads(as_everbell(machine, "credential", "create", "--scope", "admin", "--json"))
-    key = created["data"]
-    made.headers = {"x-api-key": key["api_key"], "x-secret-key": key["api_secret"]}
-    unit = CHECKOUT / "dist" / "everbell.service"
-    machine.file("/etc/systemd/system/everbell.service", unit.read_text())
-    machine.run("systemctl", "daemon-reload")
+    (made.directory / "everbell.toml").write_text(f"[execution]\nproject_uids = {UIDS}\n")
+    key = json.loads(as_everbell(machine, "credential", "create", "--scope", "admin", "--json"))
+    made.headers = {"x-api-key": key["data"]["api_key"], "x-secret-key": key["data"]["api_secret"]}
+    machine.run("systemctl", "stop", "everbell")
     return made
+
+
+def as_root(machine: Machine, words: str) -> str:
+    return machine.run("sh", "-c", f"exec 2>&1 </dev/null; cd /tmp; {PROGRAM} {words}")
 
 
 def as_everbell(machine: Machine, *words: str) -> str:
@@ -167,10 +178,30 @@ def test_the_service_starts_restarts_and_stops(machine: Machine, node: NodeProce
     assert state(machine) == ("inactive", "success")
 
 
+def test_root_uses_the_service_from_any_directory(machine: Machine, node: NodeProcess) -> None:
+    machine.run("systemctl", "start", "everbell")
+    assert "nothing to change" in as_root(machine, "service install")
+    assert "1 of 1 up" in machine.run("sh", "-c", "cd /; everbell status")
+    other = ["su", "nobody", "-s", "/bin/sh", "-c", "cd /; everbell status 2>&1"]
+    assert "use sudo" in machine.run(*other, check=False)
+    # A job reads the clock's state as the node does, and finds the command.
+    ntp = "import ctypes; print(ctypes.CDLL(None).adjtimex(ctypes.c_buffer(512)) >= 0)"
+    as_root(machine, f"job create ntp -- sh -c '/usr/bin/python3 -c \"{ntp}\"; everbell --version'")
+    assert "True\neverbell " in as_root(machine, "job run ntp --wait")
+    as_root(machine, "backup /tmp/copy.db")
+    machine.run("systemctl", "stop", "everbell")
+    assert "--config" in as_root(machine, "restore /tmp/copy.db --yes || true")
+    as_root(machine, f"--config {HOME}/everbell.toml restore /tmp/copy.db --yes")
+    as_root(machine, "secret rekey --yes")
+    assert machine.run("find", HOME, "-not", "-user", "everbell") == ""
+    machine.run("systemctl", "start", "everbell")
+    machine.run("systemctl", "stop", "everbell")
+
+
 def test_a_wrong_configuration_is_not_tried_again(machine: Machine, node: NodeProcess) -> None:
     config = node.directory / "everbell.toml"
     text = config.read_text()
-    config.write_text(text.replace("port", "prot"))
+    config.write_text(f"[server]\nprot = 1\n{text}")
     machine.run("systemctl", "start", "everbell", check=False)
     assert state(machine) == ("failed", "exit-code")
     assert "server.prot" in journal(machine)

@@ -189,7 +189,8 @@ def _local(at: State, timeout: float | None, *, create: bool, reads: bool) -> Tr
     file = Path(loaded.directory) / url.removeprefix("sqlite:///") if "sqlite:" in url else None
     if loaded.path is None and file is not None and not file.exists():
         message = f"there is neither a configuration nor a database in {loaded.directory}"
-        raise ConfigError(message, hint="create them with `everbell init`, or name a --server")
+        hint = "name a node with --config, EVERBELL_CONFIG or --server; `everbell init` creates one"
+        raise ConfigError(message, hint=hint)
 
     def open_database() -> Transport:
         from everbell.bootstrap.standalone import open_local_api

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from everbell.cli.api import Api
 from everbell.cli.base import Command, project_option, state, yes_option
-from everbell.cli.connection import connect
+from everbell.cli.connection import connect, note_if_no_node
 from everbell.cli.input_files import read_tree
 from everbell.cli.messages import EXIT_PENDING, UsageError, confirm, note, plain_json, say
 from everbell.cli.output import count, local_time, print_json, print_yaml
@@ -90,9 +90,12 @@ def apply(
 def send(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[str, Any]:
     """Apply or plan. Errors name places in the file instead of JSON pointers. Raises ApiError."""
     try:
-        return api.call("jobs_apply", body=body)
+        answer = api.call("jobs_apply", body=body)
     except ApiError as error:
         raise _with_places(error, places) from None
+    if answer["data"]["applied"] and answer["data"]["added"]:
+        note_if_no_node(api)
+    return answer
 
 
 POINTER = re.compile(r"/jobs/(\d+)")

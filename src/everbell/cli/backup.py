@@ -24,6 +24,7 @@ from everbell.config.secrets import (
     secrets_path,
     write_private,
 )
+from everbell.config.service import installed_config
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.secrets import key_check
 from everbell.shapes.times import iso
@@ -129,7 +130,7 @@ def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bo
     from everbell.bootstrap.copies import restore_target
     from everbell.bootstrap.storage import database_copies
 
-    loaded = state().load_here("restore")
+    loaded = state().load_here("restore", own=True)
     backup, database = Path(file).expanduser().absolute(), restore_target(loaded)
     target = database.path
     now_us = SystemClock().now_us()
@@ -188,6 +189,9 @@ def _secrets_for(loaded: Loaded, backup: Path, check: str, *, given: bool) -> Se
         if load_secrets(loaded.directory, os.environ) is None and own.exists():
             hint = "add --with-secrets: they are next to the backup"
             raise ConfigError(f"no secrets in {loaded.directory}", hint=hint)
+        if loaded.path is None and (path := installed_config(Path(loaded.directory), os.environ)):
+            hint = f"to replace the database of this machine's service, add --config {path}"
+            raise ConfigError(f"there is no node in {loaded.directory}", hint=hint)
         secrets = require_secrets(loaded.directory, os.environ, backup)
     if check and check != key_check(secrets.key):
         hint = "restore the .everbell that belongs to it"

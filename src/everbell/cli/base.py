@@ -57,18 +57,27 @@ class State:
         self.secrets = secrets
         self._loaded = loaded
 
-    def load(self, *, notes: bool = True) -> Loaded:
-        """Read the settings once; ``notes`` prints remarks about them. Raises ConfigError."""
+    def load(self, *, notes: bool = True, own: bool = False) -> Loaded:
+        """Read the settings once; ``notes`` prints remarks about them. Raises ConfigError.
+
+        In a directory without a node, they are those of this machine's service. Commands that
+        create or replace a node's files pass ``own``: they never do that to the service unasked.
+        """
         if self._loaded is None:
             from everbell.config.loader import load_settings
+            from everbell.config.service import installed_config
 
             path = Path(self.config).expanduser() if self.config else None
-            self._loaded = load_settings(path, os.environ, self.overrides)
+            loaded = load_settings(path, os.environ, self.overrides)
+            is_default = loaded.path is None and loaded.origins["database.url"] == "default"
+            if is_default and not own and (path := installed_config(Path(), os.environ)):
+                loaded = load_settings(path, os.environ, self.overrides)
+            self._loaded = loaded
             for text in self._loaded.notes if notes else ():
                 note(text)
         return self._loaded
 
-    def load_here(self, command: str) -> Loaded:
+    def load_here(self, command: str, *, own: bool = False) -> Loaded:
         """Return the settings for a command that works on this machine's files.
 
         Raises UsageError if ``--server`` is given.
@@ -76,7 +85,7 @@ class State:
         if self.server:
             hint = "run it on the node's machine, in its directory or with --config"
             raise UsageError(f"`{command}` works on local files, not on a --server", hint=hint)
-        loaded = self.load(notes=False)
+        loaded = self.load(notes=False, own=own)
         if url := os.environ.get("EVERBELL_SERVER"):
             note(f"`{command}` works on {loaded.directory}, not on EVERBELL_SERVER ({url})")
         return loaded

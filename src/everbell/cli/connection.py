@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from everbell.cli.base import State
-from everbell.cli.messages import UsageError
+from everbell.cli.messages import UsageError, note
 from everbell.domain.errors import NotFoundError
 
 if TYPE_CHECKING:
@@ -105,3 +105,11 @@ def get_credential(api: Api, key: str) -> dict[str, Any]:
     if named:
         return dict(named[0])
     return dict(api.call("credentials_get", key)["data"])
+
+
+def note_if_no_node(api: Api) -> None:
+    """Say so if the jobs that were just stored wait for a node. A --server is one itself."""
+    from everbell.domain.records import LIVING
+
+    if api.is_local and not any(it["state"] in LIVING for it in api.call("nodes_list")["data"]):
+        note("no node is running, so nothing starts yet; start one with `everbell start`")

@@ -72,7 +72,7 @@ def init(
 
     chosen = state().config
     if chosen is None:
-        home = Path(state().load(notes=False).directory)
+        home = Path(state().load(notes=False, own=True).directory)
     else:
         home = Path(chosen).expanduser().absolute().parent
     given = {"--username": username, "--password": password, "--secret-key": secret_key}
@@ -110,7 +110,7 @@ def _keep_old(path: Path, *, yes: bool) -> None:
     """Copy the secrets that are replaced; ask first if there is a database that needs them."""
     from everbell.bootstrap.storage import database_exists
 
-    loaded = state().load(notes=False)
+    loaded = state().load(notes=False, own=True)
     if not yes and database_exists(loaded):
         url = without_password(loaded.settings.database.url)
         confirm(f"Replace {path}? The database {url} can't be opened with new secrets.", yes=False)

@@ -10,7 +10,7 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import LazyGroup, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, get_project
-from everbell.cli.messages import note, say
+from everbell.cli.messages import UsageError, note, say
 from everbell.cli.output import Column, print_answer, print_record
 from everbell.cli.values import TIME, default_help
 from everbell.client.errors import ApiError
@@ -107,16 +107,27 @@ def _shown(answer: dict[str, Any]) -> dict[str, Any]:
 
 
 @hold.command("release")
-@click.argument("hold_id", metavar="ID")
+@click.argument("hold_id", metavar="[ID]", required=False)
 @click.option(
     "--missed",
     type=click.Choice(get_args(ReleaseChoice)),
     required=True,
     help="For each job, run the missed runs once, run each of them, or skip them.",
 )
-def release(hold_id: str, missed: str) -> None:
-    """Release a hold, and decide what to do with the runs missed during it."""
+def release(hold_id: str | None, missed: str) -> None:
+    """Release a hold, and decide what to do with the runs missed during it.
+
+    Without ID, it releases the only hold.
+    """
     api = connect(state())
+    if hold_id is None:
+        ids = [str(it["id"]) for it in api.call("holds_list")["data"]]
+        if len(ids) != 1:
+            message = f"there are {len(ids)} holds" if ids else "nothing is on hold"
+            raise UsageError(
+                message, hint="`everbell hold list` shows the ID of each" if ids else ""
+            )
+        hold_id = ids[0]
     released = api.call("holds_release", hold_id, body={"missed": missed})["data"]
     say(f"hold {hold_id} released; missed runs: {missed}")
     scope = released["scope"]

@@ -13,7 +13,7 @@ from typing import Any, get_args
 import click
 
 from everbell.cli.base import Command, job_argument, project_option, state
-from everbell.cli.connection import connect, get_job
+from everbell.cli.connection import connect, get_job, note_if_no_node
 from everbell.cli.input_files import PART_OF_JOB, read_text
 from everbell.cli.job import show_changed
 from everbell.cli.messages import UsageError, note, say
@@ -266,6 +266,8 @@ def create(
         note(f"`{program}` is not {where}; make sure that the node finds it")
     if "schedule" not in body and not given["external"]:
         say(f"no schedule; start it with `everbell job run {name}`")
+    if not given["external"]:
+        note_if_no_node(api)
 
 
 @click.command("edit", cls=TakesCommand)

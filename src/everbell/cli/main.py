@@ -60,6 +60,7 @@ COMMANDS = {
     "demo": ("everbell.cli.demo:demo", "Run a temporary node with sample jobs."),
     "init": ("everbell.cli.config:init", "Set up a directory: configuration, secrets, database."),
     "start": ("everbell.cli.start:start", "Start a node: scheduler, workers and API."),
+    "service": ("everbell.cli.service:service", "Install Everbell as a systemd service."),
     "stop": ("everbell.cli.start:stop", "Stop the node of this directory."),
     "open": ("everbell.cli.sign_in:open_", "Print a link that signs in to the dashboard."),
     "status": ("everbell.cli.node:status", "Show nodes, active runs, failing jobs and holds."),

@@ -56,7 +56,7 @@ def migrate(source: str | None, target: str | None, *, plans: bool) -> int:
     Everything is copied and compared, and ids stay the same. Afterwards no node starts on the old
     database. If the command is interrupted, run it again to continue.
     """
-    loaded = state().load_here("migrate")
+    loaded = state().load_here("migrate", own=True)
     if not source and not target:
         raise UsageError("--from or --to is missing", hint=_FORMS)
     own = loaded.settings.database.url

@@ -98,7 +98,7 @@ def join(members: tuple[str, ...], address: str) -> int:
     from everbell.config.secrets import load_secrets
     from everbell.config.template import write_cluster
 
-    before = state().load_here("node join")
+    before = state().load_here("node join", own=True)
     home, path = Path(before.directory), Path(before.path) if before.path else None
     everyone = tuple(dict.fromkeys((*",".join(members).split(","), address)))
     if everyone == (address,):

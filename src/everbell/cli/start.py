@@ -96,7 +96,7 @@ def start(
         from everbell.cli.config import set_up as set_up_directory
 
         set_up_directory(at, Path(at.config).expanduser().parent if at.config else Path())
-    return serve(at.load(), program, database_only=database_only, link=link)
+    return serve(at.load(own=True), program, database_only=database_only, link=link)
 
 
 def serve(
@@ -151,7 +151,7 @@ def _serve_with_link(loaded: Loaded, secrets: Secrets, program: Program | None) 
         for token in tokens:
             link = sessions.link_url(browser_address(loaded.settings.server, address), token)
             say(f"dashboard: {link}")
-            say("this link signs in once, within ten minutes; `everbell open` prints another one")
+            say("this link signs in once, within ten minutes")
         _show_ready(loaded, address)
 
     extended = program._replace(prepare=prepare) if program else Program(None, prepare)
@@ -204,6 +204,8 @@ def _show_ready(loaded: Loaded, address: str) -> None:
     settings = loaded.settings
     url = without_password(settings.database.url)
     say(f"everbell {__version__} · {address} · API {address}/api/v1")
+    page = browser_address(settings.server, address)
+    say(f"dashboard {page}/ui/ · `everbell open` prints a link that signs in")
     say(f"config {loaded.path or 'defaults'} · database {url} · Ctrl-C to stop")
 
 

@@ -14,7 +14,7 @@ CONFIG_FILE = "djinn-scheduler.conf"
 
 SETTINGS = {
     "drivers": Setting(("queues.drivers",)),
-    "pidfile": Setting(note="has no effect: systemd or dist/everbell.init keeps the process id"),
+    "pidfile": Setting(note="has no effect: systemd or deploy/everbell.init keeps the process id"),
 }
 """Keys outside of sections. `crypto`, `database`, `redis` and `log` are sections here too."""
 

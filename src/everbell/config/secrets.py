@@ -15,15 +15,19 @@ from pathlib import Path
 import msgspec
 
 from everbell.config.limited_files import KEYS
+from everbell.config.service import SECRETS, keep_owner
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.job import Record
 from everbell.domain.records import Credential
 from everbell.domain.secrets import derive_cluster_secret
 from everbell.domain.times import iso
 
-FILE_NAME = ".everbell"
+FILE_NAME = SECRETS
 MIN_KEY_LENGTH = 16
-_HINT = "create them with `everbell init`, or separately with `everbell credential init --generate`"
+_HINT = (
+    "for an existing node, go to its directory or name it with --config; for a new one, create"
+    " them with `everbell init`, or separately with `everbell credential init --generate`"
+)
 _LOST_HINT = "restore it from a backup: the existing database can't be used with new secrets"
 
 
@@ -194,7 +198,7 @@ def remember_database(directory: str | Path, url: str, database_id: str) -> str:
     if secrets is None:
         return ""
     known = secrets.databases.get(url, "")
-    if known != database_id and path.stat().st_uid == os.geteuid():
+    if known != database_id and os.geteuid() in {0, path.stat().st_uid}:
         databases = {**secrets.databases, url: database_id}
         with contextlib.suppress(ConfigError):
             create_secrets(
@@ -210,7 +214,7 @@ def save_encryption_key(directory: str | Path, key: str) -> Secrets:
     """
     secrets = require_secrets(directory)
     path = secrets_path(directory)
-    if path.stat().st_uid != os.geteuid():
+    if os.geteuid() not in {0, path.stat().st_uid}:
         message = f"{path} belongs to another user, who could not read it any more"
         raise ConfigError(message, hint="run this as that user: sudo -u USER everbell ...")
     new = msgspec.structs.replace(secrets, encryption_keys=(key, *secrets.encryption_keys))
@@ -230,6 +234,7 @@ def write_private(path: Path, data: bytes, *, replace: bool) -> None:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
+        keep_owner(temporary, path)
         if replace:
             temporary.replace(path)
         else:

@@ -230,8 +230,12 @@ class AttemptRunner:
         if job is None:
             return Settlement(state=outcome.state)
         settlement = settle(attempt.run, outcome, job.definition, self._defaults, now_us)
-        # A cancelled run isn't retried, whatever its outcome was.
-        return replace(settlement, next_due_us=None) if attempt.cancel.is_set() else settlement
+        if attempt.cancel.is_set():  # a cancelled run isn't retried, whatever its outcome was
+            settlement = replace(settlement, next_due_us=None)
+        if settlement.next_due_us is None and settlement.state in {"failed", "timed_out"}:
+            why = " ".join(outcome.error[:300].split()) or settlement.state
+            log.warning("run %s of job %r failed: %s", attempt.run.id, job.name, why)
+        return settlement
 
     def stop_overrun(self, attempt: Attempt) -> None:
         """Abandon the executor of a run that is still running long after its timeout.

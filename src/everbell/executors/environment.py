@@ -7,6 +7,7 @@ import contextlib
 import fcntl
 import os
 import shutil
+import sys
 import tempfile
 from collections.abc import Iterator
 from functools import cache
@@ -61,12 +62,20 @@ def _of_parent(parent: Parent) -> dict[str, str]:
     return {name: value.replace("\0", "") for name, value in known.items()}
 
 
+@cache
+def _with_everbell(path: str) -> str:
+    """Return a PATH in which a job finds ``everbell``, such as one that backs up the database."""
+    own = Path(sys.executable).with_name("everbell")
+    is_needed = own.exists() and shutil.which(own.name, path=path) is None
+    return f"{path}{os.pathsep}{own.parent}" if is_needed else path
+
+
 def base_environment(
     settings: Execution, action: ProcessAction, user: User | None
 ) -> dict[str, str]:
     """Return the variables of ``execution.pass_env``, of the user, and of the job."""
     env = {name: os.environ[name] for name in settings.pass_env if name in os.environ}
-    env.setdefault("PATH", os.defpath)
+    env["PATH"] = _with_everbell(env.get("PATH", os.defpath))
     if user is not None:
         env |= {"HOME": user.home, "USER": user.name, "LOGNAME": user.name}
     return env | action.env

@@ -80,7 +80,7 @@ def check_may_change_user(who: str) -> None:
     if os.geteuid() != 0 and not _has_capabilities(_CHANGE_USER):
         raise MissingInProcess(
             f"this node may not run processes as {who}",
-            hint="run the node as root, or by dist/everbell.service",
+            hint="run the node as root, or by deploy/everbell.service",
         )
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import apsw
 
+from everbell.config.service import keep_owner
 from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.domain.job import Record
 from everbell.stores import rows
@@ -154,6 +155,7 @@ def stage(backup: Path, target: Path, given: Marks | None) -> Path:
         db.execute("UPDATE sqlite_sequence SET seq = ? WHERE name = 'jobs'", (last,))
         db.execute(_BEGUN)
         db.execute(_LEFT)
+    keep_owner(staged, target)
     sync_file(staged)
     return staged
 

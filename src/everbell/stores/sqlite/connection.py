@@ -14,6 +14,7 @@ from typing import Any
 
 import apsw
 
+from everbell.config.service import keep_owner
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.errors import RESTORE, translated
@@ -110,6 +111,7 @@ def _keep_private(path: str, *, create: bool) -> None:
         if create and not Path(path).exists():
             # Never open an existing file: closing it would release this process's locks on it.
             os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
+            keep_owner(Path(path), Path(path))
         for name in (path, f"{path}-wal", f"{path}-shm"):
             file = Path(name)
             if file.exists() and file.stat().st_mode & 0o077:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+from pathlib import Path
 from types import TracebackType
 
 import apsw
@@ -101,6 +104,15 @@ class translated:  # noqa: N801  (reads as a statement: `with translated(path):`
             raise ValidationError(message, hint="send valid UTF-8 text") from error
 
 
+def _other_owner(path: str) -> str:
+    """Return a hint if the database belongs to another user, who keeps this one out; or ""."""
+    file = Path(path)
+    with contextlib.suppress(OSError, KeyError):
+        if not os.access(file, os.R_OK | os.W_OK) and file.stat().st_uid != os.geteuid():
+            return f"it belongs to {file.owner()}: run this as that user, or change it with chown"
+    return ""
+
+
 def translate(error: apsw.Error, path: str, *, committing: bool = False) -> StoreError:
     """Return our error for ``error``."""
     if isinstance(error, apsw.CorruptError | apsw.NotADBError):
@@ -114,7 +126,7 @@ def translate(error: apsw.Error, path: str, *, committing: bool = False) -> Stor
         return StoreUnavailable(f"{MOVED}: {path}", hint="restart this node with the new database")
     for kind, message, hint in _UNAVAILABLE:
         if isinstance(error, kind):
-            return StoreUnavailable(f"{message}: {path} ({error})", hint=hint)
+            return StoreUnavailable(f"{message}: {path} ({error})", hint=_other_owner(path) or hint)
     return StoreCorrupt(
         f"{path} does not have the schema that this version expects ({error})",
         hint="was the file changed by hand? " + RESTORE,

@@ -20,13 +20,13 @@ import pytest
 from support.nodes import NodeProcess, until
 
 pytestmark = pytest.mark.timeout(240)
-DIST = Path(__file__).resolve().parents[2] / "dist"
+DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 
 
 def test_the_unit_waits_for_readiness_and_watches() -> None:
     unit = configparser.ConfigParser(strict=False, interpolation=None)
     unit.optionxform = str  # type: ignore[assignment]
-    unit.read(DIST / "everbell.service")
+    unit.read(DEPLOY / "everbell.service")
     service = unit["Service"]
     assert service["Type"] == "notify"
     assert int(service["WatchdogSec"]) > 0
@@ -38,7 +38,7 @@ def test_the_unit_waits_for_readiness_and_watches() -> None:
 @pytest.mark.parametrize("name", ["everbell.service", "everbell-django.service"])
 def test_systemd_finds_nothing_wrong_with_the_unit(name: str, tmp_path: Path) -> None:
     # It looks for the program too, which is not where an installation has it.
-    text = re.sub(r"ExecStart=\S+", "ExecStart=/bin/true", (DIST / name).read_text())
+    text = re.sub(r"ExecStart=\S+", "ExecStart=/bin/true", (DEPLOY / name).read_text())
     unit = tmp_path / name
     unit.write_text(text)
     words = ["systemd-analyze", "verify", str(unit)]
@@ -47,10 +47,10 @@ def test_systemd_finds_nothing_wrong_with_the_unit(name: str, tmp_path: Path) ->
 
 
 def test_systemd_rates_the_unit_as_restricted() -> None:
-    words = ["systemd-analyze", "security", "--offline=true", str(DIST / "everbell.service")]
+    words = ["systemd-analyze", "security", "--offline=true", str(DEPLOY / "everbell.service")]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     (level,) = re.findall(r"exposure level for everbell\.service: ([0-9.]+)", done.stdout)
-    assert float(level) < 2.5
+    assert float(level) < 2.7  # ProtectClock would lower it, but hide the state of NTP
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def service(
     program = tmp_path / "everbell"
     program.write_text(f'#!/bin/sh\nexec {sys.executable} -m everbell "$@"\n')
     program.chmod(0o755)
-    script = (DIST / "everbell.init").read_text()
+    script = (DEPLOY / "everbell.init").read_text()
     own = tmp_path / "default"
     own.write_text(
         f"PROGRAM={program}\nDIRECTORY={node.directory}\nRUN_AS={getpass.getuser()}\n"
@@ -157,7 +157,7 @@ def stand_in() -> Iterator[tuple[Path, Callable[..., subprocess.CompletedProcess
             **changed,
         }
         (home / "default").write_text("".join(f"{k}={v}\n" for k, v in values.items()))
-        script = (DIST / "everbell.init").read_text()
+        script = (DEPLOY / "everbell.init").read_text()
         (home / "init").write_text(script.replace("/etc/default/$NAME", f"{home}/default"))
         words = ["sh", str(home / "init"), word]
         return subprocess.run(words, capture_output=True, text=True, timeout=90, check=False)

@@ -1,0 +1,41 @@
+"""The node that ``everbell service install`` sets up, and sharing its files with root."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from everbell.domain.errors import ConfigError
+
+USER = "everbell"
+HOME = Path("/var/lib/everbell")
+CONFIG = "everbell.toml"
+SECRETS = ".everbell"
+
+
+def installed_config(directory: Path, env: Mapping[str, str]) -> Path | None:
+    """Return the service's configuration, unless a directory or the environment has its own node.
+
+    For commands that found no configuration file. Raises ConfigError if this user can't read it.
+    """
+    has_own = any((directory / name).exists() for name in (SECRETS, "everbell.db"))
+    if has_own or env.get("EVERBELL_SECRET_KEY") or not HOME.is_dir():
+        return None
+    if not os.access(HOME, os.R_OK | os.X_OK):
+        hint = "use sudo; or name a node with --config, EVERBELL_CONFIG or --server"
+        raise ConfigError(f"only root and the user {USER} can use the node in {HOME}", hint=hint)
+    return HOME / CONFIG if (HOME / CONFIG).is_file() else None
+
+
+def keep_owner(new: Path, target: Path) -> None:
+    """Give a file that root has just written the owner of the node that will open it as ``target``.
+
+    That is the owner of the file that it replaces, or else of the secrets beside it.
+    """
+    known = next(
+        (it for it in (target, target.with_name(SECRETS)) if it != new and it.exists()), None
+    )
+    if os.geteuid() == 0 and known is not None:
+        owner = known.lstat()
+        os.chown(new, owner.st_uid, owner.st_gid, follow_symlinks=False)

@@ -1,0 +1,55 @@
+"""Commands on a machine with a service: they find it, and say what is missing."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from everbell.config import service
+
+
+@pytest.fixture
+def installed(cli, installation, tmp_path, monkeypatch):
+    """The command line in an empty directory, on a machine with a service."""
+    monkeypatch.setattr(service, "HOME", shutil.copytree(installation, tmp_path / "service"))
+    (tmp_path / "elsewhere").mkdir()
+    monkeypatch.chdir(tmp_path / "elsewhere")
+    return cli
+
+
+def test_commands_find_the_service_unless_the_directory_has_a_node(installed):
+    assert installed("job", "create", "theirs", "--", "true") == 0
+    assert list(Path().iterdir()) == []
+    assert installed("init") == 0
+    assert installed("job", "list", "-o", "name") == 0
+    assert installed.out == ""
+
+
+def test_commands_that_replace_files_leave_the_service_alone(installed):
+    before = (service.HOME / ".everbell").read_bytes()
+    assert installed("backup", "../copy.db") == 0
+    assert installed("restore", "../copy.db", "--yes") != 0
+    assert installed("credential", "init", "--generate", "--force", "--yes") == 0
+    assert (service.HOME / ".everbell").read_bytes() == before
+
+
+def test_without_a_service_the_hint_names_the_ways_to_a_node(cli):
+    assert cli("status") == 2
+    assert "EVERBELL_CONFIG" in cli.err
+
+
+def test_storing_jobs_without_a_node_says_so(ready):
+    assert ready("job", "create", "a", "--every", "1m", "--", "true") == 0
+    assert "no node is running" in ready.err
+    Path("crontab").write_text("0 1 * * * true\n")
+    assert ready("import", "crontab", "crontab") == 0
+    assert "no node is running" in ready.err
+
+
+def test_the_only_hold_is_released_without_its_id(ready):
+    release = ("hold", "release", "--missed", "skip")
+    assert ready("hold", "all") == ready("hold", "project", "default") == 0
+    assert (ready(*release), "there are 2 holds" in ready.err) == (2, True)
+    assert ready(*release, "1") == ready(*release) == 0
+    assert "hold 2 released" in ready.err
+    assert (ready(*release), "nothing is on hold" in ready.err) == (2, True)
