@@ -434,7 +434,7 @@ export interface RunNow {
   env?: Record<string, string>
 }
 
-/** All jobs of one owner. `project` is the default for jobs without one. `prune` removes the owner's other jobs: in `project`, or everywhere if there is none; by default it does so if there is an owner. `take_over` changes jobs of other owners too. `plan` only returns what would be done, with the run times of the next `days`. `uuids` are those of new jobs, by name: an import keeps those of another scheduler. `format_version`: that of an export; 0 reads the jobs as the first release did. */
+/** All jobs of one owner. `project` is the default for jobs without one. `prune` removes the owner's other jobs: in `project`, or everywhere if there is none; by default it does so if there is an owner. `take_over` changes jobs of other owners too. `plan` only returns what would be done, with the run times of the next `days`. `uuids` are those of new jobs, by name: an import keeps those of another scheduler. `format_version`: that of an export; 0 reads the jobs as the first release did. A job with `renamed_from` takes the place of the stored job with that name, and keeps its history. */
 export interface ApplyIn {
   jobs: Array<JobIn | OlderJobIn>
   format_version?: number
@@ -915,7 +915,7 @@ export interface InsteadIn {
   reason?: string
 }
 
-/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. */
+/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. */
 export interface StatusOut {
   nodes: Array<NodeOut>
   holds: Array<HoldOut>
@@ -926,6 +926,7 @@ export interface StatusOut {
   failing: Array<JobOut>
   parked: Array<JobOut>
   overdue: Array<JobOut>
+  timezone?: string
 }
 
 /** The result of a check: its subject, what was found, and how to fix it. */

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -79,7 +80,9 @@ def _drafts(
     """Return drafts, the fields that each body sets, and notes."""
     is_first = given.format_version == 0
     bodies = [with_first_defaults(body) for body in given.jobs] if is_first else given.jobs
-    drafts, notes = read_jobs(bodies, call.services.settings.api.max_batch, _read_job)
+    settings = call.services.settings
+    read = partial(_read_job, zone="UTC" if is_first else settings.server.timezone)
+    drafts, notes = read_jobs(bodies, settings.api.max_batch, read)
     if is_first:
         drafts = [replace(draft, definition=escaped(draft.definition)) for draft in drafts]
     notes += [text for draft in drafts for text in job_warnings(call.services, draft.definition)]
@@ -87,15 +90,21 @@ def _drafts(
     return tuple(drafts), fields, notes
 
 
-def _read_job(body: Any, index: int) -> tuple[Draft, Sequence[str]]:
-    draft, notes = to_draft(body, f"/jobs/{index}")
+def _read_job(body: Any, index: int, zone: str) -> tuple[Draft, Sequence[str]]:
+    earlier = ""
+    if isinstance(body, dict) and "renamed_from" in body:
+        body = dict(body)
+        if not isinstance(earlier := body.pop("renamed_from"), str):
+            at, hint = f"/jobs/{index}/renamed_from", "the job's earlier name, in quotes"
+            raise ValidationError.of(FieldProblem(at, "must be text", hint=hint))
+    draft, notes = to_draft(body, f"/jobs/{index}", zone)
     if draft.definition.owner:
         hint = "set one owner for all jobs, next to `jobs`"
         problem = FieldProblem(f"/jobs/{index}/owner", "can't be set per job", hint=hint)
         raise ValidationError(
             f"{problem.pointer} {problem.message}", hint=hint, problems=(problem,)
         )
-    return draft, notes
+    return replace(draft, renamed_from=earlier), notes
 
 
 # --- answers -------------------------------------------------------------------------------------

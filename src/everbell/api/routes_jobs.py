@@ -139,11 +139,11 @@ def _read_drafts(call: Call, raw: bytes) -> tuple[list[Draft], list[str], bool]:
     """Return drafts and notes, and whether the body is an array."""
     headers = call.request.headers
     body: Any = earlier_routes.form_fields(raw, headers) or decode(raw, headers.get("content-type"))
-    many = isinstance(body, list)
+    many, zone = isinstance(body, list), call.services.settings.server.timezone
     drafts, notes = read_jobs(
         body if many else [body],
         call.services.settings.api.max_batch,
-        lambda job, index: to_draft(job, f"/{index}" if many else ""),
+        lambda job, index: to_draft(job, f"/{index}" if many else "", zone),
     )
     return drafts, notes, many
 
@@ -439,7 +439,8 @@ async def _changed(call: Call, *, merge: bool) -> Response:
     shown = (await views.jobs(call.services, call.actor, [job]))[0]
 
     def edit(current: Job) -> Draft:
-        return to_change(body, current, shown, merge=merge)
+        zone = call.services.settings.server.timezone
+        return to_change(body, current, shown, merge=merge, zone=zone)
 
     changed = await jobs.change(call.services, call.actor, job.id, edit, expected)
     named = await referrers(call.services.store, changed) if changed.name != job.name else []

@@ -13,6 +13,7 @@ import click
 from msgspec import Struct
 
 from everbell.cli.input_files import PART_OF_JOB, read_text
+from everbell.cli.job_file.lines import json_lines
 from everbell.cli.messages import UsageError
 from everbell.config.limited_files import FileKind
 from everbell.domain.fields import Count
@@ -168,9 +169,11 @@ def read_json(raw: str, source: str, kind: FileKind = PART_OF_JOB) -> Any:
 
     kind.check(raw, "json", source)
     try:
-        return json.loads(raw, parse_constant=refuse)
+        value = json.loads(raw, parse_constant=refuse)
     except json.JSONDecodeError as error:
         message = f"{source} is not JSON: {error.msg} (line {error.lineno}, column {error.colno})"
         raise UsageError(message, hint='text needs double quotes: \'{"a": "b"}\'') from None
     except ValueError:
         raise UsageError(f"{source} has a number with too many digits") from None
+    json_lines(raw, source)  # refuses repeated keys
+    return value

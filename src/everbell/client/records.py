@@ -928,6 +928,7 @@ class Status(Record, frozen=True, kw_only=True):
     """What is going on, with up to 200 runs and 50 jobs in each list.
 
     ``overdue``: jobs that should have started five minutes ago, and aren't held or parked.
+    ``timezone``: that of jobs that are created without one.
     """
 
     nodes: tuple[Node, ...] = ()
@@ -939,6 +940,7 @@ class Status(Record, frozen=True, kw_only=True):
     failing: tuple[Job, ...] = ()
     parked: tuple[Job, ...] = ()
     overdue: tuple[Job, ...] = ()
+    timezone: str = "UTC"
 
 
 class Diagnosis(Record, frozen=True, kw_only=True):

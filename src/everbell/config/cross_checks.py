@@ -100,6 +100,7 @@ def check_together(into: Collector, settings: Settings) -> None:
     if 0 < len(absent) < len(files):
         hint = "set `ca`, `cert` and `key` of `cluster.tls`, or none of them"
         _incomplete_tls(into, absent, hint)
+    _check_zone(into, settings.server.timezone)
     _check_users(into, settings.execution)
     check_sign_in(into, settings)
     _check_database(into, settings.database)
@@ -108,6 +109,16 @@ def check_together(into: Collector, settings: Settings) -> None:
     _check_proxy(into, settings.callbacks.proxy)
     _check_networks(into, "callbacks.allow", settings.callbacks.allow)
     _check_networks(into, "server.trusted_proxies", settings.server.trusted_proxies)
+
+
+def _check_zone(into: Collector, zone: str) -> None:
+    if zone == "UTC":
+        return
+    from everbell.domain.job_rules import zone_problem  # slow to import, and rarely needed
+
+    if problem := zone_problem(zone):
+        message = f"{into.origins['server.timezone']}: `server.timezone`: {problem.message}"
+        into.problem("server.timezone", message, problem.hint)
 
 
 def _check_users(into: Collector, execution: Execution) -> None:

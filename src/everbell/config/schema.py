@@ -51,6 +51,8 @@ class Server(Record, frozen=True):
     `host` and `port`. It is part of the ping URLs of jobs that run elsewhere."""
     name: Annotated[str, Meta(max_length=40)] = ""
     """Name of this installation in the dashboard, such as `production`."""
+    timezone: str = "UTC"
+    """Time zone of jobs that are created or applied without one, such as `Europe/Berlin`."""
     max_connections: Positive = 2000
     """Maximum simultaneous connections; one credential can use half of them. Also limited to half
     of the process's file descriptors."""

@@ -36,6 +36,8 @@ from everbell.services import jobs, projects
 from everbell.services.chains import refuse_cycles, require_followers
 from everbell.services.context import Actor, Services
 from everbell.services.ids import uuid7
+from everbell.services.referrers import with_new_name
+from everbell.services.renames import under_new_names
 from everbell.services.secrets import refuse_unknown
 from everbell.shapes.job import Draft
 
@@ -99,8 +101,12 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
         drafts = [step.draft for step in new if step.draft is not None]
         await jobs.create(services, actor, drafts, [step.uuid for step in new])
         done = len(new)
+        renames: list[tuple[Job, str]] = []
         for step in steps[done:]:
-            await _apply_step(services, actor, step)
+            assert step.job is not None
+            job = await _after_renames(services, step.job, renames)
+            await _apply_step(services, actor, job, step.draft)
+            renames += [(job, step.name)] if step.name != job.name else []
             done += 1
     except EverbellError as error:
         if not done:
@@ -112,9 +118,21 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
     return planned
 
 
-async def _apply_step(services: Services, actor: Actor, step: Step) -> None:
-    job, draft = step.job, step.draft
-    assert job is not None
+async def _after_renames(services: Services, job: Job, renames: Sequence[tuple[Job, str]]) -> Job:
+    """Return the current version of a planned job, if only ``renames`` have changed it."""
+    expected = job
+    for old, name in renames:
+        if old.project_id == job.project_id:
+            expected = with_new_name(expected, old.name, name)
+    found = [] if expected == job else await services.store.get_jobs([job.id])
+    is_expected = found and (found[0].definition, found[0].enabled) == (
+        expected.definition,
+        job.enabled,
+    )
+    return found[0] if is_expected else job
+
+
+async def _apply_step(services: Services, actor: Actor, job: Job, draft: Draft | None) -> None:
     if draft is None:
         await jobs.delete(services, actor, job.id, job.version)
     else:
@@ -208,7 +226,7 @@ async def _stored(
     elif wanted.prune:
         ids = None
     found: dict[_Key, Job] = {}
-    names = {draft.definition.name for draft in wanted.drafts}
+    names = {name for one in wanted.drafts for name in (one.definition.name, one.renamed_from)}
     where = JobFilter(project_ids=ids if actor.project_id is None else actor.project_ids)
     async for job in all_jobs(services.store, where):
         found[job.project_id, job.name] = job if job.name in names else _outline(job)
@@ -234,6 +252,8 @@ def _checked_steps(
 ) -> list[Step]:
     """Return all steps. Raises ValidationError, ForbiddenError, ConflictError for invalid jobs."""
     owners, stored, named = known
+    placed = [(project.id, draft) for project, draft in zip(owners, wanted.drafts, strict=True)]
+    stored = under_new_names(stored, placed)
     steps = _steps(services, wanted, owners, stored)
     steps += _removals(wanted, owners, stored, named)
     _refuse_foreign(wanted, steps)

@@ -40,6 +40,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     running = await store.list_runs(RunFilter(project_ids=ids, states=("running",)), RUNS)
     late = await overdue(services, actor, held)
     return StatusOut(
+        timezone=services.settings.server.timezone,
         nodes=tuple(map(views.node, (await nodes.survey(services, actor)).members)),
         holds=tuple(await views.holds(services, held)),
         running=tuple(await views.runs(services, running)),

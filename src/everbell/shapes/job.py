@@ -77,7 +77,8 @@ READ_ONLY = (
 class Draft(msgspec.Struct, frozen=True, kw_only=True):
     """A job to store. ``pointer`` is its place in the request, such as ``/3`` in an array.
 
-    ``given`` maps our field names to the names that the caller used for them.
+    ``given`` maps our field names to the names that the caller used for them. ``renamed_from`` is
+    the job's earlier name, according to a file.
     """
 
     definition: Definition
@@ -85,6 +86,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     enabled: bool = True
     pointer: str = ""
     given: dict[str, str] = {}
+    renamed_from: str = ""
 
     def at(self, problem: FieldProblem) -> FieldProblem:
         """Return the problem with a pointer into the request."""
@@ -92,14 +94,17 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
         return FieldProblem(pointer, problem.message, hint=problem.hint, code=problem.code)
 
 
-def to_draft(body: Any, pointer: str = "") -> tuple[Draft, tuple[str, ...]]:
-    """Return a new job's draft, and notes. Raises ValidationError with all invalid fields."""
+def to_draft(body: Any, pointer: str = "", zone: str = "UTC") -> tuple[Draft, tuple[str, ...]]:
+    """Return a new job's draft, and notes. Raises ValidationError with all invalid fields.
+
+    ``zone`` is the time zone of a job that has none.
+    """
     _check_names(body, pointer)
     own = compat.job_in_own_names(body, pointer)
-    return _checked(own.body, own.given, pointer), own.notes
+    return _checked({"timezone": zone, **own.body}, own.given, pointer), own.notes
 
 
-def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool) -> Draft:
+def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool, zone: str = "UTC") -> Draft:
     """Return the draft of a changed job: the whole body (PUT), or merged into it (PATCH).
 
     Read-only fields of a response are ignored; a job can't move to another project.
@@ -121,7 +126,7 @@ def to_change(body: Any, job: Job, shown: JobOut, *, merge: bool) -> Draft:
         changed = _merged(current, changed)
     else:
         changed.setdefault("enabled", job.enabled)
-    return _checked(changed, own.given, "")
+    return _checked({"timezone": zone, **changed}, own.given, "")
 
 
 def as_body(job: Job) -> dict[str, Any]:

@@ -216,7 +216,8 @@ class ApplyIn(In, frozen=True, kw_only=True):
     default it does so if there is an owner. ``take_over`` changes jobs of other owners too.
     ``plan`` only returns what would be done, with the run times of the next ``days``. ``uuids`` are
     those of new jobs, by name: an import keeps those of another scheduler. ``format_version``: that
-    of an export; 0 reads the jobs as the first release did.
+    of an export; 0 reads the jobs as the first release did. A job with ``renamed_from`` takes the
+    place of the stored job with that name, and keeps its history.
     """
 
     jobs: list[Any]

@@ -19,6 +19,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     """What is going on, with up to 200 runs and 50 jobs in each list.
 
     ``overdue``: jobs that should have started five minutes ago, and aren't held or parked.
+    ``timezone``: that of jobs that are created without one.
     """
 
     nodes: tuple[NodeOut, ...]
@@ -30,6 +31,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     failing: tuple[JobOut, ...]
     parked: tuple[JobOut, ...]
     overdue: tuple[JobOut, ...]
+    timezone: str = "UTC"
 
 
 class DiagnosisOut(Out, frozen=True, kw_only=True):

@@ -55,7 +55,7 @@ async def test_status_names_what_needs_attention(world):
     assert {"no node is up, so nothing runs", "1 failing: broken", "1 on hold: paused"} < {*found}
     await world.local.post("/projects", {"name": "other"})
     tenant = await world.client(project="other", scopes=["admin"])
-    assert not any((await read(tenant, "/status")).values())
+    assert [one for one in (await read(tenant, "/status")).values() if one] == ["UTC"]
     assert [(await tenant.get(it)).status for it in ("/doctor", "/settings")] == [403, 403]
 
 

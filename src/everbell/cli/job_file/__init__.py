@@ -1,0 +1,1 @@
+"""Reads the file of ``everbell apply``: TOML, YAML or JSON, with the line of each key."""

@@ -1,0 +1,132 @@
+"""Finds the line of each key in JSON and TOML, whose parsers report no positions."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Iterator
+
+from everbell.cli.messages import UsageError
+
+Keys = tuple[str, ...]
+"""The way to a value: keys of tables, and indexes of lists as text."""
+Lines = dict[Keys, int]
+
+_TOKEN = re.compile(
+    r'"""(?:[^"\\]++|\\[\s\S]|"(?!""))*+"{3,5}'
+    r"|'''(?:[^']++|'(?!''))*+'{3,5}"
+    r"""|"(?:[^"\\]++|\\.)*+"|'[^']*+'|#[^\n]*+|[\n\[\]{},=:]|[^\s"'#\[\]{},=:]++"""
+)
+
+
+class RepeatedKeyError(UsageError):
+    """A key appears twice in one table."""
+
+    @classmethod
+    def at(cls, file: str, key: str, line: int, first: int) -> RepeatedKeyError:
+        """Return the error for ``key`` in ``line``, which line ``first`` already has."""
+        message = f"{file}, line {line}: `{key:.80}` is already set in line {first}"
+        return cls(message, hint="remove one of them, or begin a new job between them")
+
+
+def _tokens(text: str) -> Iterator[tuple[str, int]]:
+    line = 1
+    for found in _TOKEN.finditer(text):
+        if not found[0].startswith("#"):
+            yield found[0], line
+        line += found[0].count("\n")
+
+
+class _Scanner:
+    """Walks through a text that its parser has accepted."""
+
+    def __init__(self, text: str, file: str, *, is_json: bool) -> None:
+        self.lines: Lines = {}
+        self._file, self._is_json = file, is_json
+        self._rest = (one for one in _tokens(text) if not is_json or one[0] != "\n")
+        self._next, self._line = next(self._rest, ("", 0))
+
+    def _take(self) -> str:
+        token = self._next
+        self._next, self._line = next(self._rest, ("", 0))
+        return token
+
+    def _key(self, end: str) -> Keys:
+        text = "".join(iter(self._take, end))
+        if self._is_json:
+            return (json.loads(text),)
+        keys, table = [], tomllib.loads(f"{text} = 0")
+        while table:
+            ((key, table),) = table.items()
+            keys.append(key)
+        return tuple(keys)
+
+    def _pair(self, table: Keys) -> None:
+        line = self._line
+        keys = table + self._key(":" if self._is_json else "=")
+        if self._is_json and keys in self.lines:
+            raise RepeatedKeyError.at(self._file, keys[-1], line, self.lines[keys])
+        self.lines[keys] = line
+        self.value(keys)
+
+    def value(self, keys: Keys) -> None:
+        """Read one value, with everything inside it."""
+        if self._next not in {"[", "{"}:
+            while self._next not in {",", "]", "}", "\n", ""}:
+                self._take()
+            return
+        is_list, index = self._take() == "[", 0
+        while self._next not in {"]", "}", ""}:
+            if self._next in {",", "\n"}:
+                self._take()
+            elif is_list:
+                self.lines[*keys, str(index)] = self._line
+                self.value((*keys, str(index)))
+                index += 1
+            else:
+                self._pair(keys)
+        self._take()
+
+    def tables(self) -> None:
+        """Read a TOML document."""
+        table: Keys = ()
+        last: dict[Keys, int] = {}  # the current index of each [[list]]
+        while self._next:
+            if self._next in {"\n", "]"}:
+                self._take()
+            elif self._next == "[":
+                table = self._header(last)
+            else:
+                self._pair(table)
+
+    def _header(self, last: dict[Keys, int]) -> Keys:
+        line, brackets = self._line, 0
+        while self._next == "[":
+            brackets += len(self._take())
+        *outer, name = self._key("]")
+        table: Keys = ()
+        for key in outer:
+            table += (key,)
+            table += (str(last[table]),) if table in last else ()
+        table += (name,)
+        self.lines.setdefault(table, line)
+        if brackets > 1:
+            last[table] = last.get(table, -1) + 1
+            table += (str(last[table]),)
+            self.lines[table] = line
+        return table
+
+
+def json_lines(text: str, file: str) -> Lines:
+    """Return the lines of valid JSON. Raises RepeatedKeyError."""
+    scanner = _Scanner(text, file, is_json=True)
+    scanner.value(())
+    return scanner.lines
+
+
+def toml_lines(text: str, file: str) -> Lines:
+    """Return the lines of valid TOML."""
+    scanner = _Scanner(text, file, is_json=False)
+    scanner.tables()
+    return scanner.lines
