@@ -21,6 +21,7 @@ from everbell.domain.schedule_diff import EditGap, Load, Moves
 from everbell.services.apply import ApplyRequest, Planned, Step, apply, plan
 from everbell.services.machines import without_machine
 from everbell.services.referrers import removal_notes
+from everbell.services.twins import twin_notes
 from everbell.services.validate import job_warnings
 from everbell.shapes.forms import public_name
 from everbell.shapes.job import Draft, to_draft
@@ -70,6 +71,7 @@ async def apply_jobs(call: Call) -> Response:
     stored = [(step.what, step.job) for step in planned.steps if step.job is not None]
     removed = [job for what, job in stored if what == "remove"]
     notes += await removal_notes(services.store, removed, [job for _, job in stored])
+    notes += await twin_notes(services.store, planned.steps)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer(_shown(planned, given), **extra)
 

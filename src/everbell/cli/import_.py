@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, get_args
 
@@ -14,7 +15,7 @@ from everbell.cli.api import Api
 from everbell.cli.apply import POINTER, confirm_removals, send, summary
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect
-from everbell.cli.imported_jobs import keep_additions, name_jobs, report_other_jobs
+from everbell.cli.imported_jobs import add_alerts, keep_additions, name_jobs, report_other_jobs
 from everbell.cli.input_files import CrontabReader, read_text
 from everbell.cli.messages import EXIT_USAGE, UsageError, caret_lines, note, plain_json, say
 from everbell.cli.output import count, print_answer, print_json
@@ -24,6 +25,7 @@ from everbell.compat.crontab import (
     Choices,
     Crontab,
     Finding,
+    Owner,
     files,
     job_bodies,
 )
@@ -68,6 +70,7 @@ def import_() -> None:
 )
 @click.option("--timeout", type=DURATION, help="Stop a run after this time, such as 12h.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be imported.")
+@click.option("--watch", is_flag=True, help="Only monitor: print the crontab with pings added.")
 @click.option("--skip-bad", is_flag=True, help="Skip lines that can't be read, import the rest.")
 @click.option("--prune", is_flag=True, help="Remove imported jobs whose lines are gone.")
 @click.option(
@@ -95,6 +98,7 @@ def crontab(
     system: bool,
     as_node: bool,
     dry_run: bool,
+    watch: bool,
     skip_bad: bool,
     prune: bool,
     no_notes: bool,
@@ -106,18 +110,18 @@ def crontab(
     import never changes the jobs of another crontab. In a cluster, they run on this machine.
     """
     zone, now_us = tz or local_zone(), SystemClock().now_us()
+    reader = functools.cache(CrontabReader())
     read, skipped = files.read_crontabs(
-        file, CrontabReader(), zone, prefix, now_us, system=system, dialect=dialect
+        file, reader, zone, prefix, now_us, system=system, dialect=dialect
     )
-    bad = [one for found in read for one in found.errors]
-    _check_format(read)
-    table = state().form == "table"
-    if table or bad:
-        _report(read, skipped, notes=not no_notes, general=dry_run)
-    if bad and not skip_bad:
-        say(f"error: can't read {count(len(bad), 'line')}; nothing is imported")
-        say("hint: fix them, or add --skip-bad to import the rest")
+    notes = not (no_notes or watch)
+    if not _can_import(read, skipped, notes=notes, general=dry_run, skip_bad=skip_bad):
         return EXIT_USAGE
+    body: dict[str, Any] = {"plan": dry_run} | ({"project": project} if project else {})
+    owner = files.owner_of(file, state().host(), user)
+    if watch:
+        _watch(file, read, reader, owner, body, prune=prune)
+        return None
     choices = Choices(
         user=user,
         as_node=as_node,
@@ -134,23 +138,56 @@ def crontab(
     if not bodies:
         _check_empty(file, read, prune=prune)
     api = connect(state())
-    owner = files.owner_of(file, state().host(), user)
     nodes = api.call("nodes_list")["data"]
     _bind(nodes, bodies, owner.host)
     if not as_node:
         _keep_user(nodes, bodies, owner.host, user or files.user_of(file))
-    body = {"jobs": bodies, "owner": str(owner), "prune": prune, "plan": dry_run}
+    body |= {"jobs": bodies, "owner": str(owner), "prune": prune}
     stored = {one["name"]: one for one in _jobs(api, project or "default") if "copy_of" not in one}
     body["take_over"] = name_jobs(bodies, stored, owner, take_over=take_over)
     keep_additions(bodies, stored, has_delivery=delivery is not None)
     report_other_jobs(bodies, stored, owner, prune=prune)
-    if project:
-        body["project"] = project
     if not dry_run:
         confirm_removals(api, body, places, yes=yes)
     answer = _send_lines(api, body, places)
+    add_alerts(api, bodies, stored, project, dry_run=dry_run)
     _show_import(answer, bodies, read, skipped, "" if no_notes else file)
     return None
+
+
+def _can_import(
+    read: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, general: bool, skip_bad: bool
+) -> bool:
+    """Print the findings, and return whether the import continues. Raises UsageError."""
+    bad = [one for found in read for one in found.errors]
+    if len(read) == 1 and bad and bad[0].code == "foreign":
+        raise UsageError(bad[0].message, hint=bad[0].hint)
+    if state().form == "table" or bad:
+        _report(read, skipped, notes=notes, general=general)
+    if bad and not skip_bad:
+        say(f"error: can't read {count(len(bad), 'line')}; nothing is imported")
+        say("hint: fix them, or add --skip-bad to import the rest")
+    return skip_bad or not bad
+
+
+def _watch(
+    file: str,
+    read: Sequence[Crontab],
+    reader: Callable[[str], str],
+    owner: Owner,
+    body: Mapping[str, Any],
+    *,
+    prune: bool,
+) -> None:
+    from everbell.cli.watch_crontab import watch
+
+    if prune:
+        raise UsageError("--watch and --prune can't be combined")
+    if file != "-" and Path(file).is_dir():
+        raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
+    if not read[0].entries:
+        _check_empty(file, read, prune=False)
+    watch(connect(state()), read[0], reader(file), owner, body)
 
 
 def _show_import(
@@ -169,8 +206,6 @@ def _show_import(
     _show_jobs(answer, bodies, fields=True)
     if answer["data"]["applied"] and answer["data"]["added"]:
         say("next: remove the imported lines from the crontab (`crontab -e`), or they run twice")
-        if any(entry.env.get("MAILTO") for found in read for entry in found.entries):
-            note("MAILTO has no effect; to get mail, see `everbell alert create --help`")
         if file:
             say(f"`everbell import crontab {file} --dry-run` lists the differences from cron")
 
@@ -350,13 +385,6 @@ def _send_lines(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[s
     say("warning: an older node is running, so jobs get its umask and background programs stop")
     say("  hint: upgrade every node, then import again")
     return answer
-
-
-def _check_format(read: Sequence[Crontab]) -> None:
-    """Raise UsageError if the only file belongs to another scheduler."""
-    for found in read[0].errors if len(read) == 1 else ():
-        if found.code == "foreign":
-            raise UsageError(found.message, hint=found.hint)
 
 
 def _check_empty(file: str, read: Sequence[Crontab], *, prune: bool) -> None:

@@ -7,9 +7,12 @@ from itertools import count as numbers
 from pathlib import PurePath
 from typing import Any
 
+from everbell.cli.api import Api
 from everbell.cli.messages import note, say
 from everbell.cli.output import count
+from everbell.client.errors import Forbidden, Invalid
 from everbell.compat.crontab import Line, Owner, Stored, settle_names
+from everbell.compat.crontab.mail import alert_body, set_mail_tag
 from everbell.compat.crontab.reimport import match_lines, merged
 from everbell.domain.errors import ConflictError
 
@@ -61,17 +64,41 @@ def name_jobs(
 def keep_additions(
     bodies: list[dict[str, Any]], jobs: Mapping[str, Any], *, has_delivery: bool
 ) -> None:
-    """Add to each body what its stored job has and a crontab can't set, such as a timeout."""
+    """Add to each body what its stored job has and a crontab can't set, such as a timeout.
+
+    The tag for MAILTO joins the stored tags.
+    """
     from everbell.services.exports import without_defaults
     from everbell.shapes.job import JobIn
 
     for index, line in enumerate(bodies):
         if job := jobs.get(line["name"]):
-            body = merged(line, without_defaults(job, JobIn), has_delivery=has_delivery)
-            bodies[index] = body
-            if body.get("retry") and body["delivery"] == "at_most_once":
-                fix = f"`everbell job edit {job['name']} --delivery at-least-once` allows them"
-                say(f"warning: the retries of `{job['name']}` have no effect; {fix}")
+            bodies[index] = merged(line, without_defaults(job, JobIn), has_delivery=has_delivery)
+        set_mail_tag(bodies[index])
+
+
+def add_alerts(
+    api: Api,
+    bodies: Sequence[dict[str, Any]],
+    jobs: Mapping[str, Any],
+    project: str | None,
+    *,
+    dry_run: bool,
+) -> None:
+    """Create the alerts that MAILTO asks for, and warn about each one that is refused."""
+    alerts = {alert["name"]: alert for body in bodies if (alert := alert_body(body))}
+    for name, alert in alerts.items():
+        if name in jobs:
+            continue
+        to = ", ".join(alert["action"]["to"])
+        request = {"jobs": [alert], "plan": dry_run} | ({"project": project} if project else {})
+        try:
+            api.call("jobs_apply", body=request)
+        except (Invalid, Forbidden) as error:
+            say(f"warning: MAILTO has no effect for {to}: {error.message}")
+            say("  hint: fix this and import again, or see `everbell alert create --help`")
+        else:
+            note(f"the alert `{name}` {'would mail' if dry_run else 'mails'} the output to {to}")
 
 
 def report_other_jobs(

@@ -1,11 +1,13 @@
-"""Sends mail through the server from the settings."""
+"""Sends mail through the server from the settings, or through the local sendmail."""
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
+import os
 import smtplib
 import ssl
+import subprocess
 from base64 import b64encode
 from collections.abc import Sequence
 from email.headerregistry import Address
@@ -20,6 +22,7 @@ ANSWER_S = 240.0
 """How long the mail server may take to reply. It is long, because a message whose acceptance
 is not noticed is sent again."""
 SUBJECT_MAX = 200
+SENDMAIL = "/usr/sbin/sendmail"
 
 
 def compose(
@@ -82,6 +85,30 @@ def send(server: Smtp, mail: EmailMessage, sender: str, to: Sequence[str]) -> di
     finally:
         connection.close()
     return {name: answer(code, text) for name, (code, text) in refused.items()}
+
+
+def has_sendmail() -> bool:
+    """Return whether this machine has the program through which cron sends mail."""
+    return os.access(SENDMAIL, os.X_OK)
+
+
+def send_locally(mail: EmailMessage, sender: str, to: Sequence[str]) -> dict[str, str]:
+    """Pass a message to sendmail; blocks. Return no refused recipients. Raises OSError."""
+    try:
+        done = subprocess.run(
+            [SENDMAIL, "-i", "-f", sender, "--", *to],
+            input=mail.as_bytes(policy=mail.policy.clone(linesep="\n")),
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            env={"PATH": os.defpath},  # the node's variables may hold secrets
+            timeout=ANSWER_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise TimeoutError(f"did not finish in {ANSWER_S:.0f} s") from None
+    if done.returncode:
+        raise OSError(f"exit code {answer(done.returncode, done.stderr)}")
+    return {}
 
 
 def _log_in(connection: smtplib.SMTP, user: str, password: str) -> None:

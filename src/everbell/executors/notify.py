@@ -60,8 +60,8 @@ class NotifyExecutor:
     """Reads what happened from the database, and sends it to each address once.
 
     Implements ``ports.executor.Executor``. ``store`` None = it can only check actions. Mail goes
-    through the ``program``, or through the mail server in the settings. With a ``public_url``,
-    messages link to the dashboard.
+    through the ``program``, the mail server in the settings, or the local sendmail. With a
+    ``public_url``, messages link to the dashboard.
     """
 
     def __init__(
@@ -80,6 +80,8 @@ class NotifyExecutor:
         if program is not None:
             self._send_mail, self._prefix = program
             self._place = "the program's mail"
+        elif not smtp.host and mail.has_sendmail():
+            self._send_mail, self._place = mail.send_locally, mail.SENDMAIL
         self._recipients = settings.recipients
         self._sender = settings.sender or f"everbell@{socket.gethostname()}"
         self._pages = f"{public_url.rstrip('/')}/ui/" if public_url else ""

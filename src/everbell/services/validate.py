@@ -39,6 +39,11 @@ def job_problems(
 def job_warnings(services: Services, definition: Definition) -> Iterator[str]:
     """Yield what is allowed in a definition, but may not do what its author expects."""
     yield from name_warnings(definition.name)
+    if definition.delivery == "at_most_once" and definition.retry and definition.retry.max:
+        yield (
+            f"job `{definition.name:.80}` is never retried, because its delivery is at_most_once;"
+            " to allow retries, set it to at_least_once (--delivery at-least-once)"
+        )
     for _, action in actions_of(definition):
         if isinstance(action, ScriptAction) and not action.interpreter:
             line = read_shebang(action.text)

@@ -3,6 +3,7 @@
 import json
 import os
 import pwd
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from everbell.compat.crontab import Source, parse_crontab
 from everbell.compat.crontab.files import decoded
 from everbell.domain.schedule import parse_schedule
+from everbell.executors import mail
 
 pytestmark = pytest.mark.slow
 
@@ -78,6 +80,70 @@ def test_weekday_numbers_of_quartz_get_a_note(days, is_noted):
 def test_a_user_in_place_of_a_program_gets_a_warning():
     read = parse_crontab("@daily postgres vacuum\n", Source(name="c", users={"postgres"}))
     assert [one.code for one in read.findings if one.line] == ["user_column"]
+
+
+def test_retries_that_can_not_happen_get_a_note(ready):
+    imported(ready, "@daily bill\n")
+    assert ready("job", "edit", "bill", "--retries", "2", "-o", "table") == 0
+    assert "never retried" in ready.err
+
+
+def test_mailto_becomes_an_alert_that_follows_the_file(ready):
+    Path("sendmail").touch(0o755)
+    jobs, _ = imported(ready, "MAILTO=a@example.com,root\n@daily one\nMAILTO=\n@daily two\n")
+    (tag,) = jobs["one"]["tags"]
+    assert jobs["two"]["tags"] == []
+    assert ready("job", "get", tag, "--json") == 0
+    action = json.loads(ready.out)["data"]["action"]
+    assert (action["to"], action["tags"]) == (["a@example.com", "root@localhost"], [tag])
+    assert "output" in action["on"]
+    assert imported(ready, "@daily one\n@daily two\n")[0]["one"]["tags"] == []
+
+
+def test_sendmail_gets_the_message_and_its_error_is_reported(cli, tmp_path):
+    program = Path(mail.SENDMAIL)
+    program.write_text(f'#!/bin/sh\n(echo "$@"; cat) > {tmp_path}/got\n')
+    program.chmod(0o755)
+    message = mail.compose("a@example.com", ["b@example.com"], "Hi", ("out", "out"), ("1", 0))
+    assert mail.send_locally(message, "a@example.com", ["b@example.com"]) == {}
+    assert (
+        Path("got").read_bytes().startswith(b"-i -f a@example.com -- b@example.com\nSubject: Hi\n")
+    )
+    program.write_text("#!/bin/sh\necho queue is full >&2; exit 75\n")
+    with pytest.raises(OSError, match="exit code 75 queue is full"):
+        mail.send_locally(message, "a@example.com", ["b@example.com"])
+
+
+def test_watch_leaves_the_command_its_input_and_exit_code(ready):
+    Path("tab").write_text("A=1\n# Report\n0 1 * * * cat; echo '5\\%'; exit 3%in\n")
+    assert ready("import", "crontab", "tab", "--watch") == 0, ready.err
+    printed = ready.out
+    assert printed.startswith("A=1\n# Report\n0 1 * * * /")
+    assert ready("job", "list", "--json") == 0
+    (job,) = json.loads(ready.out)["data"]
+    assert (job["action"]["kind"], job["schedule"]) == ("external", "0 1 * * *")
+    (entry,) = parse_crontab(printed, Source(name="c")).entries
+    before, _, command = entry.command.partition(" -- ")
+    assert before.endswith(f" ping {job['ping_url']}")
+    done = subprocess.run(["sh", "-c", command], input=entry.stdin, capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (3, "in\n5%\n")
+    Path("tab").write_text(printed)
+    assert ready("import", "crontab", "tab", "--watch") == 2
+    assert "every line reports to Everbell already" in ready.err
+
+
+def test_a_range_of_weekdays_can_end_on_sunday():
+    (entry,) = parse_crontab("0 1 * * sat-sun tool\n", Source(name="c")).entries
+    assert entry.schedule == "0 1 * * sat-7"
+
+
+def test_a_file_that_repeats_an_imported_command_gets_a_note(ready):
+    imported(ready, "@daily bill --all\n")
+    for name, is_noted in ("invoices", True), ("bill-all", False):
+        job = {"name": name, "action": {"kind": "command", "argv": ["bill", "--all"]}}
+        Path("jobs.json").write_text(json.dumps({"owner": "shop", "jobs": [job]}))
+        assert ready("apply", "-f", "jobs.json", "--plan", "--take-over", "-o", "table") == 8
+        assert ("the command runs twice" in ready.err) == is_noted
 
 
 def test_the_encoding_of_a_command_is_not_guessed():

@@ -139,7 +139,7 @@ def crontab_text(jobs: Sequence[Mapping[str, Any]]) -> str:
         lines += [f"# {_plain(line)}" for line in str(job.get("description", "")).splitlines()]
         if lost := [words for name, words in _LOST.items() if job.get(name)]:
             lines.append(f"# without: {', '.join(lost)}")
-        lines.append(f"{_when(job)} {_line(*_command(job['action']))}")
+        lines.append(f"{_when(job)} {command_line(*_command(job['action']))}")
     return "\n".join(lines) + "\n"
 
 
@@ -184,14 +184,18 @@ def _command_refusal(action: Mapping[str, Any]) -> str:
     text, stdin = _command(action)
     if "\n" in text:
         return "its command has several lines"
-    if not text.strip() or _CONTROL.search(_line(text, stdin)):
+    if not text.strip() or _CONTROL.search(command_line(text, stdin)):
         return "its command is empty or has control characters"
-    if split_percent(_line(text, stdin)) != (text, stdin and stdin.removesuffix("\n") + "\n"):
+    if split_percent(command_line(text, stdin)) != (
+        text,
+        stdin and stdin.removesuffix("\n") + "\n",
+    ):
         return "cron would misread a backslash in its command or input"
     return ""
 
 
-def _line(command: str, stdin: str | None) -> str:
+def command_line(command: str, stdin: str | None) -> str:
+    """Return a command and its standard input as a crontab has them."""
     return command.replace("%", "\\%") + ("" if stdin is None else "%" + _input(stdin))
 
 

@@ -51,7 +51,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """A line that runs a command. ``env`` holds the variables set above it.
 
     ``shell -c`` runs ``command``; ``stdin`` is the text after the first ``%``. ``user`` is the user
-    column of a system crontab. ``jitter_s`` comes from RANDOM_DELAY.
+    column of a system crontab. ``jitter_s`` comes from RANDOM_DELAY. ``command_at`` is the index of
+    the command in its line.
     """
 
     line: int
@@ -65,6 +66,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     user: str | None = None
     description: str = ""
     jitter_s: float = 0.0
+    command_at: int = 0
 
 
 class Crontab(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,6 +24,8 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z")
 _FIELDS = re.compile(r"(\S+\s+\S+\s+\S+\s+\S+\s+\S+)(?:\s+|\Z)")
 _TIME_FIELD = r"(?:[\d*?][\w*?/,#-]*|(?i:sun|mon|tue|wed|thu|fri|sat)(?:[,#-]\S+)?)"
 _LONG_FIELDS = re.compile(rf"(\S+(?:\s+\S+){{4}}(?:\s+{_TIME_FIELD}){{0,2}})(?:\s+|\Z)")
+# At the end of a range, Sunday is the last day of the week.
+_TO_SUNDAY = re.compile(r"\b(mon|tue|wed|thu|fri|sat|[1-6])-sun\b", re.IGNORECASE)
 _WORD = re.compile(r"(\S+)(?:\s+|\Z)")
 _USER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]*\$?\Z")
 _FLAGS = re.compile(r"-[nqs]+\s+")
@@ -235,6 +237,7 @@ class _Reader:
         if self.source.system:
             user, at = self._user(line, at)
         command, stdin = self._command(number, line, at), None
+        command_at = len(line.rstrip()) - len(command)
         if self.source.dialect == "cron":
             command, stdin = split_percent(command)
         if when[1] == "@reboot":
@@ -242,7 +245,7 @@ class _Reader:
             hint = "use a systemd service with WantedBy=multi-user.target"
             self.report("warning", "reboot", message, line=number, hint=hint)
             return
-        text = " ".join(when[1].split())
+        text = " ".join(_TO_SUNDAY.sub(r"\1-7", when[1]).split())
         if text.count(" ") == 5:  # supercronic's sixth field is the year, not the second
             text = f"0 {text}"
         schedule = self._schedule(when, text)
@@ -258,6 +261,7 @@ class _Reader:
             user=user,
             description=description(self._comments),
             jitter_s=self._jitter_s,
+            command_at=command_at,
         )
         self.entries.append(entry)
         self.findings += of_entry(entry, schedule, self.source.now_us)
@@ -321,7 +325,9 @@ class _Reader:
     def _schedule(self, when: re.Match[str], text: str) -> Schedule:
         added = "0 " if len(text.split()) > len(when[1].split()) else ""
         try:
-            return parse_schedule(added + when[1], self._zone, jitter_s=self._jitter_s)
+            return parse_schedule(
+                added + _TO_SUNDAY.sub(r"\1-7", when[1]), self._zone, jitter_s=self._jitter_s
+            )
         except ScheduleError as error:
             column = when.start(1) + max(error.position - len(added), 0) + 1
             raise _Refused("bad_schedule", error.message, column, error.hint) from None

@@ -1,0 +1,31 @@
+"""Converts MAILTO to alerts. Jobs with the same recipients share one, which finds them by a tag."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from everbell.compat.crontab.names import digest, title
+
+_PREFIX = "cron-mailto-"
+
+
+def alert_body(job: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return the alert for the MAILTO of a job's body, or None. Its name is also the tag."""
+    names = job["action"].get("env", {}).get("MAILTO", "").replace(",", " ").split()
+    to = sorted({name if "@" in name else f"{name}@localhost" for name in names})
+    if not to:
+        return None
+    name = f"{_PREFIX}{title(to[0].partition('@')[0])[:20] or 'user'}-{digest(','.join(to))}"
+    return {
+        "name": name,
+        "description": "Mails the output and failures of crontab lines, as their MAILTO says.",
+        "action": {"kind": "notify", "to": to, "on": ["output", "failure"], "tags": [name]},
+    }
+
+
+def set_mail_tag(job: dict[str, Any]) -> None:
+    """Give a job's body the tag of its alert, in place of that of an earlier MAILTO."""
+    tags = [tag for tag in job.get("tags", ()) if not tag.startswith(_PREFIX)]
+    alert = alert_body(job)
+    job["tags"] = [*tags, alert["name"]] if alert else tags
