@@ -23,7 +23,8 @@ FINDINGS = """async () => {
     .concat(wide > 0 ? [`${wide} px too wide`] : []);
 }"""
 LOOKS = (("light", 1360), ("dark", 390))
-NOT_PAGES = {"runs/{id}/output"}
+NOT_VISITED = {"runs/{id}/output", "switch"}
+"""A download, and a choice that only people with several access rules have."""
 
 
 @pytest.fixture(scope="module")
@@ -67,13 +68,17 @@ def route_of(url):
     return next((it for pattern, it in patterns.items() if re.fullmatch(pattern, path)), None)
 
 
-def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo):
+def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, tmp_path):
+    (tmp_path / "token").write_text("swordfish")
+    demo.cli("secret", "set", "TOKEN", "--file", str(tmp_path / "token"), "-p", "demo")
+    demo.cli("limit", "set", "database", "2", "-p", "demo")
+    demo.cli("alert", "create", "ops", "--to", demo.url, "--on", "parked", "-p", "demo")
     demo.cli("job", "create", "elsewhere", "--external", "--every", "1h")
     demo.cli("job", "create", "long-" + "x" * 150, "--", "sleep", "600")
     demo.cli("job", "edit", "elsewhere", "--description", "changed")
     waiting = demo.cli("job", "run", "long-" + "x" * 150, "-o", "name").strip()
     demo.cli("hold", "project", "demo", "--reason", "maintenance")
-    page, seen, findings = visit(), set(NOT_PAGES), {}
+    page, seen, findings = visit(), set(NOT_VISITED), {}
     first = ("", "jobs/1", "jobs/elsewhere", f"runs/{waiting}", "jobs/nightly", "none", "sign-in")
     queue = [demo.url + path for path in first]
     try:
