@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import difflib
 import json
 import re
 from collections.abc import Sequence
-from datetime import date, datetime, time
-from pathlib import Path
 from typing import Any
 
 import click
@@ -16,16 +13,16 @@ from msgspec.structs import replace
 from everbell.cli.api import Api
 from everbell.cli.base import Command, project_option, state, yes_option
 from everbell.cli.connection import connect, note_if_no_node
-from everbell.cli.input_files import read_tree
+from everbell.cli.job_file.body import JobFile, read_job_file
 from everbell.cli.messages import EXIT_PENDING, UsageError, confirm, note, plain_json, say
 from everbell.cli.output import count, local_time, print_json, print_yaml
 from everbell.cli.values import count_option
 from everbell.client.errors import ApiError
 from everbell.domain.fields import FILE_FORMAT, PLAN_DAYS
 
-KEYS = ("format_version", "project", "owner", "jobs")
-EXAMPLE = 'begin with owner = "shop", then add [[jobs]] with name, schedule and action'
 SHOWN_TIMES = 3
+Places = JobFile | Sequence[str]
+"""Where the jobs of a request come from: a file, or one description for each job."""
 
 
 @click.command("apply", cls=Command)
@@ -61,7 +58,10 @@ def apply(
 
     Applying the same file again changes nothing.
     """
-    body = _file_body(read_tree(file), file)
+    read = read_job_file(file)
+    for text in read.warnings:
+        say(f"warning: {text}")
+    body = dict(read.body)
     if owner:
         body["owner"] = owner
     if project:
@@ -71,15 +71,10 @@ def apply(
     body |= {"days": days, "take_over": take_over}
     if prune is not None:
         body["prune"] = prune
-    source = "stdin" if file == "-" else Path(file).name
-    places = []
-    for number, job in enumerate(body["jobs"], 1):
-        name = job.get("name") if isinstance(job, dict) else None
-        places.append(f"{source}: job " + (f"`{name}`" if isinstance(name, str) else str(number)))
     api = connect(state())
     if not plan:
-        confirm_removals(api, body, places, yes=yes)
-    answer = send(api, {**body, "plan": plan}, places)
+        confirm_removals(api, body, read, yes=yes)
+    answer = send(api, {**body, "plan": plan}, read)
     if state().form == "table":
         _show_plan(answer)
     else:
@@ -87,7 +82,7 @@ def apply(
     return EXIT_PENDING if plan and answer["data"]["steps"] else None
 
 
-def send(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[str, Any]:
+def send(api: Api, body: dict[str, Any], places: Places) -> dict[str, Any]:
     """Apply or plan. Errors name places in the file instead of JSON pointers. Raises ApiError."""
     try:
         answer = api.call("jobs_apply", body=body)
@@ -101,10 +96,16 @@ def send(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[str, Any
 POINTER = re.compile(r"/jobs/(\d+)")
 
 
-def _with_places(error: ApiError, places: Sequence[str]) -> ApiError:
+def _with_places(error: ApiError, places: Places) -> ApiError:
     def place(found: re.Match[str]) -> str:
         number = int(found[1])
-        return f"{places[number]}: " if number < len(places) else found[0]
+        if not isinstance(places, JobFile):
+            return f"{places[number]}: " if number < len(places) else found[0]
+        if number >= len(places.body["jobs"]):
+            return found[0]
+        steps = re.split(r"[ :]", found.string[found.end() :])[0].split("/")[1:]
+        field = tuple(step.replace("~1", "/").replace("~0", "~") for step in steps)
+        return f"{places.place(number, field)}: "
 
     fields = tuple(replace(one, pointer=POINTER.sub(place, one.pointer)) for one in error.fields)
     message = POINTER.sub(place, error.message)
@@ -114,7 +115,7 @@ def _with_places(error: ApiError, places: Sequence[str]) -> ApiError:
     return type(error)(replace(error.problem, errors=fields, detail=message))
 
 
-def confirm_removals(api: Api, body: dict[str, Any], places: Sequence[str], *, yes: bool) -> None:
+def confirm_removals(api: Api, body: dict[str, Any], places: Places, *, yes: bool) -> None:
     """List the jobs that applying ``body`` would remove, and ask for confirmation.
 
     Raises UsageError if ``yes`` is not set and stdin is not a terminal, Abort if the person does
@@ -182,42 +183,6 @@ def _show_times(step: dict[str, Any]) -> None:
         following = times([edit["next"]] if edit["next"] else [])
         click.echo(f"      {edit['kind']} because of this change: {times(edit['slots'])}")
         click.echo(f"      (last run {times([edit['last']])}, next run {following})")
-
-
-# --- reading files -------------------------------------------------------------------------------
-
-
-def _file_body(tree: Any, file: str) -> dict[str, Any]:
-    if isinstance(tree, list):
-        tree = {"jobs": tree}
-    if not isinstance(tree, dict):
-        raise UsageError(f"{file} contains no jobs", hint=EXAMPLE)
-    version = tree.get("format_version", FILE_FORMAT)
-    if type(version) is not int or not 0 <= version <= FILE_FORMAT:
-        message = f"{file}: `format_version` is {version!r:.40}, but this Everbell reads 0 to"
-        raise UsageError(f"{message} {FILE_FORMAT}", hint="use the Everbell that wrote the file")
-    if version == FILE_FORMAT:
-        tree.pop("format_version", None)  # older servers don't know the field
-    for name in tree:
-        if name not in KEYS:
-            near = difflib.get_close_matches(str(name), KEYS, n=1)
-            hint = f"did you mean `{near[0]}`?" if near else f"known keys: {', '.join(KEYS)}"
-            raise UsageError(f"{file}: unknown key `{name}`", hint=hint)
-    if not isinstance(tree.get("jobs"), list):
-        raise UsageError(f"{file}: `jobs` must be a list", hint=EXAMPLE)
-    for name in ("project", "owner"):
-        if not isinstance(tree.get(name, ""), str):
-            raise UsageError(f"{file}: `{name}` must be text", hint="put it in quotes")
-    return {name: _json_value(value) for name, value in tree.items()}
-
-
-def _json_value(value: Any) -> Any:
-    """Convert the times that TOML and YAML know to text."""
-    if isinstance(value, dict):
-        return {str(name): _json_value(one) for name, one in value.items()}
-    if isinstance(value, list):
-        return [_json_value(one) for one in value]
-    return value.isoformat() if isinstance(value, date | datetime | time) else value
 
 
 # --- export --------------------------------------------------------------------------------------

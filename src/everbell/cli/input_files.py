@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import re
 from collections.abc import Iterator
 from itertools import islice
-from pathlib import Path
-from typing import Any, Literal
 
 from everbell.cli.messages import UsageError
 from everbell.config.limited_files import KIB, MIB, FileKind
-from everbell.config.toml import syntax_hint
 
 JOBS = FileKind("a file of jobs", 32 * MIB, UsageError)
 PART_OF_JOB = FileKind("a script or data", 8 * MIB, UsageError)
@@ -61,67 +57,3 @@ class CrontabReader:
             problem = f"takes the import past {MAX_CRONTAB_LINES} entries and variables"
             raise CRONTAB.refusal(file, problem)
         return text
-
-
-def read_tree(file: str) -> Any:
-    """Read TOML, YAML or JSON; return None if the file contains neither an object nor a list.
-
-    The suffix may not fit, as after `everbell export > jobs.yaml`, which writes TOML. Raises
-    UsageError with the line, for the format that the suffix names.
-    """
-    text = read_text(file)
-    likely = _SYNTAX.get(Path(file).suffix.lower())
-    if likely is None:
-        likely = "json" if re.match(r"\s*\{", text) else "toml"
-        if file != "-" and likely == "toml":
-            raise UsageError(f"unknown format: {file}", hint="name it .toml, .yaml or .json")
-    problem = None
-    order: tuple[_Syntax, ...] = (likely, "toml", "yaml")
-    for syntax in dict.fromkeys(order):
-        JOBS.check(text, syntax, file)
-        try:
-            tree = _PARSERS[syntax](text, file)
-        except UsageError as error:
-            problem = error if syntax == likely else problem
-            continue
-        if isinstance(tree, dict | list):
-            return tree
-    if problem is not None:
-        raise problem
-    return None
-
-
-def _json(text: str, file: str) -> Any:
-    try:
-        return json.loads(text)
-    except ValueError as error:
-        raise UsageError(f"{file}: not JSON: {error}", hint="check commas and quotes") from None
-
-
-def _toml(text: str, file: str) -> Any:
-    import tomllib
-
-    try:
-        return tomllib.loads(text)
-    except ValueError as error:
-        quotes = 'text needs quotes: schedule = "0 2 * * *"'
-        hint = syntax_hint(error, quotes=quotes, twice="begin each job with [[jobs]]")
-        raise UsageError(f"{file}: not TOML: {error}", hint=hint) from None
-
-
-def _yaml(text: str, file: str) -> Any:
-    import yaml
-
-    try:
-        return yaml.safe_load(text)
-    except (yaml.YAMLError, ValueError) as error:
-        mark = getattr(error, "problem_mark", None)
-        where = f", line {mark.line + 1}" if mark else ""
-        problem = getattr(error, "problem", None) or str(error).splitlines()[0]
-        hint = "check the indentation; text such as `*/5 * * * *` needs quotes"
-        raise UsageError(f"{file}{where}: not YAML: {problem}", hint=hint) from None
-
-
-_Syntax = Literal["json", "toml", "yaml"]
-_SYNTAX: dict[str, _Syntax] = {".toml": "toml", ".yaml": "yaml", ".yml": "yaml", ".json": "json"}
-_PARSERS = {"json": _json, "toml": _toml, "yaml": _yaml}

@@ -20,7 +20,6 @@ from everbell.cli.messages import UsageError, note, say
 from everbell.cli.values import (
     DURATION,
     default_help,
-    field_default,
     field_type,
     read_data,
     read_file,
@@ -28,6 +27,7 @@ from everbell.cli.values import (
     time_in,
     zones,
 )
+from everbell.client.errors import ApiError
 from everbell.domain.fields import WEEKDAYS
 from everbell.domain.job import (
     Definition,
@@ -81,7 +81,7 @@ _SCHEDULE = (
     click.option(
         "--tz",
         shell_complete=zones,
-        help=f"Time zone of the schedule {default_help(Definition, 'timezone')}.",
+        help="Time zone of the schedule (default: the setting server.timezone, or UTC).",
     ),
     click.option("--start-at", metavar="TIME", help="Don't run before."),
     click.option("--end-at", metavar="TIME", help="Don't run after."),
@@ -247,8 +247,7 @@ def create(
 
     Example: everbell job create hello --every 10s -- echo hi
     """
-    zone = field_default(Definition, "timezone")
-    body = {"name": name, **job_body({**given, "zone": lambda: zone}, command)}
+    body = {"name": name, **job_body({**given, "zone": _server_zone}, command)}
     if "action" not in body:
         hint = "add --http URL, --script FILE, or a command after `--`"
         raise UsageError(f"job `{name}` has nothing to run", hint=hint)
@@ -441,6 +440,16 @@ def _schedule_text(given: dict[str, Any], names: tuple[str, ...]) -> str | None:
     elif kind == "at":
         value = _time(value, given, "--at")
     return value if value.startswith("@") else _PREFIX.get(kind, "") + value
+
+
+def _server_zone() -> str:
+    """Return the time zone that the server gives to a job without one."""
+    try:
+        return str(connect(state()).call("status_get")["data"].get("timezone", "UTC"))
+    except ApiError as error:
+        if error.status not in {403, 404}:  # no right to read, or an older server
+            raise
+        return "UTC"
 
 
 def _time(text: str, given: dict[str, Any], option: str) -> str:

@@ -353,10 +353,10 @@ def test_a_fresh_store_gets_what_was_exported(cli, here, tmp_path, monkeypatch):
         ("a.toml", "job = []", "did you mean `jobs`?"),
         ("a.yaml", "jobs: 3", "`jobs` must be a list"),
         ("a.yaml", "5", "contains no jobs"),
-        ("a.yaml", "owner: 3\njobs: []", "`owner` must be text"),
-        ("a.yaml", "jobs:\n- name: x", "a.yaml: job `x`"),
-        ("a.yaml", "jobs:\n- 3", "a.yaml: job 1"),
-        ("a.toml", FILE.replace("0 2 *", "0 24 *"), "a.toml: job `nightly`"),
+        ("a.toml", "owner = 3\njobs = []", "line 1: `owner` must be text"),
+        ("a.yaml", "jobs:\n- name: x", "a.yaml, line 2: job `x`"),
+        ("a.yaml", "jobs:\n- 3", "a.yaml, line 2: job 1"),
+        ("a.toml", FILE.replace("0 2 *", "0 24 *"), "a.toml, line 5: job `nightly`"),
     ],
 )
 def test_a_bad_file_is_reported_with_the_position(cli, here, name, text, expected):
@@ -372,9 +372,9 @@ def test_each_problem_of_a_file_has_its_own_line_and_hint(cli, here):
     assert cli("apply", "-f", "bad.toml") == 2
     assert cli.err.splitlines() == [
         "error: 2 problems; nothing was changed",
-        "  bad.toml: job `nightly`: schedule: the hour field has 25 (at position 2)",
+        "  bad.toml, line 5: job `nightly`: schedule: the hour field has 25 (at position 2)",
         "    use 0 to 23",
-        "  bad.toml: job `hourly`: schedule: unknown descriptor '@hourlyy' (at position 0)",
+        "  bad.toml, line 10: job `hourly`: schedule: unknown descriptor '@hourlyy' (at position 0)",
         "    did you mean @hourly?",
     ]
 
