@@ -33,7 +33,7 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard screenshots sim sim-soak cluster-soak fuzz docs lock clean
+.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard screenshots sim sim-soak cluster-soak fuzz schema docs lock clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -118,6 +118,9 @@ cluster-soak: test-setup ## break three real nodes for MINUTES=30, on PostgreSQL
 fuzz: setup ## fuzz the API for longer: make fuzz EXAMPLES=500 SEED=7
 	FUZZ_EXAMPLES=$(or $(EXAMPLES),200) FUZZ_SEED=$(SEED) FUZZ_SECONDS=3000 \
 		$(BIN)/python -m pytest $(PYTEST_FLAGS) tests/integration/api/test_fuzz.py
+
+schema: test-setup ## write stores/postgres/schema.sql again, after a new migration
+	$(BIN)/python -m support.postgres_schema
 
 docs: setup ## regenerate the reference pages under docs/, and the generated parts of the clients
 	$(BIN)/python scripts/gen_openapi.py
