@@ -374,7 +374,10 @@ def test_each_problem_of_a_file_has_its_own_line_and_hint(cli, here):
         "error: 2 problems; nothing was changed",
         "  bad.toml, line 5: job `nightly`: schedule: the hour field has 25 (at position 2)",
         "    use 0 to 23",
-        "  bad.toml, line 10: job `hourly`: schedule: unknown descriptor '@hourlyy' (at position 0)",
+        (
+            "  bad.toml, line 10: job `hourly`: schedule: unknown descriptor '@hourlyy'"
+            " (at position 0)"
+        ),
         "    did you mean @hourly?",
     ]
 
