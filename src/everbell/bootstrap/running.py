@@ -10,8 +10,9 @@ import os
 import resource
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
@@ -32,13 +33,14 @@ from everbell.config.schema import Settings
 from everbell.config.secrets import (
     Secrets,
 )
-from everbell.domain.errors import ConfigError
+from everbell.domain.errors import ConfigError, StoreError
 from everbell.domain.machines import EXPOSED_HINT, exposed_secrets
 from everbell.engine.node import NodeEngine
 from everbell.executors import users
 from everbell.executors.environment import remove_leftovers
 from everbell.executors.launcher.linux import keep_capabilities
 from everbell.ports.store import Store
+from everbell.services import boot
 from everbell.services.alerts import watch as watch_alerts
 from everbell.services.context import Services
 from everbell.services.credentials import with_exec
@@ -173,6 +175,8 @@ async def _serve_on(
             await program.prepare(services)
         await engine.start()
         try:
+            if "worker" in settings.node.roles:
+                await _start_boot_jobs(services, engine.labels, Path(loaded.directory))
 
             def up() -> None:
                 log.info("listening on %s", address)
@@ -197,6 +201,15 @@ async def _serve_on(
     if engine.failure:
         log.error("the node stopped because of an error: %s", engine.failure)
     return 1 if engine.failure else 0
+
+
+async def _start_boot_jobs(services: Services, labels: Collection[str], directory: Path) -> None:
+    """Start the jobs for a boot. A failure doesn't stop the node."""
+    try:
+        if (current := boot.this_boot()) is not None:
+            await boot.start_jobs(services, labels, directory, current)
+    except (StoreError, OSError) as error:
+        log.warning("can't start or record all jobs with the tag @reboot: %s", error)
 
 
 async def _prepare_commands(settings: Settings, store: Store) -> None:

@@ -117,6 +117,9 @@ def crontab(
     notes = not (no_notes or watch)
     if not _can_import(read, skipped, notes=notes, general=dry_run, skip_bad=skip_bad):
         return EXIT_USAGE
+    if prune and not watch and any(found.errors for found in read):
+        note("no job is removed, because it could belong to a line that can't be read")
+        prune = False
     body: dict[str, Any] = {"plan": dry_run} | ({"project": project} if project else {})
     owner = files.owner_of(file, state().host(), user)
     if watch:
@@ -403,7 +406,9 @@ def _show_jobs(
     """Print one line for each job that was added, changed or removed, and a summary."""
     for text in answer.get("notes") or ():
         note(text)
-    schedules = {body["name"]: body["schedule"] for body in bodies}
+    schedules = {
+        body["name"]: body["schedule"] or " ".join(body.get("tags", ())) for body in bodies
+    }
     rows = [
         {
             "change": step["what"],

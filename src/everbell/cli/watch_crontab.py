@@ -17,6 +17,7 @@ from everbell.cli.messages import UsageError, say
 from everbell.compat.crontab import Crontab, Entry, Owner
 from everbell.compat.crontab.jobs import command_line
 from everbell.compat.crontab.names import digest
+from everbell.domain.machines import AT_BOOT
 
 
 def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[str, Any]) -> None:
@@ -58,7 +59,7 @@ def _body(entry: Entry, name: str) -> dict[str, Any]:
     return {
         "name": name,
         "description": entry.description,
-        "schedule": entry.schedule,
+        "schedule": None if entry.schedule == AT_BOOT else entry.schedule,
         "timezone": entry.timezone,
         "action": {"kind": "external", "grace": 3600 + entry.jitter_s},
     }

@@ -57,6 +57,7 @@ class NodeEngine:
         self._is_running = False
         self._cluster_warnings: dict[str, str] = {}
         store, transports = dependencies.store, dependencies.transports
+        self.labels = identity.labels
         beat_s = settings.node.heartbeat
         self.clock = clock = NodeClock(dependencies.clock, settings.node.max_clock_offset)
         # Services that handle runs.

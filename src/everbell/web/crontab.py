@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from everbell.domain.errors import UserError
 from everbell.domain.job import Job
+from everbell.domain.machines import AT_BOOT
 from everbell.services import crontabs, jobs, preview
 from everbell.services.context import Services
 from everbell.services.crontabs import Converted
@@ -66,7 +67,9 @@ def _new_bodies(visit: Visit, read: Converted) -> list[dict[str, Any]]:
 def _explained(services: Services, read: Converted) -> list[Any]:
     """Return the explanation of each entry's schedule."""
     return [
-        preview.preview(
+        {"words": "when its machine starts", "slots": ()}
+        if it.schedule == AT_BOOT
+        else preview.preview(
             services, preview.PreviewRequest(schedule=it.schedule, timezone=it.timezone, count=1)
         ).explained
         for it in read.crontab.entries

@@ -26,7 +26,7 @@ MAILTO=ops@example.com
 PATH=/usr/bin:/bin
 # Every night
 30 2 * * * backup --all > /dev/null
-@reboot warm-up
+
 0 9 * * 1-5 mail -s report ops%Good morning%100\\%
 """
 FILE = """\
@@ -64,7 +64,6 @@ def test_a_crontab_is_imported_once(cli, here):
     args = ("import", "crontab", "mine", "--tz", "Europe/Stockholm", "-o", "table")
     assert cli(*args, "--dry-run") == 0
     assert "plan: 2 added, 0 changed, 0 removed, 0 unchanged" in cli.out
-    assert "warning: mine:5: @reboot is not imported" in cli.err
     assert "note: cron mails the output to ops@example.com" in cli.err
     assert jobs(cli) == {}
     assert cli(*args) == 0
@@ -231,6 +230,15 @@ def test_bad_lines_stop_the_import_unless_they_are_to_be_skipped(cli, here):
     assert set(jobs(cli)) == {"good"}
 
 
+def test_a_line_with_a_typo_is_not_pruned(cli, here):
+    (here / "typo").write_text("0 1 * * * good\n45 3 * * * other\n")
+    assert cli("import", "crontab", "typo") == 0
+    (here / "typo").write_text("0 1 * * * good\n65 3 * * * other\n")
+    assert cli("import", "crontab", "typo", "--skip-bad", "--prune", "--yes") == 0
+    assert "no job is removed" in cli.err
+    assert set(jobs(cli)) == {"good", "other"}
+
+
 def test_a_directory_is_read_as_etc_cron_d(cli, here):
     folder = here / "cron.d"
     folder.mkdir()
@@ -259,11 +267,24 @@ def test_an_unknown_user_is_reported_with_the_line(cli, here):
     assert jobs(cli) == {}
 
 
-@pytest.mark.parametrize("text", ["", "# nothing\n", "@reboot x\n"])
+@pytest.mark.parametrize("text", ["", "# nothing\n"])
 def test_a_crontab_without_lines_is_refused(cli, here, text):
     (here / "empty").write_text(text)
     assert cli("import", "crontab", "empty") == 2
     assert "has no lines to import" in cli.err
+
+
+def test_a_line_for_the_boot_becomes_a_tag(cli, here):
+    (here / "boot").write_text("@reboot warm-up\n")
+    assert cli("import", "crontab", "boot") == 0
+    assert cli("job", "edit", "warm-up", "--tag", "@reboot", "--tag", "cache") == 0
+    assert cli("import", "crontab", "boot") == 0
+    job = jobs(cli)["warm-up"]
+    assert (job["schedule"], job["tags"]) == (None, ["@reboot", "cache"])
+    (here / "boot").write_text("@daily warm-up\n")
+    assert cli("import", "crontab", "boot") == 0
+    job = jobs(cli)["warm-up"]
+    assert (job["schedule"], job["tags"]) == ("@daily", ["cache"])
 
 
 def test_a_missing_file_is_reported(cli, here):

@@ -126,10 +126,10 @@ def test_a_percent_sign_reaches_the_shell_as_cron_would_give_it():
     assert done.stdout == "one.two\nthree\n"
 
 
-def test_nicknames_are_kept_and_reboot_is_reported():
+def test_nicknames_are_kept_and_reboot_is_explained():
     read = user("@daily backup\n@reboot warm-up\n@hourly tick\n")
-    assert [one.schedule for one in read.entries] == ["@daily", "@hourly"]
-    assert codes(read, "warning") == ["reboot"]
+    assert [one.schedule for one in read.entries] == ["@daily", "@reboot", "@hourly"]
+    assert "reboot" in codes(read, "note")
     assert read.errors == ()
 
 

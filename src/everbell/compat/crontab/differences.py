@@ -36,10 +36,14 @@ _ALWAYS = (
 """Differences that concern every crontab."""
 
 
-def of_entry(entry: Entry, schedule: Schedule, now_us: int) -> list[Finding]:
+def of_entry(entry: Entry, schedule: Schedule | None, now_us: int) -> list[Finding]:
     """Return the findings about one line; clock changes before ``now_us`` are left out."""
     command = entry.command
-    found = [_note("schedule", warning) for warning in schedule.lint(now_us)]
+    if schedule is None:
+        what = "@reboot runs when the node first starts after a boot, from the next boot on"
+        found = [_note("reboot", what, "start the node at boot: `everbell service install`")]
+    else:
+        found = [_note("schedule", warning) for warning in schedule.lint(now_us)]
     if _HASHED.search(entry.schedule):
         what = "H and ~ choose one fixed time; cronie chooses a new one for ~ at each start"
         found.append(_note("hashed", what, "`everbell job next NAME` shows the time"))

@@ -12,6 +12,7 @@ import msgspec
 from everbell.compat.crontab.model import Crontab, Entry, Source
 from everbell.compat.crontab.parse import split_percent
 from everbell.domain.hidden import HIDDEN
+from everbell.domain.machines import AT_BOOT
 from everbell.domain.masking import MASK
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
@@ -53,6 +54,8 @@ def _body(entry: Entry, choices: Choices, source: Source) -> dict[str, Any]:
         "action": _action(entry, choices, source),
         "delivery": choices.delivery or "at_most_once",
     }
+    if entry.schedule == AT_BOOT:
+        body |= {"schedule": None, "tags": [AT_BOOT]}
     said = {
         "description": entry.description,
         "jitter": entry.jitter_s,
@@ -90,7 +93,7 @@ def _action(entry: Entry, choices: Choices, source: Source) -> dict[str, Any]:
 
 _FIELDS = re.compile(r"[0-9*][0-9*/,-]*(?: [0-9*][0-9*/,-]*){2}(?: [0-9A-Za-z*][\w*/,-]*){2}\Z")
 _WORDS = frozenset(
-    {"@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"}
+    {"@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually", AT_BOOT}
 )
 _LAST = re.compile(r"\d+[LW]|\bL\b|LW|H\b|\w+L(?:\s|$)")
 _CONTROL = re.compile(rf"[\x00-\x08\x0a-\x1f{HIDDEN}]")
@@ -148,7 +151,8 @@ def _plain(name: str) -> str:
 
 
 def _when(job: Mapping[str, Any]) -> str:
-    return " ".join(str(job.get("override") or job.get("schedule") or "").split())
+    otherwise = AT_BOOT if AT_BOOT in job.get("tags", ()) else ""
+    return " ".join(str(job.get("override") or job.get("schedule") or otherwise).split())
 
 
 def _refusal(job: Mapping[str, Any]) -> str:

@@ -16,6 +16,7 @@ from everbell.compat.crontab.model import Crontab, Entry, Finding, Level, Source
 from everbell.compat.crontab.names import Names
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_TEXT
+from everbell.domain.machines import AT_BOOT
 from everbell.domain.schedule import Schedule, parse_schedule
 
 _SETTING = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([^\s="']+))\s*=\s*(.*)\Z""", re.DOTALL)
@@ -240,15 +241,10 @@ class _Reader:
         command_at = len(line.rstrip()) - len(command)
         if self.source.dialect == "cron":
             command, stdin = split_percent(command)
-        if when[1] == "@reboot":
-            message = "@reboot is not imported: Everbell has no schedule for the start of a machine"
-            hint = "use a systemd service with WantedBy=multi-user.target"
-            self.report("warning", "reboot", message, line=number, hint=hint)
-            return
         text = " ".join(_TO_SUNDAY.sub(r"\1-7", when[1]).split())
         if text.count(" ") == 5:  # supercronic's sixth field is the year, not the second
             text = f"0 {text}"
-        schedule = self._schedule(when, text)
+        schedule = None if text == AT_BOOT else self._schedule(when, text)
         entry = Entry(
             line=number,
             name=self._names.take(self.source.prefix, command, description(self._comments)),

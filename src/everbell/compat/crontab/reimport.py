@@ -10,6 +10,7 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
 from everbell.compat.crontab.jobs import WITH_INPUT
+from everbell.domain.machines import AT_BOOT
 
 Body = Mapping[str, Any]
 MAX_PAIRS = 250_000
@@ -90,6 +91,7 @@ def merged(line: Body, job: Body, *, has_delivery: bool) -> dict[str, Any]:
     ``job`` has no default values. ``has_delivery``: the import asks for the line's ``delivery``.
     """
     body = {**job, **line}
+    body["tags"] = [*line.get("tags", ()), *(it for it in job.get("tags", ()) if it != AT_BOOT)]
     # Without a umask, the job predates cron's settings, and its values are not a person's choice.
     is_current = bool(job["action"].get("umask"))
     if is_current:

@@ -48,7 +48,7 @@ def parse_descriptor(options: Options, word: str, at: int) -> WallSchedule:
             options.fail(
                 at,
                 "@reboot has no time: a server's start is not a slot",
-                "use a cron expression or @every, and run the job by hand after a restart",
+                "to run a job after a restart, give it no schedule and the tag @reboot",
             )
         lowered = word.lower()
         known = (*DESCRIPTORS, *_OTHERS[:2])
