@@ -52,6 +52,14 @@ class FiltersContract:
         assert await names(store, order="name") == "aBc"
         assert await names(store, order="next") == "cBa"
         assert await names(store, order="attention") == "caB"
+        for page, expected in (
+            (Page(limit=1, offset=1), ["B"]),
+            (Page(limit=3, max_bytes=1), ["a"]),
+            (Page(limit=3, offset=3), []),
+            (Page(limit=0), []),
+        ):
+            found, total = await store.list_jobs(JobFilter(order="name"), page)
+            assert ([job.name for job in found], total) == (expected, 3)
         await store.add_hold(hold())
         assert await names(store, held=True) == "Bca"
 

@@ -193,6 +193,22 @@ async def list_jobs(sql: Sql, where: JobFilter, page: Page) -> tuple[list[Job], 
     order = rows.JOB_ORDER[where.order].format(binary=' COLLATE "C"')
     part = f"WHERE {condition} ORDER BY {order} LIMIT ${len(values) + 1} OFFSET ${len(values) + 2}"
     limit = page.limit
+    if where.order != "id":
+        # No index has this order, so the statement reads all jobs: once is enough.
+        heads = await sql.rows(
+            "SELECT id, octet_length(definition), count(*) OVER ()"
+            f" FROM jobs JOIN definitions ON job_id = id {part}",
+            *values,
+            limit,
+            page.offset,
+        )
+        if heads:
+            kept = heads
+            if page.max_bytes is not None:
+                kept = fitting(heads, lambda row: int(row[1]), page.max_bytes)
+            chosen = f"{_SELECT} WHERE id = ANY ($1::bigint[]) ORDER BY {order}"
+            found = await sql.rows(chosen, [row[0] for row in kept])
+            return [rows.job(row) for row in found], heads[0][2]
     if page.max_bytes is not None:
         sizes = await sql.rows(
             f"SELECT octet_length(definition) FROM jobs JOIN definitions ON job_id = id {part}",
