@@ -29,6 +29,7 @@ MAX_REFERENCES = 30
 
 _NAME = rb"[A-Za-z0-9._-]{1,64}"
 _REFERENCE = re.compile(rb"\$\{secret\.(" + _NAME + rb")\}")
+REFERENCE_IN_TEXT = re.compile(_REFERENCE.pattern.decode())
 _LIKE_REFERENCE = re.compile(rb"\$\{\s*secrets?\s*\.[^}\"\\]{0,80}\}?", re.IGNORECASE)
 _OPENING = re.compile(rb"(\$\{\s*secrets?\s*\.)(?!!)", re.IGNORECASE)
 _ESCAPE = re.compile(rb"(\$\{\s*secrets?\s*\.)!", re.IGNORECASE)

@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.references import REFERENCE_IN_TEXT
 from everbell.domain.times import duration_text
 
 Body = dict[str, Any]
 SHELL = ["/bin/sh", "-c"]
 _NEEDS_SHELL = re.compile(r"[|&;<>()$`*?~\n]|\A\w+=")
-SECRET = re.compile(r"\$\{secret\.([\w.-]+)\}")
 _THEN = re.compile(r"(.+?)(?: on (success|failure|always))?(?: after (\d\S*))?")
 _PROCESSES = ("command", "script")
 _VERBATIM = ("text", "body")
@@ -39,13 +39,13 @@ def pairs_of(text: str, separator: str) -> dict[str, str]:
 
 
 def _needs_shell(text: str) -> bool:
-    return _NEEDS_SHELL.search(SECRET.sub("-", text)) is not None
+    return _NEEDS_SHELL.search(REFERENCE_IN_TEXT.sub("-", text)) is not None
 
 
 def _argv(text: str) -> list[str]:
     """Return a command's arguments; one with pipes, variables or the like runs in a shell."""
     if _needs_shell(text):
-        if SECRET.search(text):
+        if REFERENCE_IN_TEXT.search(text):
             raise ValueError(
                 "runs in a shell, which would execute parts of a secret; put the secret under"
                 ' Variables, and write `"$NAME"` here'

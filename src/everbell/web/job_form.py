@@ -13,6 +13,7 @@ from starlette.responses import HTMLResponse, Response
 from everbell.domain.errors import ConflictError, UserError
 from everbell.domain.job import CommandAction, Definition, Job, NotifyAction
 from everbell.domain.masking import masked
+from everbell.domain.references import REFERENCE_IN_TEXT
 from everbell.domain.times import duration_text, parse_duration
 from everbell.engine.dependencies import job_defaults
 from everbell.ports.store import Page
@@ -155,7 +156,7 @@ def _refuse(visit: Visit, error: UserError) -> None:
             return visit.text("when") if visit.text("when") in WHEN else ""
         if pointer == "/action":  # the node refuses a secret, the command or the address
             for name in job_fields.FIELDS:
-                secrets = job_fields.SECRET.findall(visit.text(name))
+                secrets = REFERENCE_IN_TEXT.findall(visit.text(name))
                 if any(repr(it) in error.message for it in secrets):
                     return name
             return job_fields.MAIN.get(visit.text("kind"), "")
