@@ -236,14 +236,12 @@ class Proof:
         self.jobs.append(answer["data"])
 
     @contextmanager
-    def fault(self, kind: str, heals_s: float = 5.0, cut_off: str = "") -> Iterator[None]:
+    def fault(self, kind: str, heals_s: float = 5.0) -> Iterator[None]:
         """Record when something is broken, and how long it may take to recover."""
         begun = now_us()
         yield
         ended = now_us()
-        self.windows.append(
-            Window(kind=kind, begun_us=begun, ended_us=ended, heals_s=heals_s, cut_off=cut_off)
-        )
+        self.windows.append(Window(kind=kind, begun_us=begun, ended_us=ended, heals_s=heals_s))
 
     def seen(self) -> list[Seen]:
         """Return everything that the targets recorded so far."""
