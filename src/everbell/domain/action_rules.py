@@ -11,20 +11,16 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from everbell.domain.alerts import alert_problems
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.fields import DAY_S
+from everbell.domain.fields import DAY_S, MASK
 from everbell.domain.job import (
-    Action,
     CommandAction,
     ExternalAction,
     HttpAction,
-    NotifyAction,
     PythonAction,
     QueueAction,
     ScriptAction,
 )
-from everbell.domain.masking import MASK
 
 if TYPE_CHECKING:
     from yarl import URL
@@ -63,56 +59,30 @@ _URL_HINT = "write it like https://example.com/path"
 _NO_NUL = "remove it"
 
 
-def check_action(action: Action) -> None:
-    """Raise ValidationError with every problem of an action."""
-    problems = tuple(action_problems(action))
-    if problems:
-        first = problems[0]
-        field = first.pointer.removeprefix("/action/")
-        raise ValidationError(
-            f"the action is not valid: {field} {first.message}", hint=first.hint, problems=problems
-        )
+def queue_problems(action: QueueAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a message to a queue."""
+    if action.max_length is not None and not 0 <= action.max_length <= MAX_LENGTH:
+        hint = f"a whole number from 0 (no limit) to {MAX_LENGTH}"
+        yield FieldProblem("/action/max_length", f"is {action.max_length}", hint=hint)
 
 
-def action_problems(action: Action, *, check: bool = False) -> Iterator[FieldProblem]:
-    """Yield every problem of an action, with a pointer under ``/action``.
-
-    ``check``: the action is a job's check.
-    """
-    if check and isinstance(action, QueueAction | ExternalAction | NotifyAction):
-        hint = "use http, command, script or python, which return a result"
-        yield FieldProblem("/action/kind", "can't be used in a check", hint=hint)
-    if isinstance(action, HttpAction):
-        if check and action.batch:
-            hint = "remove it: each run waits for the result of its check"
-            yield FieldProblem("/action/batch", "can't be used in a check", hint=hint)
-        yield from _http(action)
-        yield from _masked("/action/headers", action.headers)
-    elif isinstance(action, PythonAction):
-        yield from _python(action)
-    elif isinstance(action, QueueAction):
-        if action.max_length is not None and not 0 <= action.max_length <= MAX_LENGTH:
-            hint = f"a whole number from 0 (no limit) to {MAX_LENGTH}"
-            yield FieldProblem("/action/max_length", f"is {action.max_length}", hint=hint)
-    elif isinstance(action, ExternalAction):
-        if not 1 <= action.grace_s <= MAX_GRACE_S:
-            hint = "from 1s to 31d"
-            yield FieldProblem("/action/grace", f"is {action.grace_s:g} s", hint=hint)
-    elif isinstance(action, NotifyAction):
-        yield from alert_problems(action)
-    else:
-        if isinstance(action, CommandAction):
-            if not action.argv or not action.argv[0].strip():
-                hint = 'the program, then its arguments: ["/usr/bin/backup", "--all"]'
-                yield FieldProblem("/action/argv", "has no program", hint=hint)
-            yield from _arguments("/action/argv", action.argv)
-        else:
-            yield from _script(action)
-        yield from _process(action)
-        yield from _masked("/action/env", action.env)
+def external_problems(action: ExternalAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a job that runs elsewhere."""
+    if not 1 <= action.grace_s <= MAX_GRACE_S:
+        yield FieldProblem("/action/grace", f"is {action.grace_s:g} s", hint="from 1s to 31d")
 
 
-def _http(action: HttpAction) -> Iterator[FieldProblem]:
+def command_problems(action: CommandAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a command."""
+    if not action.argv or not action.argv[0].strip():
+        hint = 'the program, then its arguments: ["/usr/bin/backup", "--all"]'
+        yield FieldProblem("/action/argv", "has no program", hint=hint)
+    yield from _arguments("/action/argv", action.argv)
+    yield from _process(action)
+
+
+def http_problems(action: HttpAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a callback."""
     try:
         read_url(action.url)
     except ValidationError as error:
@@ -243,7 +213,7 @@ def is_plain_v4(host: str) -> bool:
     return True
 
 
-def _masked(pointer: str, values: Mapping[str, str]) -> Iterator[FieldProblem]:
+def mask_problems(pointer: str, values: Mapping[str, str]) -> Iterator[FieldProblem]:
     """Yield masked values for which the job has no stored value."""
     for name in [name for name, value in values.items() if value == MASK][:100]:
         hint = "give the value, or refer to a secret: ${secret.NAME}"
@@ -251,7 +221,8 @@ def _masked(pointer: str, values: Mapping[str, str]) -> Iterator[FieldProblem]:
         yield FieldProblem(f"{pointer}/{name[:80]}", message, hint=hint)
 
 
-def _python(action: PythonAction) -> Iterator[FieldProblem]:
+def python_problems(action: PythonAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a call of a function."""
     module, colon, name = action.function.partition(":")
     if not (module and colon and name and action.function.isprintable()):
         hint = "module:function, such as shop.reports:daily"
@@ -267,7 +238,8 @@ def _python(action: PythonAction) -> Iterator[FieldProblem]:
             yield FieldProblem(f"/action/kwargs/{name[:80]}", message, hint=hint)
 
 
-def _script(action: ScriptAction) -> Iterator[FieldProblem]:
+def script_problems(action: ScriptAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a script."""
     if not action.text.strip():
         yield FieldProblem("/action/text", "is empty", hint="the script's text")
     if len(action.text) > MAX_SCRIPT:
@@ -279,6 +251,7 @@ def _script(action: ScriptAction) -> Iterator[FieldProblem]:
         hint = "sh, bash, python or node"
         yield FieldProblem("/action/interpreter", "is not a valid name", hint=hint)
     yield from _arguments("/action/args", action.args)
+    yield from _process(action)
 
 
 def _arguments(pointer: str, words: tuple[str, ...]) -> Iterator[FieldProblem]:

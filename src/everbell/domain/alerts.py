@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, time, timedelta
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -14,7 +14,9 @@ from everbell.domain.chain import FAILED
 from everbell.domain.errors import FieldProblem
 from everbell.domain.job import US, AlertOn, ExternalAction, Job, NotifyAction, Record
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey
-from everbell.domain.settle import Settlement
+
+if TYPE_CHECKING:
+    from everbell.domain.settle import Settlement
 
 FIRST, REST = "1-first", "1-rest"
 """The trigger ids of an alert's messages in one period: its first event, and all others."""

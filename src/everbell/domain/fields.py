@@ -49,6 +49,9 @@ PLAN_DAYS = Count(default=7, maximum=366)
 NEXT_SLOTS = Count(default=5, maximum=100)
 MAX_SHARED_LIMIT = 10_000
 
+MASK = "********"
+"""Replaces a value in responses and files. If a request contains it, the stored value is kept."""
+
 DAY_S = 86_400.0
 YEAR_S = 366 * DAY_S
 WEEKDAYS = ("sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday")

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import msgspec
 
-from everbell.domain.action_rules import action_problems
 from everbell.domain.errors import FieldProblem, ScheduleError
 from everbell.domain.fields import MAX_NAME, MAX_SCHEDULE, WEEKDAYS
 from everbell.domain.job import Action, Definition, ExternalAction, compile_schedule
+from everbell.domain.kinds import action_problems
 from everbell.domain.schedule import ExclusionError, Schedule, parse_schedule
 
 

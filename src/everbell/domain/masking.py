@@ -3,32 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from msgspec.structs import replace
 
 from everbell.domain.alerts import MAIL
+from everbell.domain.fields import MASK
 from everbell.domain.job import (
     Action,
-    CommandAction,
     Definition,
-    HttpAction,
-    NotifyAction,
-    ScriptAction,
 )
-
-MASK = "********"
-"""Replaces a value in responses and files. If a request contains it, the stored value is kept."""
+from everbell.domain.kinds import kind_of
 
 
 def masked(action: Action) -> Action:
     """Return an action without the values of its headers or variables, or its URLs of chats."""
-    if isinstance(action, NotifyAction):
-        return replace(action, to=masked_addresses(action.to))
-    if isinstance(action, HttpAction):
-        return replace(action, headers=masked_values(action.headers))
-    if isinstance(action, CommandAction | ScriptAction):
-        return replace(action, env=masked_values(action.env))
-    return action
+    changed: dict[str, Any] = {}
+    for field in kind_of(action).masked:
+        value = getattr(action, field)
+        changed[field] = (
+            masked_values(value) if isinstance(value, dict) else masked_addresses(value)
+        )
+    return replace(action, **changed)
 
 
 def masked_values(values: Mapping[str, str]) -> dict[str, str]:
@@ -50,17 +46,18 @@ def unmasked(new: Definition, old: Definition) -> Definition:
 
 
 def _restored(new: Action, old: Action) -> Action:
-    if isinstance(new, HttpAction) and isinstance(old, HttpAction):
-        return replace(new, headers=_values(new.headers, old.headers))
-    if isinstance(new, CommandAction | ScriptAction) and isinstance(
-        old, CommandAction | ScriptAction
-    ):
-        return replace(new, env=_values(new.env, old.env))
-    if isinstance(new, NotifyAction) and isinstance(old, NotifyAction):
-        hidden = [it for it in old.to if it not in masked_addresses(old.to)]
-        if new.to.count(MASK) == len(hidden):  # otherwise, it is unknown which ones are meant
-            return replace(new, to=tuple(hidden.pop(0) if it == MASK else it for it in new.to))
-    return new
+    changed: dict[str, Any] = {}
+    for field in set(kind_of(new).masked).intersection(kind_of(old).masked):
+        value, stored = getattr(new, field), getattr(old, field)
+        changed[field] = (_values if isinstance(value, dict) else _addresses)(value, stored)
+    return replace(new, **changed)
+
+
+def _addresses(new: Sequence[str], old: Sequence[str]) -> tuple[str, ...]:
+    hidden = [it for it in old if it not in masked_addresses(old)]
+    if new.count(MASK) != len(hidden):  # it is unknown which ones are meant
+        return tuple(new)
+    return tuple(hidden.pop(0) if it == MASK else it for it in new)
 
 
 def _values(new: Mapping[str, str], old: Mapping[str, str]) -> dict[str, str]:

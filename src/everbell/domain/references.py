@@ -12,15 +12,11 @@ import msgspec
 from everbell.domain.errors import FieldProblem
 from everbell.domain.job import (
     Action,
-    CommandAction,
     Definition,
-    ExternalAction,
     HttpAction,
-    NotifyAction,
-    PythonAction,
-    QueueAction,
     ScriptAction,
 )
+from everbell.domain.kinds import kind_of
 from everbell.domain.records import Secret
 from everbell.domain.shebang import read_shebang
 
@@ -36,18 +32,6 @@ _ESCAPE = re.compile(rb"(\$\{\s*secrets?\s*\.)!", re.IGNORECASE)
 """``${secret.!NAME}`` stands for the text ``${secret.NAME}``."""
 IN_PATH = "/:@!$&'()*+,;="
 """Characters of a value that aren't encoded in the path of a URL."""
-
-_PARTS: dict[type, tuple[str, ...]] = {
-    HttpAction: ("url", "headers", "body"),
-    CommandAction: ("argv", "env"),
-    ScriptAction: ("args", "env"),
-    PythonAction: ("args", "kwargs"),
-    QueueAction: ("data",),
-    ExternalAction: (),
-    NotifyAction: ("to",),
-}
-"""The fields of an action in which references are replaced. The text of a script isn't one of
-them, because ``${...}`` has a meaning in its own language."""
 
 
 def recipients(definition: Definition) -> Iterator[tuple[str, Action, frozenset[str]]]:
@@ -125,7 +109,7 @@ def _rewritten(
         return msgspec.json.decode(in_json(msgspec.json.encode(part)))
 
     def act(action: Action) -> Action:
-        changed = {name: filled(getattr(action, name)) for name in _PARTS[type(action)]}
+        changed = {name: filled(getattr(action, name)) for name in kind_of(action).secret_fields}
         changed = {
             name: tuple(value) if isinstance(getattr(action, name), tuple) else value
             for name, value in changed.items()
@@ -147,7 +131,9 @@ def reference_problems(definition: Definition) -> Iterator[FieldProblem]:
     count = 0
     parts = [("/data", definition.data)]
     for pointer, action in _actions(definition):
-        parts += [(f"{pointer}/{name}", getattr(action, name)) for name in _PARTS[type(action)]]
+        parts += [
+            (f"{pointer}/{name}", getattr(action, name)) for name in kind_of(action).secret_fields
+        ]
         if isinstance(action, ScriptAction) and _is_expected_in_text(action):
             hint = "put it in the script's environment (env), and read the variable in the script"
             message = "refers to a secret, which is not replaced in the text of a script"
@@ -174,7 +160,7 @@ def _actions(definition: Definition) -> Iterator[tuple[str, Action]]:
 
 
 def _parts(action: Action) -> Iterator[Any]:
-    return (getattr(action, name) for name in _PARTS[type(action)])
+    return (getattr(action, name) for name in kind_of(action).secret_fields)
 
 
 def _names(part: Any) -> frozenset[str]:

@@ -6,13 +6,9 @@ from collections.abc import Collection
 
 from everbell.domain.job import (
     Action,
-    CommandAction,
     Definition,
-    ExternalAction,
-    HttpAction,
-    NotifyAction,
-    ScriptAction,
 )
+from everbell.domain.kinds import kind_of
 from everbell.domain.records import Scope
 
 
@@ -33,14 +29,13 @@ def scope_for(ordinary: Scope, *definitions: Definition) -> Scope:
     else runs code on a node or feeds other programs, as the job's action or as its ``check``, and
     needs ``exec``.
     """
-    harmless = HttpAction | ExternalAction | NotifyAction
-    return ordinary if all(isinstance(it, harmless) for it in _actions(definitions)) else "exec"
+    needs_exec = any(kind_of(it).needs_exec for it in _actions(definitions))
+    return "exec" if needs_exec else ordinary
 
 
 def names_user(*definitions: Definition) -> bool:
     """Return whether one of the jobs sets the user that its processes run as."""
-    processes = (CommandAction, ScriptAction)
-    return any(isinstance(one, processes) and one.user for one in _actions(definitions))
+    return any(getattr(one, "user", None) for one in _actions(definitions))
 
 
 def _actions(definitions: Collection[Definition]) -> list[Action]:

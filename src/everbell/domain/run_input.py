@@ -10,13 +10,10 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem, LimitError, ValidationError
 from everbell.domain.job import (
-    CommandAction,
     Definition,
-    PythonAction,
-    QueueAction,
     Record,
-    ScriptAction,
 )
+from everbell.domain.kinds import kind_of
 from everbell.domain.run import State
 
 MAX_BYTES = 262_144
@@ -93,38 +90,24 @@ def with_input(definition: Definition, given: RunInput) -> Definition:
     if given == NO_INPUT:
         return definition
     action = definition.action
-    if isinstance(action, CommandAction):
-        action = replace(action, argv=action.argv + given.args, env=action.env | given.env)
-    elif isinstance(action, ScriptAction):
-        action = replace(action, args=action.args + given.args, env=action.env | given.env)
-    elif isinstance(action, PythonAction):
-        action = replace(action, args=action.args + given.args, kwargs=action.kwargs | given.kwargs)
+    for name, field in kind_of(action).parameters.items():
+        own, more = getattr(action, field), getattr(given, name)
+        action = replace(action, **{field: own | more if isinstance(own, dict) else own + more})
     if given.data is msgspec.UNSET:
         return replace(definition, action=action)
-    if isinstance(action, QueueAction):
+    if hasattr(action, "data"):
         action = replace(action, data=None)  # it would override the job's data
     return replace(definition, action=action, data=given.data)
 
 
-_TAKES = {
-    "command": ("args", "env"),
-    "script": ("args", "env"),
-    "python": ("args", "kwargs"),
-    "http": (),
-    "queue": (),
-    "external": (),
-    "notify": (),
-}
-
-
 def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldProblem]:
     """Yield the parameters that the job's action doesn't accept, by pointer."""
-    kind = str(definition.action.__struct_config__.tag)
+    kind = kind_of(definition.action)
     for name in ("args", "kwargs", "env"):
-        if getattr(given, name) and name not in _TAKES[kind]:
-            hint = "give " + " or ".join(("data", *_TAKES[kind]))
-            yield FieldProblem(f"/{name}", f"can't be used with {kind} jobs", hint=hint)
-    if kind in {"command", "script"}:
+        if getattr(given, name) and name not in kind.parameters:
+            hint = "give " + " or ".join(("data", *kind.parameters))
+            yield FieldProblem(f"/{name}", f"can't be used with {kind.name} jobs", hint=hint)
+    if "env" in kind.parameters:  # a process, which only takes text
         for index, word in enumerate(given.args):
             if not isinstance(word, str):
                 hint = "put it in quotes"

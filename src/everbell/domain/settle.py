@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from typing import Literal
+from typing import Literal, cast
 
 from everbell.domain.job import (
     US,
@@ -12,11 +12,10 @@ from everbell.domain.job import (
     Definition,
     ExternalAction,
     HttpAction,
-    NotifyAction,
-    QueueAction,
     Record,
     Retry,
 )
+from everbell.domain.kinds import kind_of
 from everbell.domain.run import PLANNED, Outcome, Run, State
 
 RETRY_AFTER_MAX_S = 86_400.0
@@ -50,22 +49,17 @@ NO_LIMIT_S = 10 * 366 * 86_400.0
 
 def timeout_of(definition: Definition, defaults: Defaults) -> float:
     """Return the seconds that one attempt of the job may take; ``NO_LIMIT_S`` without a limit."""
-    action = definition.action
-    if isinstance(action, ExternalAction):
+    usual = kind_of(definition.action).timeout
+    if usual == "grace":
         # The time until the first ping, then the time from a reported start to the end.
-        return action.grace_s + (definition.timeout_s or action.grace_s)
+        grace_s = cast("ExternalAction", definition.action).grace_s
+        return grace_s + (definition.timeout_s or grace_s)
     if definition.timeout_s is not None:
         return definition.timeout_s
-    if isinstance(action, NotifyAction):
-        return MESSAGE_TIMEOUT_S
-    is_short = isinstance(action, (HttpAction, QueueAction))
-    return defaults.http_timeout_s if is_short else defaults.process_timeout_s or NO_LIMIT_S
+    if usual == "http":
+        return defaults.http_timeout_s
+    return defaults.process_timeout_s or NO_LIMIT_S if usual == "process" else usual
 
-
-MESSAGE_TIMEOUT_S = 300.0
-"""Mail servers may take minutes to accept a message; a second attempt would send it again."""
-MESSAGE_RETRY = Retry(max=100, delay_s=10.0, multiplier=2.0, cap_s=600.0)
-"""Messages are retried for 16 hours: a mail server may be down for a night."""
 
 CHECK_TIMEOUT_S = 60.0
 """If a check takes longer, the job runs."""
@@ -99,7 +93,7 @@ def read_check(action: Action, outcome: Outcome) -> Literal["work", "nothing", "
 
 def retry_of(definition: Definition, defaults: Defaults) -> Retry:
     """Return how a job's failed runs are retried."""
-    usual = MESSAGE_RETRY if isinstance(definition.action, NotifyAction) else defaults.retry
+    usual = kind_of(definition.action).retry or defaults.retry
     return definition.retry if definition.retry is not None else usual
 
 

@@ -12,11 +12,8 @@ from typing import Literal, TypeVar
 
 from everbell.domain.job import (
     Definition,
-    ExternalAction,
-    HttpAction,
-    NotifyAction,
-    QueueAction,
 )
+from everbell.domain.kinds import kinds_in
 
 T = TypeVar("T")
 Lane = tuple[int, bool]
@@ -24,12 +21,11 @@ Lane = tuple[int, bool]
 
 SHARE = 9
 """A project may have up to this many times the capacity that is left for others."""
-_WAITING = (HttpAction, QueueAction, ExternalAction, NotifyAction, type(None))
 
 
 def needs_worker(definition: Definition) -> bool:
     """Return whether a run of the job needs a process or a thread."""
-    return not (isinstance(definition.action, _WAITING) and isinstance(definition.check, _WAITING))
+    return any(kind.needs_worker for kind in kinds_in(definition))
 
 
 class Capacity:

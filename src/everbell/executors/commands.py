@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from everbell.config.schema import Execution
-from everbell.domain.action_rules import check_action
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, CommandAction, ScriptAction
+from everbell.domain.kinds import check_action
 from everbell.domain.run import Outcome
 from everbell.domain.shebang import BYTE_ORDER_MARK, read_shebang
 from everbell.executors import environment

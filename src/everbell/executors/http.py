@@ -12,12 +12,12 @@ from yarl import URL
 from everbell.config.schema import Callbacks
 from everbell.domain.action_rules import (
     METHODS_WITH_BODY,
-    check_action,
     read_url,
     success_test,
 )
 from everbell.domain.errors import Bug, ConfigError, RefusedError, ValidationError
 from everbell.domain.job import US, Action, HttpAction, Method
+from everbell.domain.kinds import check_action
 from everbell.domain.run import Outcome
 from everbell.executors import callback
 from everbell.executors.addresses import AddressPolicy, check_literal

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import msgspec
 
-from everbell.domain.action_rules import action_problems
 from everbell.domain.errors import FieldProblem, MissingOnNode, RefusedError, UserError
 from everbell.domain.job import Action, Definition, ScriptAction
 from everbell.domain.job_rules import action_problem_at, actions_of, name_warnings, own_problems
+from everbell.domain.kinds import action_problems
 from everbell.domain.references import reference_problems
 from everbell.domain.run_input import NO_INPUT, RunInput, input_problems, with_input
 from everbell.domain.shebang import read_shebang

@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 from starlette.responses import Response
 
 from everbell.domain.errors import ConflictError, NotFoundError
+from everbell.domain.fields import MASK
 from everbell.domain.job import Job, NotifyAction
-from everbell.domain.masking import MASK, masked_addresses
+from everbell.domain.masking import masked_addresses
 from everbell.ports.store import JobFilter, Page
 from everbell.services import deliveries, jobs, runs
 from everbell.services.deliveries import Delivery

@@ -12,6 +12,7 @@ from starlette.responses import HTMLResponse, Response
 
 from everbell.domain.errors import ConflictError, UserError
 from everbell.domain.job import CommandAction, Definition, Job, NotifyAction
+from everbell.domain.kinds import KINDS
 from everbell.domain.masking import masked
 from everbell.domain.references import REFERENCE_IN_TEXT
 from everbell.domain.times import duration_text, parse_duration
@@ -176,7 +177,8 @@ async def _form(visit: Visit, job: Job | None) -> Response:
         texts = job_fields.texts_of(_shown(visit, job)) | first
         visit.form = MultiDict([*texts.items(), *(("day", day) for day in DAYS)])
     kinds = settings_words.KINDS
-    offered = {it: kinds[it] for it in kinds if actor.has("exec") or it in {"http", "external"}}
+    allowed = {it.name for it in KINDS if actor.has("exec") or not it.needs_exec}
+    offered = {it: kinds[it] for it in kinds if it in allowed}
     if job is not None:
         offered.setdefault(kind := settings_words.kind_of(definition.action), kinds.get(kind, kind))
     return await page(

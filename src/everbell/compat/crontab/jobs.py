@@ -11,9 +11,9 @@ import msgspec
 
 from everbell.compat.crontab.model import Crontab, Entry, Source
 from everbell.compat.crontab.parse import split_percent
+from everbell.domain.fields import MASK
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.machines import AT_BOOT
-from everbell.domain.masking import MASK
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
 """A shell command that passes its second argument as input to its first, like cron's ``%``."""
