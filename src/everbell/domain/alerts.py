@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, time, timedelta
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -13,10 +13,7 @@ import msgspec
 from everbell.domain.chain import FAILED
 from everbell.domain.errors import FieldProblem
 from everbell.domain.job import US, AlertOn, ExternalAction, Job, NotifyAction, Record
-from everbell.domain.run import FINAL, PLANNED, Run, RunKey
-
-if TYPE_CHECKING:
-    from everbell.domain.settle import Settlement
+from everbell.domain.run import FINAL, PLANNED, Run, RunKey, Settlement
 
 FIRST, REST = "1-first", "1-rest"
 """The trigger ids of an alert's messages in one period: its first event, and all others."""

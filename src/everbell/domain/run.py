@@ -176,3 +176,12 @@ class Outcome(Record, frozen=True):
     output_bytes: int = 0
     truncated: bool = False
     started_us: int | None = None
+
+
+class Settlement(Record, frozen=True):
+    """How a run continues. If ``next_due_us`` is set, it is retried at that time."""
+
+    state: State
+    next_due_us: int | None = None
+    failures: Literal["reset", "count", "keep"] = "keep"
+    park_after: int = 0

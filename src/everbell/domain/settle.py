@@ -16,7 +16,7 @@ from everbell.domain.job import (
     Retry,
 )
 from everbell.domain.kinds import kind_of
-from everbell.domain.run import PLANNED, Outcome, Run, State
+from everbell.domain.run import PLANNED, Outcome, Run, Settlement
 
 RETRY_AFTER_MAX_S = 86_400.0
 """Maximum wait that a target can request with Retry-After."""
@@ -32,15 +32,6 @@ class Defaults(Record, frozen=True):
     process_timeout_s: float
     retry: Retry
     max_crashes: int
-
-
-class Settlement(Record, frozen=True):
-    """How a run continues. If ``next_due_us`` is set, it is retried at that time."""
-
-    state: State
-    next_due_us: int | None = None
-    failures: Literal["reset", "count", "keep"] = "keep"
-    park_after: int = 0
 
 
 NO_LIMIT_S = 10 * 366 * 86_400.0

@@ -12,13 +12,12 @@ from msgspec.structs import replace
 from everbell.domain.errors import Bug, RefusedError, UserError
 from everbell.domain.job import Action, Job, NotifyAction
 from everbell.domain.records import Project
-from everbell.domain.run import Outcome, Run
+from everbell.domain.run import Outcome, Run, Settlement
 from everbell.domain.run_input import with_input
 from everbell.domain.secrets import derive_webhook_secret
 from everbell.domain.settle import (
     CHECK_TIMEOUT_S,
     Defaults,
-    Settlement,
     read_check,
     settle,
     timeout_of,

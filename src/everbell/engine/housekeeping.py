@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.records import LIVING, Node, name_scope
-from everbell.domain.run import Run, RunKey
-from everbell.domain.settle import Defaults, Settlement, recover
+from everbell.domain.run import Run, RunKey, Settlement
+from everbell.domain.settle import Defaults, recover
 from everbell.domain.stored import is_readable
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock

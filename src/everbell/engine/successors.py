@@ -11,8 +11,7 @@ from everbell.domain.alerts import AlertEvent, event_of, has_event, reports
 from everbell.domain.chain import FAILED
 from everbell.domain.decision import Decision
 from everbell.domain.job import Job, NotifyAction
-from everbell.domain.run import NewRun, Run, RunKey, State
-from everbell.domain.settle import Settlement
+from everbell.domain.run import NewRun, Run, RunKey, Settlement, State
 from everbell.engine.chains import followers
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.alerts import enqueue, is_first_failure, is_first_late, messages, read_alerts

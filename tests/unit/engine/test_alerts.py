@@ -20,7 +20,7 @@ from everbell.domain.alerts import (
 )
 from everbell.domain.errors import LimitError, StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction, OnFailure
-from everbell.domain.settle import Settlement
+from everbell.domain.run import Settlement
 from everbell.ports.alerts import close_period, enqueue, messages, read_alerts
 from everbell.ports.store import JobFilter, Page
 from everbell.services import jobs, projects, quotas
