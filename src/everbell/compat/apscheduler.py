@@ -10,11 +10,11 @@ import io
 import pickle
 import re
 from collections.abc import Callable, Mapping
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from everbell.compat.both_days import Days, NotImported, weekday_field
+from everbell.compat.both_days import Days, NotImported, every, weekday_field
 
 TABLES = ("apscheduler_jobs", "django_apscheduler_djangojob")
 """The tables of its SQLAlchemy job store, and of django-apscheduler."""
@@ -106,13 +106,13 @@ def _cron(trigger: Any) -> dict[str, Any]:
     if fields["week"] != "*":
         raise NotImported("a cron expression can't name weeks of the year")
     day, weekdays = fields["day"], _weekdays(trigger)
-    if position := _POSITION.fullmatch(day):
-        if len(weekdays) < 7:
+    if positions := _POSITION.findall(day):
+        if len(weekdays) < 7 or len(positions) <= day.count(","):
             raise NotImported(f"it restricts both the day ({day}) and the weekday")
-        number, name = position.groups()
-        day, days = "*", Days(f"{name}#{number}" if number else f"{name}L", [])
+        names = (f"{name}#{number}" if number else f"{name}L" for number, name in positions)
+        day, days = "*", Days(",".join(names), [])
     else:
-        day = "L" if day == "last" else day
+        day = day.replace("last", "L")
         days = weekday_field(day, weekdays)
     parts = [fields["minute"], fields["hour"], day, fields["month"], days.field]
     if fields["second"] != "0" or fields["year"] != "*":
@@ -133,8 +133,9 @@ def _weekdays(trigger: Any) -> set[int]:
 
 
 def _interval(trigger: Any) -> dict[str, Any]:
-    schedule = f"@every {trigger.interval.total_seconds():g}s"
-    return {"schedule": schedule, "anchor_at": _iso(trigger.start_date), **_bounds(trigger)}
+    # The first run is at the start date, and ours is one interval after the anchor.
+    anchor = trigger.start_date.astimezone(UTC) - trigger.interval
+    return {"schedule": every(trigger.interval), "anchor_at": _iso(anchor), **_bounds(trigger)}
 
 
 def _date(trigger: Any) -> dict[str, Any]:

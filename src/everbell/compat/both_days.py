@@ -1,11 +1,14 @@
-"""Cron expressions of schedulers in Python, where both day fields must match."""
+"""Schedules of schedulers in Python: intervals, and cron where both day fields must match."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
+from datetime import timedelta
 from typing import NamedTuple
 
 WEEKDAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
+MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 
 
 class NotImported(ValueError):
@@ -17,6 +20,18 @@ class Days(NamedTuple):
 
     field: str
     exclude: list[str]
+
+
+def every(interval: timedelta) -> str:
+    """Return the schedule for an interval, exact to the microsecond."""
+    return f"@every {interval.total_seconds():.6f}".rstrip("0").rstrip(".") + "s"
+
+
+def month_field(text: str) -> str:
+    """Return a month field with numbers instead of names. Raises NotImported."""
+    for number, name in enumerate(MONTHS, 1):
+        text = re.sub(f"{name}[a-z]*", str(number), text.lower())
+    return plain_field(text, 1, 12)
 
 
 def weekday_field(day: str, weekdays: Collection[int]) -> Days:

@@ -7,7 +7,14 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from everbell.compat.both_days import NotImported, expand, plain_field, weekday_field
+from everbell.compat.both_days import (
+    NotImported,
+    every,
+    expand,
+    month_field,
+    plain_field,
+    weekday_field,
+)
 
 TABLE = "django_celery_beat_periodictask"
 TASKS = f"""
@@ -56,8 +63,9 @@ def _schedule(task: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         return {"schedule": f"@at {at.isoformat()}"}
     if task["every"] is not None:
         interval = timedelta(**{task["period"]: task["every"]})
-        anchor = _iso(task["last_run_at"] or task["start_time"])
-        return {"schedule": f"@every {interval.total_seconds():g}s", "anchor_at": anchor}
+        # The first run is at the start time, and ours is one interval after the anchor.
+        anchor = task["last_run_at"] or (task["start_time"] and task["start_time"] - interval)
+        return {"schedule": every(interval), "anchor_at": _iso(anchor)}
     if task["minute"] is None:
         raise NotImported("it has no schedule")
     day = plain_field(task["day_of_month"], 1, 31)
@@ -66,7 +74,7 @@ def _schedule(task: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         plain_field(task["minute"], 0, 59),
         plain_field(task["hour"], 0, 23),
         day,
-        plain_field(task["month_of_year"], 1, 12),
+        month_field(task["month_of_year"]),
         days.field,
     )
     return {

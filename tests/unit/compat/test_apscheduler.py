@@ -15,7 +15,9 @@ from apscheduler.triggers.interval import IntervalTrigger
 
 from everbell.compat.apscheduler import job_body, read_state
 from everbell.compat.both_days import NotImported
+from everbell.domain.job import compile_schedule
 from everbell.domain.schedule import parse_schedule
+from everbell.shapes.job import to_draft
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
 
@@ -42,7 +44,10 @@ def body(trigger, **options):
         {"day_of_week": "0,5", "hour": 8},
         {"day": 13, "day_of_week": "fri"},
         {"day": "last", "hour": 23},
+        {"day": "1,last"},
+        {"day": "last,15", "day_of_week": "mon-fri"},
         {"day": "3rd fri"},
+        {"day": "1st mon,last fri"},
         {"day": "last mon", "month": "jan-jun"},
         {"year": 2027, "month": 12, "day": 24},
     ],
@@ -62,6 +67,18 @@ def test_a_cron_trigger_has_the_same_run_times(fields):
         assert ours == round(theirs.timestamp() * 1_000_000)
 
 
+@pytest.mark.parametrize("seconds", [1.5, 3600, 1_209_600, 31_536_001])
+def test_an_interval_has_the_same_run_times_from_the_first_on(seconds):
+    trigger = IntervalTrigger(seconds=seconds, start_date=START, timezone="UTC")
+    draft, _ = to_draft({**body(trigger), "action": {"kind": "command", "argv": ["true"]}})
+    now, theirs = START - timedelta(days=400), None
+    ours = round(now.timestamp() * 1_000_000)
+    schedule = compile_schedule(draft.definition, "", ours)
+    for _ in range(3):
+        theirs, ours = trigger.get_next_fire_time(theirs, now), schedule.next_us(ours)
+        assert ours == round(theirs.timestamp() * 1_000_000)
+
+
 def test_options_of_the_job_are_kept():
     trigger = IntervalTrigger(minutes=2, start_date=START, end_date=START, jitter=5, timezone="UTC")
     options = {"coalesce": False, "max_instances": 3, "misfire_grace_time": 60}
@@ -72,7 +89,7 @@ def test_options_of_the_job_are_kept():
         "timezone": "UTC",
         "misfire": {"policy": "all", "window": 60},
         "max_running": 3,
-        "anchor_at": "2027-01-01T00:00:00+00:00",
+        "anchor_at": "2026-12-31T23:58:00+00:00",
         "start_at": "2027-01-01T00:00:00+00:00",
         "end_at": "2027-01-01T00:00:00+00:00",
         "jitter": 5,
@@ -92,6 +109,7 @@ def test_a_random_id_is_added_to_the_name():
         (OrTrigger([DateTrigger(START)]), "OrTrigger"),
         (CronTrigger(week=7), "weeks of the year"),
         (CronTrigger(day="1st mon", day_of_week="mon"), "both"),
+        (CronTrigger(day="1,last mon"), "both"),
     ],
 )
 def test_what_has_no_equivalent_is_refused_with_the_reason(trigger, reason):

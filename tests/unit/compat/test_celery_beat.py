@@ -52,6 +52,19 @@ def test_an_interval_continues_from_the_last_run():
     assert found["timezone"] == "Asia/Tokyo"
 
 
+def test_a_long_interval_that_has_not_run_yet_starts_at_its_start_time():
+    found = body(every=14, period="days", last_run_at=None, start_time=datetime(2027, 2, 15))
+    assert found["schedule"] == "@every 1209600s"
+    assert found["anchor_at"] == "2027-02-01T00:00:00+00:00"
+
+
+@pytest.mark.parametrize(
+    ("given", "months"), [("jan,jul", "1,7"), ("November-feb", "1,2,11,12"), ("*/3", "*/3")]
+)
+def test_months_can_have_names(given, months):
+    assert body(**{**CRONTAB, "month_of_year": given})["schedule"] == f"30 7 * {months} *"
+
+
 def test_a_task_that_runs_once():
     at = datetime(2027, 2, 1, tzinfo=UTC)
     found = body(clocked_time=at, one_off=True, expire_seconds=60)
