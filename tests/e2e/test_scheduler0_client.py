@@ -170,3 +170,28 @@ def test_health_and_what_is_not_supported(client):
     local = s0.ExecutorRequestBody(name="local", type="local", created_by="me")
     with pytest.raises(requests.HTTPError, match="'local' is not supported"):
         client.create_executor(local)
+
+
+def test_a_job_without_an_executor_waits_for_one(client, project, webhook):
+    url, received = webhook
+    given = {"project_id": project, "timezone": "UTC", "spec": "* * * * * *", "created_by": "me"}
+    jobs = [s0.JobRequestBody(**given, data="due", retry_max=2) for _ in range(2)]
+    task = client.batch_create_jobs(jobs)["data"]
+    first, second = map(str, json.loads(client.get_async_task(task)["data"]["output"]))
+
+    def change(key: str, **fields: Any) -> tuple[Any, ...]:
+        job = client.update_job(key, s0.JobUpdateRequestBody(modified_by="me", **fields))["data"]
+        assert job in client.list_jobs(str(project))["data"]["jobs"]
+        return job["executorId"], job["status"], job["retryMax"]
+
+    assert change(first, data="now") == (None, "active", 2)
+    assert change(second, status="inactive") == (None, "inactive", 2)
+    hook = s0.ExecutorRequestBody(name="late", type="webhook_url", webhook_url=url, created_by="me")
+    executor = client.create_executor(hook)["data"]["id"]
+    assert change(second, executor_id=executor) == (executor, "inactive", 2)
+    assert client.list_executions(job_id=int(first))["data"]["total"] == 0
+    assert change(first, executor_id=executor) == (executor, "active", 2)
+    assert [one["data"] for one in until(lambda: received, 10, "a call")[0]] == ["now"]
+    for key in (first, second):
+        client.delete_job(key, s0.JobDeleteRequestBody(deleted_by="me"))
+    client.delete_executor(str(executor), s0.ExecutorDeleteRequestBody(deleted_by="me"))

@@ -168,7 +168,7 @@ async def test_a_tenant_sees_and_uses_only_its_own_records(memory_world, client)
     [
         ("POST", "/jobs", [], 422, "is an empty list"),
         ("POST", "/jobs", [5], 422, "/0 is not a JSON object"),
-        ("POST", "/jobs", [{"spec": "@hourly"}], 422, "/0/executorId is missing"),
+        ("POST", "/jobs", [{"timezone": "UTC"}], 422, "/0/spec is missing"),
         (
             "POST",
             "/jobs",

@@ -1,7 +1,8 @@
 """Executors and jobs of Scheduler0's clients.
 
 Scheduler0 has executors, which say where jobs go. Here, an executor is a disabled job without a
-schedule. Jobs that use it have a copy of its action, and its id in a tag.
+schedule. Jobs that use it have a copy of its action, and its id in a tag. A job without an
+executor is disabled until it gets one, and a tag keeps the status that its client has set.
 """
 
 from __future__ import annotations
@@ -39,6 +40,8 @@ from everbell.domain.times import iso, parse_time
 
 EXECUTOR = "scheduler0-executor"
 """The tag of executors. Jobs that use executor 7 have the tag ``scheduler0-executor=7``."""
+_WAITS = {f"scheduler0-without-executor={status}": status for status in ("active", "inactive")}
+"""The tags of jobs without an executor, and the status that each stands for."""
 MAX_PASSES = 3
 """How many times the jobs of a changed executor are compared with it."""
 MAX_TASK = 100_000
@@ -192,9 +195,24 @@ def _job(request: ClientRequest, it: Record) -> Record:
         "timezone": it["timezone"],
         "data": data if data is None or isinstance(data, str) else _json(data),
         "retryMax": it["retry"]["max"] if it["retry"] else 0,
-        "status": "active" if it["enabled"] else "inactive",
+        "status": _kept_status(it) or ("active" if it["enabled"] else "inactive"),
         "lastExecutionDate": it["last_run"],
     }
+
+
+def _kept_status(job: Record) -> str:
+    """Return the status of a job that has no executor yet; "" for all other jobs."""
+    kept = [_WAITS[tag] for tag in job["tags"] if tag in _WAITS]
+    return kept[0] if kept and job["action"]["kind"] == "external" else ""
+
+
+def _waiting(fields: Record, tags: Sequence[str] = ()) -> Record:
+    """Return the fields of a job without an executor: disabled, with its status in a tag."""
+    status = fields.get("status", "active")
+    own = [tag for tag, meant in _WAITS.items() if meant == status]
+    if not own:
+        return fields  # Everbell's own API reports the problem
+    return fields | {"status": "inactive", "tags": [*(it for it in tags if it not in _WAITS), *own]}
 
 
 def _json(value: Any) -> str:
@@ -243,7 +261,8 @@ def _timed(spec: Any, start: Any, now_us: int) -> Record:
 
 def _using(executor: Record, old: Record | None = None) -> Record:
     """Return the fields of a job that uses an executor. ``old``: the job before."""
-    tags = [tag for tag in old["tags"] if not _USES.fullmatch(tag)] if old else []
+    before = old["tags"] if old else []
+    tags = [tag for tag in before if not _USES.fullmatch(tag) and tag not in _WAITS]
     action = executor["action"]
     return {
         "action": _replacing(old["action"], action) if old else action,
@@ -280,8 +299,8 @@ def _new_job(request: ClientRequest, place: int, given: Any, executors: Record) 
     elif given.get("callbackUrl"):
         name, used = "webhook", {"action": webhook(given["callbackUrl"])}
     else:
-        hint = "create an executor, and give its id"
-        raise ValidationError.of(FieldProblem(f"/{place}/executorId", "is missing", hint=hint))
+        # This kind of action calls nothing, even if someone enables the job.
+        name, used, fields = "job", {"action": {"kind": "external"}}, _waiting(fields)
     if not fields.get("spec") and not fields.get("startDate"):
         hint = "give `spec`, `startDate` or both"
         raise ValidationError.of(FieldProblem(f"/{place}/spec", "is missing", hint=hint))
@@ -342,6 +361,10 @@ async def change_job(request: ClientRequest) -> Record:
     if "spec" in patch or "startDate" in patch:
         known = _job(request, job) | patch
         patch |= _timed(known["spec"], known["startDate"], request.now_us)
+    if status := _kept_status(job):
+        patch = {"status": status} | patch
+        # External jobs have another default for overlap.
+        patch = {"overlap": "skip"} | patch if executor_id else _waiting(patch, job["tags"])
     if executor_id:
         patch = _using(await _get_executor(request, executor_id), job) | patch
     changed = await request.own("PATCH /jobs/{id}", job["id"], body=patch)
