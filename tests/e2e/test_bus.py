@@ -165,6 +165,13 @@ def test_only_the_uuid_names_a_job(node: BusNode, task: str) -> None:
     assert node.ask(f'{{"cmd":"delete","taskID":"{task}"}}\n').startswith("ERROR: taskID")
 
 
+@pytest.mark.parametrize("command", ["stop", "disable", "delete"])
+def test_the_log_has_a_line_for_each_command(node: BusNode, command: str) -> None:
+    job = node.job(f"logged-{command}", "true")
+    assert node.ask(keiji(command, job)) == "OK"
+    until(lambda: f"bus: {command} job 'logged-{command}'" in node.log(), 10, "the line")
+
+
 def test_other_commands_need_a_credential(node: BusNode) -> None:
     job = node.job("closed", "true")
     assert node.ask(keiji("run", job)) == "ERROR: this command needs a credential"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -30,6 +31,8 @@ from everbell.services.stopping import stop_runs
 
 if TYPE_CHECKING:
     from starlette.applications import Starlette
+
+log = logging.getLogger(__name__)
 
 ALIVE_S = 5.0
 """Seconds between keep-alive messages to a subscriber, whose credential is checked each time."""
@@ -215,6 +218,7 @@ class Commands:
     async def _perform(self, command: str, job_id: int, actor: Actor, call: Any) -> list[str]:
         """Execute a command of keiji, and return the ids of the runs that it stopped."""
         stopped: list[RunKey] = []
+        name = (await self._services.store.get_job(job_id)).name
         if command == "delete":
             actor.require("run")  # before the job is disabled: a refused command changes nothing
         if command != "stop":
@@ -225,4 +229,5 @@ class Commands:
             stopped = await stop_runs(self._services, actor, job, until_us)
         if command == "delete":
             await call(f"DELETE /jobs/{job_id}")
+        log.info("bus: %s job %r (runs stopped: %d)", command, name, len(stopped))
         return [key.id for key in stopped]
