@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -204,3 +205,42 @@ def test_a_job_without_repeat_runs_once(processes: list[Process], tmp_path: Path
     time.sleep(2.5)
     assert len(written(log)) == 1
     assert process.stop() == 0
+
+
+def test_commands_find_the_node_after_the_start_line(processes: list[Process]) -> None:
+    first = processes[0]
+    config = first.directory / "everbell.toml"
+    config.unlink()
+    first.start()
+    assert "1 of 1 up" in program.run(["status"], first.directory, os.environ).stdout
+    assert config.stat().st_mode & 0o777 == 0o600
+    stored = config.read_text()
+
+    config.write_text(QUICK)
+    refused = program.run(["job", "list"], first.directory, os.environ).stderr
+    assert "set database.url" in refused
+    assert "postgresql://postgres" in refused
+    assert "any word" not in refused
+    assert "restore" not in refused
+
+    other = first.directory / "other"
+    other.mkdir()
+    for words in (["start"], ["start", "--init"]):
+        assert "copy" in program.run([*words, *first.flags], other, os.environ).stderr
+
+    config.write_text(stored)
+    first.login()
+    assert first.call("POST", "/jobs", _copied_jobs(first.flags))[0] == 201
+
+
+def _copied_jobs(flags: list[str]) -> object:
+    """Return the result of the guide's query, for a job without a description."""
+    guide = (Path(__file__).parents[2] / "docs/how-to/drop-in-replacement.md").read_text()
+    query = guide.partition("```sql")[2].partition("```")[0]
+    table = (
+        "WITH job (name, description, frequency, script, repeat) AS"
+        " (VALUES ('old  ', NULL, 60, '6 * 7', true))"
+    )
+    port = next(one for one in flags if one.startswith("--PGPORT")).partition("=")[2]
+    words = ["psql", "-At", f"postgresql://postgres@127.0.0.1:{port}/postgres", "-c", table + query]
+    return json.loads(subprocess.check_output(words))

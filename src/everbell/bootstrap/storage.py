@@ -211,7 +211,7 @@ async def open_checked(loaded: Loaded, secrets: Secrets, *, create: bool = False
     try:
         if await store.meta("secret_check", own) != own:
             message = "this database was created with another secret key"
-            hint = "restore the .everbell file that belongs to it, or use another database"
+            hint = "copy or restore the .everbell file that belongs to it, or use another database"
             raise ConfigError(message, hint=hint)
         await make_default(store, SystemClock(), SystemEntropy())
     except EverbellError:
@@ -227,6 +227,10 @@ def _lost(error: DatabaseMissing, loaded: Loaded, secrets: Secrets) -> DatabaseM
     if not secrets.databases:
         return DatabaseMissing(error.message + named, hint=error.hint)
     url = loaded.settings.database.url
+    if origin == "default" and url not in secrets.databases:
+        used = list(secrets.databases)[-1]
+        hint = "set database.url in everbell.toml, or EVERBELL_DATABASE_URL, as for the node"
+        return DatabaseMissing(f"{error.message}; the node here uses {used}", hint=hint)
     # The command line doesn't know the settings that a Python program sets.
     where = f"EVERBELL_DATABASE_URL={without_password(url)} " if origin == "flag" else ""
     back = "" if url.startswith(_POSTGRES) else "`everbell restore FILE` restores a backup; "

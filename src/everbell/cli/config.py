@@ -13,6 +13,7 @@ from everbell.cli.base import Command, LazyGroup, State, state
 from everbell.cli.messages import EXIT_NOT_FOUND, UsageError, note, say
 from everbell.cli.output import print_answer, print_json
 from everbell.config import toml
+from everbell.config.cross_checks import PARTS
 from everbell.config.fields import all_fields, json_schema, shown_value
 from everbell.config.loader import Loaded, load_settings, without_password
 from everbell.config.secrets import (
@@ -25,7 +26,7 @@ from everbell.config.secrets import (
     permission_note,
     save_cli_key,
 )
-from everbell.config.template import write_config
+from everbell.config.template import write_config, write_database
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.telemetry.clock import SystemEntropy
 
@@ -203,6 +204,10 @@ def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
             say(f"created an admin credential ({where}):")
             click.echo(f"api_key     {made.api_key}")
             click.echo(f"api_secret  {made.api_secret}")
+    flags = {part: at.overrides.get(f"database.{part}") for part in PARTS}
+    parts = {part: value for part, value in flags.items() if value}
+    if parts and write_database(path, parts):
+        say(f"stored the database's address and login in {path} (mode 0600), for commands here")
     prefix = "" if home.absolute() == Path.cwd() else f"cd {home} && "
     say(f"next: {prefix}everbell start")
     return loaded

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from everbell.compat import CONFIG_FILES, parse_conf
+from everbell.compat import CONFIG_FILES, parse_conf, scheduler0
 from everbell.config.limited_files import CONFIGURATION
 from everbell.config.toml import syntax_hint
 from everbell.domain.errors import ConfigError
@@ -35,11 +36,20 @@ class Document(NamedTuple):
 
 
 def find_file(directory: Path) -> Path | None:
-    """Return the first file of DEFAULT_NAMES in the directory, if any."""
-    for name in DEFAULT_NAMES:
-        if (directory / name).is_file():
-            return directory / name
-    return None
+    """Return the first file of DEFAULT_NAMES in the directory, if any.
+
+    Scheduler0's steps add its file after `config init`, whose own file must not hide it.
+    """
+    found = [directory / name for name in DEFAULT_NAMES if (directory / name).is_file()]
+    if (theirs := directory / scheduler0.CONFIG_FILE) in found[1:]:
+        with contextlib.suppress(ConfigError):
+            sections = read_document(found[0]).tree
+            if sections and all(one in ({}, None) for one in sections.values()):
+                keys = read_document(theirs).tree.keys()
+                # Many other programs have a file of this name.
+                if keys and keys <= scheduler0.SETTINGS.keys():
+                    return theirs
+    return found[0] if found else None
 
 
 def read_document(path: Path, env: Mapping[str, str] | None = None) -> Document:

@@ -180,11 +180,12 @@ def _load(
 
 
 def _note_shadowed(into: Collector, chosen: Path) -> None:
-    into.notes.extend(
-        f"{name} is ignored, because {chosen.name} exists"
-        for name in (*DEFAULT_NAMES, earlier.CONFIG_FILE)
-        if name != chosen.name and (chosen.parent / name).is_file()
-    )
+    why = "it sets nothing"
+    for name in (*DEFAULT_NAMES, earlier.CONFIG_FILE):
+        if name == chosen.name:
+            why = f"{name} exists"
+        elif (chosen.parent / name).is_file():
+            into.notes.append(f"{name} is ignored, because {why}")
 
 
 # --- file ----------------------------------------------------------------------------------------

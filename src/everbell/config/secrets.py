@@ -25,10 +25,14 @@ from everbell.domain.times import iso
 FILE_NAME = SECRETS
 MIN_KEY_LENGTH = 16
 _HINT = (
-    "for an existing node, go to its directory or name it with --config; for a new one, create"
-    " them with `everbell init`, or separately with `everbell credential init --generate`"
+    "for an existing node, go to its directory or name it with --config; to share another"
+    " node's database, copy its .everbell here; for a new database, create them with"
+    " `everbell init`, or separately with `everbell credential init --generate`"
 )
-_LOST_HINT = "restore it from a backup: the existing database can't be used with new secrets"
+_LOST_HINT = (
+    "copy it from another node, or restore it from a backup: the existing database can't be used"
+    " with new secrets"
+)
 
 
 class CliKey(Record, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import tomllib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import groupby
 from pathlib import Path
 from typing import Literal
@@ -86,6 +86,21 @@ def write_cluster(path: Path, members: Sequence[str], address: str) -> Path:
     message = f"can't add the cluster to {path}: it is not TOML, or already has addresses"
     hint = "set cluster.members and cluster.address there, and run `everbell start`"
     raise ConfigError(message, hint=hint)
+
+
+def write_database(path: Path, parts: Mapping[str, str]) -> bool:
+    """Add keys of ``[database]`` to a file that is exactly as it was generated.
+
+    Return False if it is another file, or can't be written.
+    """
+    lines = "".join(f"{key} = {toml.value(value)}\n" for key, value in parts.items())
+    text = config_text()
+    with contextlib.suppress(OSError):
+        if path.read_bytes() == text.encode():
+            new = text.replace("\n[database]\n", f"\n[database]\n{lines}")
+            write_private(path, new.encode(), replace=True)
+            return True
+    return False
 
 
 def _free_backup(path: Path) -> Path:

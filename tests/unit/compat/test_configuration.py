@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from everbell import compat
 from everbell.config.files import find_file
 from everbell.config.loader import load_settings
+from everbell.config.template import write_config
 from everbell.domain.errors import ConfigError
 from support.scheduler0 import SCHEDULER0
 
@@ -86,6 +87,30 @@ def test_the_replicas_of_scheduler0_form_a_cluster(tmp_path):
     )
     assert (cluster.snapshot_interval, cluster.snapshot_threshold) == (1, 1)
     assert (settings.database.url, settings.node.name) == ("rqlite://127.0.0.1:8071", "node-1")
+
+
+@pytest.mark.parametrize("form", ["toml", "yaml"])
+def test_a_generated_file_that_sets_nothing_does_not_hide_scheduler0s(tmp_path, form):
+    generated, _ = write_config(tmp_path, form, force=False)
+    loaded = load(tmp_path, "config.yml", SCHEDULER0)
+    assert loaded.settings.server.port == 9191
+    assert f"{generated.name} is ignored, because it sets nothing" in loaded.notes
+
+
+@pytest.mark.parametrize(
+    ("own", "other"),
+    [("[node]\nlease = 9", SCHEDULER0), ("[node]", "Port: 80\nTheme: dark"), ("[node]", "{{")],
+)
+def test_other_files_named_config_yml_stay_hidden(tmp_path, own, other):
+    (tmp_path / "everbell.toml").write_text(own)
+    loaded = load(tmp_path, "config.yml", other)
+    assert loaded.notes == ["config.yml is ignored, because everbell.toml exists"]
+
+
+def test_djinns_polling_keys_are_accepted(tmp_path):
+    loaded = load(tmp_path, "djinn-scheduler.conf", "interval 1m\nbatch_size 500\n")
+    assert loaded.settings.engine.batch_size == 500
+    assert "`interval` has no effect" in loaded.notes[0]
 
 
 def test_the_configuration_of_djinn_scheduler(tmp_path):
