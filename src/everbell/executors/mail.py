@@ -14,6 +14,7 @@ from email.headerregistry import Address
 from email.message import EmailMessage
 from email.policy import SMTP as LINES
 from email.utils import formatdate
+from pathlib import Path
 
 from everbell.config.schema import Smtp
 
@@ -23,6 +24,8 @@ ANSWER_S = 240.0
 is not noticed is sent again."""
 SUBJECT_MAX = 200
 SENDMAIL = "/usr/sbin/sendmail"
+LOCAL_SERVER = Smtp(host="127.0.0.1", port=25, encryption="none")
+STATUS = Path("/proc/self/status")
 
 
 def compose(
@@ -93,7 +96,12 @@ def has_sendmail() -> bool:
 
 
 def send_locally(mail: EmailMessage, sender: str, to: Sequence[str]) -> dict[str, str]:
-    """Pass a message to sendmail; blocks. Return no refused recipients. Raises OSError."""
+    """Pass a message to this machine's mail system; blocks. Returns and raises as ``send``."""
+    if not _can_gain_privileges():
+        # The sendmail of Postfix is setgid, and that of Exim setuid: under the systemd unit, they
+        # can't write their queue. Both listen on this port. Relays such as msmtp need neither.
+        with contextlib.suppress(ConnectionRefusedError):
+            return send(LOCAL_SERVER, mail, sender, to)
     try:
         done = subprocess.run(
             [SENDMAIL, "-i", "-f", sender, "--", *to],
@@ -109,6 +117,13 @@ def send_locally(mail: EmailMessage, sender: str, to: Sequence[str]) -> dict[str
     if done.returncode:
         raise OSError(f"exit code {answer(done.returncode, done.stderr)}")
     return {}
+
+
+def _can_gain_privileges() -> bool:
+    try:
+        return "\nNoNewPrivs:\t1" not in STATUS.read_text()
+    except OSError:  # not Linux
+        return True
 
 
 def _log_in(connection: smtplib.SMTP, user: str, password: str) -> None:
