@@ -1,10 +1,10 @@
-# Three nodes that share their jobs, with PostgreSQL and Redis: docs/how-to/deploy.md#containers
+# Three nodes that share their jobs, with PostgreSQL and Redis: docs/how-to/containers.md
 x-node: &node
   image: everbell
   build: .
   command: ["start"]
   environment:
-    EVERBELL_SECRET_KEY: ${EVERBELL_SECRET_KEY:?see docs/how-to/deploy.md#containers}
+    EVERBELL_SECRET_KEY: ${EVERBELL_SECRET_KEY:?see docs/how-to/containers.md}
     EVERBELL_DATABASE_URL: postgresql://everbell:${POSTGRES_PASSWORD:-everbell}@postgres/everbell
     EVERBELL_REDIS_ADDR: redis:6379
     EVERBELL_EXECUTION_SHUTDOWN_GRACE: 30

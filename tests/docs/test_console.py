@@ -33,7 +33,8 @@ def shown(page: Path) -> str:
 def test_every_command_of_a_page_does_what_the_page_says(page: Path, tmp_path: Path) -> None:
     home = tmp_path / "reader"
     home.mkdir()
-    shell = Shell(home, installed=page.name == "README.md")
+    # The program that starts faster doesn't follow a page's PYTHONPATH.
+    shell = Shell(home, installed=page.name in {"README.md", "own-action.md"})
     for named in blocks(page, "python", "javascript", "go"):
         if named.info:
             (home / named.info).write_text(named.text)
@@ -53,7 +54,8 @@ def test_documented_checkout_commands_exist(page: Path) -> None:
                 continue
             harmless = {
                 "make": ["make", "-n", *words],
-                ".venv/bin/everbell": [sys.executable, "-m", "everbell", *words, "--help"],
+                "pipx": ["test", "-f", f"{words[-1]}/pyproject.toml"],
+                "everbell": [sys.executable, "-m", "everbell", *words, "--help"],
             }
             done = subprocess.run(
                 harmless[program], cwd=ROOT, capture_output=True, text=True, check=False

@@ -155,7 +155,7 @@ def test_containers_use_settings_and_commands_that_exist() -> None:
     commands = [
         step.command.partition(" everbell everbell ")[2]
         or step.command.partition(" one everbell ")[2]
-        for block in blocks(ROOT / "docs" / "how-to" / "deploy.md", "console")
+        for block in blocks(ROOT / "docs" / "how-to" / "containers.md", "console")
         if block.info == "containers"
         for step in steps(block)
     ]
