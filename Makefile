@@ -6,6 +6,9 @@ STAMP := $(VENV)/.everbell-setup
 # `make run` has its own environment, without the development tools.
 RUN_VENV := .venv-run
 RUN_STAMP := $(RUN_VENV)/.everbell-setup
+# So do `make release` and `make site`.
+PUBLISH_VENV := .venv-publish
+PUBLISH_STAMP := $(PUBLISH_VENV)/.everbell-setup
 SEED ?= 1
 SEEDS ?= 1-2000
 ARGS ?=
@@ -33,7 +36,7 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard screenshots sim sim-soak cluster-soak fuzz schema docs lock clean
+.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard screenshots sim sim-soak cluster-soak fuzz schema docs site release lock clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -47,6 +50,11 @@ $(STAMP): requirements/dev.lock pyproject.toml scripts/setup.sh
 $(RUN_STAMP): requirements/dev.lock pyproject.toml scripts/setup.sh
 	@PYTHON="$(PYTHON)" VENV="$(RUN_VENV)" sh scripts/setup.sh node
 	@touch $(RUN_STAMP)
+
+$(PUBLISH_STAMP): requirements/publish.lock
+	$(or $(PYTHON),python3) -m venv --clear $(PUBLISH_VENV)
+	$(PUBLISH_VENV)/bin/python -m pip install --quiet -r requirements/publish.lock
+	@touch $(PUBLISH_STAMP)
 
 run: $(RUN_STAMP) ## install what a node needs, and start one in ./.everbell-run with a first job
 	@PATH="$(abspath $(RUN_VENV))/bin:$$PATH" sh scripts/run.sh
@@ -129,6 +137,12 @@ docs: setup ## regenerate the reference pages under docs/, and the generated par
 	$(BIN)/python scripts/gen_client.py
 	$(BIN)/python scripts/gen_js_types.py
 
+site: $(PUBLISH_STAMP) ## build the documentation into site/, with search
+	$(PUBLISH_VENV)/bin/python scripts/build_site.py
+
+release: $(PUBLISH_STAMP) ## build the package into dist/, and try it outside the checkout
+	$(PUBLISH_VENV)/bin/python scripts/release.py
+
 screenshots: test-setup ## take the pictures of the dashboard for the docs
 	$(BIN)/python scripts/screenshots.py
 
@@ -136,6 +150,6 @@ lock: setup ## write requirements/dev.lock from the environment
 	@sh scripts/lock.sh
 
 clean: ## remove caches, the environment and the demo node's data
-	rm -rf $(VENV) $(RUN_VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .everbell-run
+	rm -rf dist site $(VENV) $(RUN_VENV) $(PUBLISH_VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .everbell-run
 	rm -rf tests/*/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from everbell.integrations.asgi import EverbellMiddleware
     from everbell.ports.functions import Context, Skip, context, stopping
 
-__version__ = "0.1.0"
+__version__ = "1.0.0"
 
 __all__ = [
     "Context",

@@ -136,7 +136,8 @@ def requires_driver() -> Iterator[None]:
         if error.name != "asyncpg":
             raise
         message = "the driver for PostgreSQL is not installed"
-        raise ConfigError(message, hint="pip install 'everbell[postgres]'") from error
+        hint = "add the extra everbell[postgres]; in the clone: pip install '.[postgres]'"
+        raise ConfigError(message, hint=hint) from error
 
 
 def postgres_tls(settings: Settings, directory: Path) -> Tls | None:

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 STOP_EXTRA_S = 15.0
 """How much longer than ``execution.shutdown_grace`` a node may take to stop."""
 POLL_S = 0.2
+CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv")
+"""Docker and Podman create one of these files."""
 
 
 def other_flags(function: Any) -> Any:
@@ -205,7 +207,9 @@ def _show_ready(loaded: Loaded, address: str) -> None:
     url = without_password(settings.database.url)
     say(f"everbell {__version__} · {address} · API {address}/api/v1")
     page = browser_address(settings.server, address)
-    say(f"dashboard {page}/ui/ · `everbell open` prints a link that signs in")
+    is_container = os.getppid() <= 1 and any(map(os.path.exists, CONTAINER_MARKS))
+    prefix = "docker exec CONTAINER " if is_container else ""
+    say(f"dashboard {page}/ui/ · `{prefix}everbell open` prints a link that signs in")
     say(f"config {loaded.path or 'defaults'} · database {url} · Ctrl-C to stop")
 
 

@@ -104,7 +104,7 @@ class NotifyExecutor:
                 raise ValidationError(f"can't send mail to {target}", hint=hint)
             elif CHAT.fullmatch(target) and not chat.is_installed():
                 service = target.partition(":")[0]
-                hint = "install everbell[chat] on the nodes"
+                hint = "add the extra everbell[chat] on the nodes: pip install '.[chat]'"
                 raise ValidationError(f"can't send messages to {service}", hint=hint)
 
     def _may_receive(self, address: str) -> bool:

@@ -33,7 +33,8 @@ async def opened(
         if (error.name or "").partition(".")[0] not in {"redis", "hiredis"}:
             raise
         message = "redis.addr is set, but the Redis driver is not installed"
-        raise ConfigError(message, hint="pip install 'everbell[redis]'") from error
+        hint = "add the extra everbell[redis]; in the clone: pip install '.[redis]'"
+        raise ConfigError(message, hint=hint) from error
     parts = open_redis(redis, clock, me, lambda name: str(Path(directory) / name))
     try:
         yield parts

@@ -117,5 +117,5 @@ def _otlp(settings: Telemetry) -> SpanExporter:
 def _missing(error: ImportError) -> ConfigError:
     message = f"telemetry.traces needs OpenTelemetry: {error}"
     return ConfigError(
-        message, hint="pip install 'everbell[otel]', or set telemetry.traces = false"
+        message, hint="add the extra everbell[otel], or set telemetry.traces = false"
     )
