@@ -1,13 +1,14 @@
 #!/bin/sh
 # Installs what the tests need besides Python: node and some packages for the JavaScript program
-# of the Scheduler0 page, rqlite, PostgreSQL, Redis, openssl, Go, nginx, Caddy, Chromium, systemd,
-# Tinyproxy and a C compiler (for scripts/on_dates.py).
+# of the Scheduler0 page, rqlite, PostgreSQL, PgBouncer, Redis, openssl, Go, nginx, Caddy, Chromium,
+# systemd, Tinyproxy and a C compiler (for scripts/on_dates.py).
 # Skips what is already installed.
 set -eu
 cd "$(dirname "$0")/.."
 
 has() { # command: PostgreSQL's programs are not on the PATH of Debian
-    command -v "$1" >/dev/null 2>&1 || ls /usr/lib/postgresql/*/bin/"$1" >/dev/null 2>&1
+    command -v "$1" >/dev/null 2>&1 || [ -x "/usr/sbin/$1" ] ||
+        ls /usr/lib/postgresql/*/bin/"$1" >/dev/null 2>&1
 }
 
 need() { # command packages: some nodejs packages include npm and conflict with Debian's
@@ -26,6 +27,7 @@ need() { # command packages: some nodejs packages include npm and conflict with 
 need node nodejs
 need npm npm
 need initdb postgresql
+need pgbouncer pgbouncer
 need redis-server redis-server
 need openssl openssl
 need go golang-go

@@ -122,3 +122,17 @@ database {{
     conf.write_text(text.replace('key "node.key"', ""))
     with pytest.raises(ConfigError, match=r"`database.tls.key` missing"):
         load_settings(conf, {})
+
+
+@pytest.mark.parametrize("query", ["sslrootcert=system", "sslmode=require&channel_binding=require"])
+async def test_the_url_can_ask_for_a_server_that_the_system_trusts(secure, monkeypatch, query):
+    server, directory = secure
+    query += f"&sslcert={directory}/node.pem&sslkey={directory}/node.key"
+    with pytest.raises(StoreUnavailable, match="no trusted connection"):
+        await PostgresStore.open(f"{_url(server)}?{query}")
+    monkeypatch.setenv("SSL_CERT_FILE", str(directory / "ca.pem"))
+    with pytest.raises(StoreUnavailable, match="no trusted connection"):
+        await PostgresStore.open(f"{_url(server, '127.0.0.1')}?{query}")
+    store = await PostgresStore.open(f"{_url(server)}?{query}")
+    assert await store.list_nodes() == []
+    await store.close()

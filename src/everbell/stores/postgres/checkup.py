@@ -13,7 +13,7 @@ from everbell.ports.clock import Clock
 from everbell.stores import rows
 from everbell.stores.postgres import cluster
 from everbell.stores.postgres.connection import Target, Tls, connect, context
-from everbell.stores.postgres.errors import translate
+from everbell.stores.postgres.errors import translate, translate_refusal
 from everbell.stores.postgres.rewind import NEVER_RAN
 from everbell.stores.postgres.schema import check_schema, migrations
 from everbell.stores.postgres.session import FAILURES, Sql
@@ -83,7 +83,7 @@ async def check_up(url: str, tls: Tls | None, clock: Clock) -> Checkup:
     try:
         con = await connect(target, context(tls) if tls is not None else None)
     except FAILURES as error:
-        raise translate(error, target.where, unknown=False) from error
+        raise translate_refusal(error, target.where) from error
     try:
         return await _inspect(con, target.where, clock)
     except FAILURES as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import ssl
 from pathlib import Path
@@ -11,9 +12,10 @@ from urllib.parse import urlsplit
 import asyncpg
 
 from everbell.domain.errors import ConfigError
+from everbell.stores.postgres.errors import NoSession
+from everbell.stores.postgres.url import DriverUrl, for_driver, unusable
 
 SCHEMA = "everbell"
-CONNECT_S = 5.0
 CALL_S = 60.0
 """A call that takes longer fails, so that a server that hangs doesn't block the node."""
 QUICK_S = 5.0
@@ -25,12 +27,10 @@ IDLE_S = 2
 """The server disconnects a node that pauses this long during a change of definitions, to release
 its locks. Operations on runs are single statements, which leave no locks."""
 _SESSION = {
-    "application_name": "everbell",
     "search_path": SCHEMA,
     # Sessions with this setting check both tables of runs before an insert (see 0002_days.sql).
     "everbell.schema": "2",
     "default_transaction_isolation": "read committed",
-    "client_encoding": "utf-8",
     # Each statement has an index that it should use. A plan that was made while a table was small
     # must not scan the table later, and planning each batch again would be too slow.
     "enable_seqscan": "off",
@@ -113,21 +113,53 @@ class _Connection(asyncpg.Connection):  # type: ignore[misc]  # the driver has n
         self._protocol = protocol
 
 
-async def connect(target: Target, trust: ssl.SSLContext | None) -> Any:
-    """Open one connection to the primary. Raises what the driver raises."""
+async def connect(target: Target, trust: ssl.SSLContext | None, *, is_first: bool = True) -> Any:
+    """Open one connection to the primary. Raises what the driver raises.
+
+    ``is_first``: also check the URL, its files and the mode of a pooler; raises ConfigError.
+    """
+    url = for_driver(target.url)
+    if is_first and trust is None:
+        url.check_files()
+    if trust is None and url.trusts_system:
+        trust = await asyncio.to_thread(_system_context, url)
     # 0 would mean no limit.
     patience_ms = max(int(target.lock_timeout_s * 1000), 1)
     settings = {**_SESSION, "lock_timeout": str(patience_ms)}
-    if target.name:
-        # The server cuts longer names, with a notice.
-        settings["application_name"] += f" {target.name}"[:50]
+    # The server cuts longer names, with a notice.
+    name = f"everbell {target.name:.49}".strip()
+    try:
+        con = await _log_in(url, trust, name)
+    except ValueError as error:
+        if not is_first or isinstance(error, ssl.SSLError):
+            raise
+        hint = "write postgresql://user:password@host:5432/database"
+        raise unusable(str(error).partition("\n")[0], hint) from error
+    try:
+        async with asyncio.timeout(QUICK_S):
+            # Before the settings: in a shared session, they would reach other programs.
+            is_pooled = is_first and await _backend(con) != con.get_server_pid()
+        if is_pooled:
+            await _require_own_session(con, await _log_in(url, trust, name), target.where)
+        # Poolers refuse these settings as part of the login, or drop them.
+        statements = "; ".join(f"SET {key} = '{value}'" for key, value in settings.items())
+        await con.execute(statements, timeout=QUICK_S)
+    except BaseException as error:
+        con.terminate()
+        if isinstance(error, TimeoutError):
+            raise NoSession from error
+        raise
+    return con
+
+
+async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str) -> Any:
     more: dict[str, Any] = {} if trust is None else {"ssl": trust}
     con = await asyncpg.connect(
-        target.url,
+        url.text,
         connection_class=_Connection,
-        timeout=CONNECT_S,
+        timeout=url.timeout_s,
         command_timeout=CALL_S + 5,
-        server_settings=settings,
+        server_settings={"application_name": name},
         target_session_attrs=asyncpg.connect_utils.SessionAttribute.read_write,
         max_cached_statement_lifetime=0,
         statement_cache_size=200,
@@ -135,6 +167,43 @@ async def connect(target: Target, trust: ssl.SSLContext | None) -> Any:
     )
     _watch(con._transport.get_extra_info("socket"))  # noqa: SLF001  (the driver has no option)
     return con
+
+
+def _system_context(url: DriverUrl) -> ssl.SSLContext:
+    """Return a context that verifies the server with the system's certificates."""
+    made, given = ssl.create_default_context(), url.parameters
+    if "sslcert" in given:
+        made.load_cert_chain(given["sslcert"], given.get("sslkey"), given.get("sslpassword", ""))
+    if "sslcrl" in given:
+        made.load_verify_locations(given["sslcrl"])
+        made.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
+    if given.get("ssl_min_protocol_version") == "TLSv1.3":
+        made.minimum_version = ssl.TLSVersion.TLSv1_3
+    made.set_alpn_protocols(["postgresql"])  # sslnegotiation=direct needs it
+    return made
+
+
+async def _backend(con: Any) -> int:
+    """Return the id of the server's process. A pooler gives another one at the login."""
+    # Without a name, the statement doesn't stay behind in a shared session.
+    statement = await con.prepare("SELECT pg_backend_pid()", name="")
+    return int(await statement.fetchval())
+
+
+async def _require_own_session(con: Any, other: Any, where: str) -> None:
+    """Raise ConfigError if a pooler moves connections between sessions. Closes ``other``."""
+    try:
+        async with asyncio.timeout(QUICK_S):
+            found = [await _backend(one) for one in (con, con, other, con, other)]
+    finally:
+        other.terminate()
+    if not found[0] == found[1] == found[3] != found[2] == found[4]:
+        raise ConfigError(
+            f"{where} is a pooler in transaction mode, but Everbell needs its own sessions for"
+            " locks, notifications and settings",
+            hint="in database.url, name the server itself (your provider's direct connection),"
+            " or a pooler with pool_mode = session",
+        )
 
 
 def _watch(sock: Any) -> None:

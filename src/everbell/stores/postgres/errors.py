@@ -86,13 +86,17 @@ _LOST = (
 )
 _UNREACHABLE = "check that it runs, and the host in database.url, or database.addr"
 _UNTRUSTED = (
-    "check database.tls.ca, and that the server's certificate is valid for the host in"
-    " database.url (database.addr)"
+    "check database.tls.ca or sslrootcert in the URL, and that the server's certificate is valid"
+    " for the host in database.url (database.addr)"
 )
 IDLE = "25P03"
 READ_ONLY = "25006"
 """The primary became a standby: nothing was done, and its connections can't be used any more."""
 RESTORE = "restore the newest backup of the database, or name an empty one"
+
+
+class NoSession(TimeoutError):
+    """The login succeeded, but the first statement got no reply."""
 
 
 def is_unsent(error: BaseException | None) -> bool:
@@ -140,6 +144,20 @@ def translate(error: BaseException, where: str, *, unknown: bool) -> StoreError 
         return StoreUnavailable(message, hint=_UNTRUSTED)
     message = f"the database can't be reached: {where} ({_short(error)})"
     return StoreUnavailable(message, hint=_UNREACHABLE)
+
+
+def translate_refusal(error: BaseException, where: str) -> StoreError | UserError:
+    """Return our error for one that occurred while connecting, which says nothing about tables."""
+    if isinstance(error, NoSession):
+        hint = "if database.url names a pooler, raise its pool_size; otherwise see the server's log"
+        return StoreUnavailable(f"the database doesn't reply after the login: {where}", hint=hint)
+    found = translate(error, where, unknown=False)
+    # PgBouncer reports all of its refusals as a violation of the protocol.
+    if isinstance(found, StoreUnavailable) and getattr(error, "sqlstate", "") != "08P01":
+        return found
+    message = f"the database refuses the connection: {where} ({_short(error)})"
+    hint = "check the login, the name and the parameters in database.url, and database.tls"
+    return StoreUnavailable(message, hint=hint)
 
 
 def _short(error: BaseException) -> str:

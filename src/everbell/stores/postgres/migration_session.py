@@ -8,7 +8,7 @@ from typing import Any, Self
 
 import asyncpg
 
-from everbell.domain.errors import ConfigError, StoreCorrupt
+from everbell.domain.errors import StoreCorrupt
 from everbell.domain.migration import (
     MARK,
     Digest,
@@ -18,7 +18,7 @@ from everbell.domain.migration import (
     encode_move,
 )
 from everbell.stores.postgres.connection import SCHEMA, Target, Tls, connect, context
-from everbell.stores.postgres.errors import is_lost, translate
+from everbell.stores.postgres.errors import is_lost, translate, translate_refusal
 from everbell.stores.postgres.schema import check_schema, migrations
 
 STEP_S = 4 * 3600.0
@@ -71,12 +71,8 @@ class MigrationSession:
         target = Target(url, tls, busy_timeout_s)
         try:
             con = await connect(target, context(tls) if tls is not None else None)
-        except (ValueError, asyncpg.ClientConfigurationError) as error:
-            message = f"the address of PostgreSQL can't be used: {error}"
-            hint = "write postgresql://user:password@host:5432/database"
-            raise ConfigError(message, hint=hint) from error
         except _LOST as error:
-            raise translate(error, target.where, unknown=False) from error
+            raise translate_refusal(error, target.where) from error
         return cls(con, target.where, *more)
 
     @contextlib.asynccontextmanager

@@ -12,7 +12,13 @@ import asyncpg
 
 from everbell.domain.errors import EverbellError, StoreUnavailable
 from everbell.stores.postgres.connection import QUICK_S, Target, connect
-from everbell.stores.postgres.errors import RETRYABLE, is_lost, is_unsent, translate
+from everbell.stores.postgres.errors import (
+    RETRYABLE,
+    is_lost,
+    is_unsent,
+    translate,
+    translate_refusal,
+)
 
 T = TypeVar("T")
 Operation = Callable[["Sql"], Awaitable[T]]
@@ -97,6 +103,7 @@ class Pool:
         self.target = target
         self._ssl_context = ssl_context
         self._main = main
+        self._is_first = main is None
         self.size = size
         self._free = asyncio.Semaphore(size)
         self._idle: list[Any] = []
@@ -172,7 +179,9 @@ class Pool:
 
     async def extra(self) -> Any:
         """Return a new connection outside of the pool. Raises errors of the driver."""
-        return await connect(self.target, self._ssl_context)
+        con = await connect(self.target, self._ssl_context, is_first=self._is_first)
+        self._is_first = False
+        return con
 
     async def _connect(self) -> Any:
         where = self.target.where
@@ -181,12 +190,12 @@ class Pool:
             raise StoreUnavailable(message, hint="the node is stopping; start it again")
         loop = asyncio.get_running_loop()
         if self._refusal is not None and loop.time() < self._not_before:
-            raise translate(self._refusal, where, unknown=False) from self._refusal
+            raise translate_refusal(self._refusal, where) from self._refusal
         try:
             con = await self._open_connection()
         except FAILURES as error:
             self._refused(error)
-            raise translate(error, where, unknown=False) from error
+            raise translate_refusal(error, where) from error
         self._pause_s, self._refusal = 0.0, None
         return con
 

@@ -9,7 +9,6 @@ import asyncpg
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.decision import Decision
-from everbell.domain.errors import ConfigError
 from everbell.domain.migration import refuse_marked
 from everbell.domain.records import Node
 from everbell.domain.run import Run
@@ -81,12 +80,7 @@ class PostgresStore(Connected):
         """
         target = Target(url, tls, busy_timeout_s, name)
         pool = Pool(target, context(tls) if tls is not None else None, connections)
-        try:
-            con = await pool.take()
-        except (ValueError, asyncpg.ClientConfigurationError) as error:
-            message = f"database.url can't be used: {error}"
-            hint = "write postgresql://user:password@host:5432/database"
-            raise ConfigError(message, hint=hint) from error
+        con = await pool.take()
         try:
             await prepare(con, target.where, create=create)
             refuse_marked(await read_mark(con), target.where)

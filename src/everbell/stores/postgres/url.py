@@ -1,0 +1,93 @@
+"""Converts the parameters of a URL for libpq, as managed services show it, for the driver.
+
+The driver sends every parameter that it doesn't know to the server, as a setting.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import NamedTuple
+from urllib.parse import unquote_plus, urlencode
+
+from everbell.domain.errors import ConfigError
+
+CONNECT_S, CONNECT_MAX_S = 5, 60
+_IGNORED = frozenset({
+    # Everbell chooses these itself.
+    "application_name", "client_encoding", "fallback_application_name", "keepalives",
+    "keepalives_count", "keepalives_idle", "keepalives_interval", "tcp_user_timeout",
+    # These change neither the database nor how well the connection is protected.
+    "gssdelegation", "load_balance_hosts", "max_protocol_version", "min_protocol_version",
+    "sslcompression", "sslkeylogfile", "sslsni",
+    # Services add these for Prisma and other clients.
+    "connection_limit", "pgbouncer", "pool_timeout", "schema", "supa",
+})  # fmt: skip
+_UNSUPPORTED = frozenset({
+    "hostaddr", "oauth_client_id", "oauth_client_secret", "oauth_issuer", "oauth_scope",
+    "replication", "require_auth", "requirepeer", "scram_client_key", "scram_server_key",
+    "sslcrldir",
+})  # fmt: skip
+_CHOICES = {
+    "channel_binding": ("disable", "prefer", "require"),
+    "gssencmode": ("disable", "prefer"),
+    "requiressl": ("0", "1"),
+    "ssl": ("true",),
+    "sslcertmode": ("allow",),
+}
+"""Parameters that the driver doesn't know, with the values that can be used."""
+_FILES = ("sslcert", "sslcrl", "sslkey", "sslrootcert")
+
+
+class DriverUrl(NamedTuple):
+    """A URL without its query, the parameters for the driver, and the time limit to connect.
+
+    ``trusts_system``: the server is verified with the certificates of the operating system.
+    """
+
+    base: str
+    parameters: dict[str, str]
+    timeout_s: float
+    trusts_system: bool
+
+    @property
+    def text(self) -> str:
+        """The whole URL."""
+        return f"{self.base}?{urlencode(self.parameters)}" if self.parameters else self.base
+
+    def check_files(self) -> None:
+        """Raise ConfigError if a file can't be read. The driver's error doesn't name it."""
+        for name in _FILES:
+            if (path := self.parameters.get(name)) and not os.access(path, os.R_OK):
+                raise unusable(f"{name}: {path} can't be read", "name a readable PEM file")
+
+
+def for_driver(url: str) -> DriverUrl:
+    """Convert a URL. Raises ConfigError for a parameter that can't be honored."""
+    base, _, query = url.partition("?")
+    pairs = (map(unquote_plus, pair.partition("=")[::2]) for pair in query.split("&"))
+    given = {name: value for name, value in pairs if value and name not in _IGNORED}
+    if refused := sorted(_UNSUPPORTED.intersection(given)):
+        raise unusable(f"the parameter {refused[0]} is not supported", "remove it from the URL")
+    chosen = {name: given.pop(name) for name in _CHOICES if name in given}
+    for name, value in chosen.items():
+        if value not in _CHOICES[name]:
+            hint = f"remove it, or write {' or '.join(_CHOICES[name])}"
+            raise unusable(f"{name}={value:.40} is not supported", hint)
+    if "ssl" in chosen or chosen.get("requiressl") == "1":
+        given.setdefault("sslmode", "require")
+    trusts_system = given.get("sslrootcert") == "system"
+    if trusts_system:
+        del given["sslrootcert"]
+    if chosen.get("channel_binding") == "require":
+        # The driver has no channel binding. A verified certificate also keeps out an impostor.
+        given["sslmode"] = "verify-full"
+        trusts_system = "sslrootcert" not in given
+    seconds = given.pop("connect_timeout", "0")
+    if not (seconds.isascii() and seconds.isdigit() and len(seconds) < 10):
+        raise unusable(f"connect_timeout is {seconds[:40]!r}", "write a number of seconds")
+    return DriverUrl(base, given, min(int(seconds) or CONNECT_S, CONNECT_MAX_S), trusts_system)
+
+
+def unusable(problem: str, hint: str) -> ConfigError:
+    """Return the error for a URL that can't be used."""
+    return ConfigError(f"the URL of PostgreSQL (database.url) can't be used: {problem}", hint=hint)

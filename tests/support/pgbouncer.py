@@ -1,0 +1,41 @@
+"""A private PgBouncer on a free loopback port, in front of a PostgreSQL server."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import socket
+import subprocess
+from collections.abc import Iterator
+
+from support.free_ports import free_port
+from support.nodes import until
+from support.postgres_server import PostgresServer, server_user
+
+
+@contextlib.contextmanager
+def pgbouncer(server: PostgresServer, *settings: str) -> Iterator[str]:
+    """Yield the URL of a new database behind a pooler with these lines of configuration."""
+    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+    assert program, "PgBouncer is not installed; run `make test-setup`"
+    port, database = free_port(), server.new_database()
+    config = server.directory / f"pgbouncer-{port}.ini"
+    lines = (
+        "[databases]",
+        f"{database} = host=127.0.0.1 port={server.port} user=postgres",
+        "[pgbouncer]",
+        "listen_addr = 127.0.0.1",
+        f"listen_port = {port}",
+        "unix_socket_dir =",
+        "auth_type = any",
+        *settings,
+    )
+    config.write_text("\n".join(lines) + "\n")
+    config.chmod(0o644)
+    with subprocess.Popen([program, "-q", config], user=server_user(), cwd="/") as process:
+        try:
+            until(lambda: socket.create_connection(("127.0.0.1", port)), 10, "PgBouncer").close()
+            yield f"postgresql://postgres@127.0.0.1:{port}/{database}"
+        finally:
+            process.kill()
