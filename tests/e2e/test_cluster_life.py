@@ -83,6 +83,7 @@ def test_a_cluster_is_founded_restored_resized_and_moved(tmp_path: Path) -> None
     try:
         _follow_scheduler0(three)
         _back_up_and_restore(*three)
+        _stop_all_at_once(three)
         _add_and_remove(three, fourth)
         _move_to_a_file(three, fourth)
     finally:
@@ -99,8 +100,8 @@ def _follow_scheduler0(three: list[Machine]) -> None:
     for number, one in enumerate(three, 1):
         text = SCHEDULER0.partition("  - ")[0].replace("NodeId: 1", f"NodeId: {number}")
         text = text.replace("127.0.0.1:7071", one.address).replace("true", json.dumps(number == 1))
-        (one.directory / "config.yml").write_text(text + replicas)
         one.run("config init")
+        (one.directory / "config.yml").write_text(text + replicas)
         one.run("credential init --username us --password our-password --secret-key " + "ab" * 32)
     made = json.loads(three[0].run("create credential --json"))["data"]
     key, secret = made["api_key"], made["api_secret"]
@@ -127,11 +128,33 @@ def _back_up_and_restore(first: Machine, second: Machine, third: Machine) -> Non
     third.await_run()
 
 
+def _stop_all_at_once(three: list[Machine]) -> None:
+    """The last node to end needs the databases of the others."""
+    slow = {"name": "slow", "action": {"kind": "command", "argv": ["sleep", "4"]}}
+    first, job_id = three[0], three[0].ok("POST", "/jobs", slow)["id"]
+    first.ok("POST", f"/jobs/{job_id}/runs", {})
+    until(lambda: first.ok("GET", f"/runs?job={job_id}&state=running"), 30, "its start")
+    for one in three:
+        one.process.terminate()
+    for one in three:
+        assert one.process.wait(120) == 0
+        assert "could not return claims" not in one.log()
+        assert "another node takes over" not in one.log()
+    for one in three:
+        one.launch("start")
+    for one in three:
+        until(one.ready, 30, "ready")
+    assert [run["state"] for run in first.ok("GET", f"/runs?job={job_id}")] == ["succeeded"]
+    first.run("job delete slow --yes")
+
+
 def _add_and_remove(three: list[Machine], new: Machine) -> None:
     first = three[0]
     shutil.copy(first.directory / ".everbell", new.directory)
     new.headers = first.headers
-    new.launch("node", "join", *(one.address for one in three), "--address", new.address)
+    del new.env["EVERBELL_SERVER_PORT"]
+    members = (one.address for one in three)
+    new.launch("node", "join", *members, "--address", new.address, "--port", str(new.port))
     until(new.ready, 30, "ready")
     first.await_voters(4)
     new.await_jobs("a", "b", "c")

@@ -177,7 +177,7 @@ class Shell:
         self.script = directory.parent / "step.sh"
         self._starting: dict[str, Callable[[], bool]] = {}
         self.master, slave = os.openpty()
-        places = [str(Path(sys.executable).parent), os.environ["PATH"], str(PROGRAM.parent)]
+        places = [str(Path(sys.executable).parent), str(PROGRAM.parent), os.environ["PATH"]]
         if not installed:
             places.insert(0, str(directory.parent))
             program.write_script(directory.parent / "everbell")

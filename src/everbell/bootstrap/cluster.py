@@ -9,9 +9,19 @@ from pathlib import Path
 
 from everbell.bootstrap.storage import rqlite_client
 from everbell.config.loader import Loaded
+from everbell.config.schema import Settings
 from everbell.config.secrets import Secrets
+from everbell.domain.errors import StoreError
+from everbell.domain.records import LIVING
+from everbell.ports.clock import Clock
+from everbell.ports.cluster import ClusterStore
 from everbell.telemetry.clock import SystemClock
 from everbell.telemetry.signals import catch_signals
+
+POLL_S = 0.1
+ANSWER_S = 2.0
+LEAVE_S = 5.0
+"""How much longer than ``execution.shutdown_grace`` to wait for nodes that are shutting down."""
 
 
 @contextlib.asynccontextmanager
@@ -26,31 +36,64 @@ async def cluster_server(
     if not settings.cluster.members:
         yield True
         return
+    from everbell.stores.rqlite import RqliteStore
     from everbell.stores.rqlite.server import Server
 
+    clock = SystemClock()
     server = Server(
         settings.cluster,
         home,
-        SystemClock(),
+        clock,
         name=settings.node.name,
         port=int(settings.database.url.rpartition(":")[2]),
         password=secrets.of_cluster("login").hex(),
         authority=secrets.of_cluster("authority"),
     )
     client = rqlite_client(settings, home)
-    loop = asyncio.get_running_loop()
+
+    async def time_of_stop() -> float:
+        await stop.wait()
+        return clock.monotonic()
+
+    stopped = asyncio.create_task(time_of_stop())
     try:
         await server.start()
-        waits = [loop.create_task(server.wait_for_leader(client)), loop.create_task(stop.wait())]
-        done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        for one in waits:
-            one.cancel()
+        ready = asyncio.create_task(server.wait_for_leader(client))
+        done, _ = await asyncio.wait([ready, stopped], return_when=asyncio.FIRST_COMPLETED)
+        ready.cancel()
         for one in done:
             one.result()
-        yield not stop.is_set()
+        has_leader = not stop.is_set()
+        yield has_leader
+        if has_leader and stopped.done():
+            store = RqliteStore(client, has_members=True)
+            await _wait_for_stopping_nodes(store, settings, clock, stopped.result())
     finally:
+        stopped.cancel()
         await client.close()
         await server.stop()
+
+
+async def _wait_for_stopping_nodes(
+    store: ClusterStore, settings: Settings, clock: Clock, stopped_s: float
+) -> None:
+    """Wait for nodes that shut down together with this one: they need a majority to store results.
+
+    A node shows that it is shutting down with its next heartbeat.
+    """
+    shown_s = stopped_s + settings.node.heartbeat * 1.5
+    until_s = stopped_s + settings.execution.shutdown_grace + LEAVE_S
+    with contextlib.suppress(StoreError, TimeoutError):
+        while clock.monotonic() < until_s:
+            async with asyncio.timeout(ANSWER_S):
+                nodes = await store.list_nodes()
+            now_us = clock.now_us()
+            others = [it for it in nodes if it.state in LIVING and it.lease_until_us > now_us]
+            if clock.monotonic() > shown_s:
+                others = [it for it in others if it.state == "draining" and not it.reason]
+            if not others:
+                return
+            await clock.sleep(POLL_S)
 
 
 async def serve_database(loaded: Loaded, secrets: Secrets, ready: Callable[[], None]) -> None:

@@ -62,7 +62,10 @@ async def open_services(
 async def _opened(loaded: Loaded, secrets: Secrets, *, create: bool) -> AsyncIterator[Store]:
     if is_new_cluster(loaded):
         if not create:
-            hint = "start it on each of its machines: `everbell start`"
+            hint = (
+                "start it on each of its machines: `everbell start`; if a node runs here with"
+                " another cluster.directory, set that too (EVERBELL_CLUSTER_DIRECTORY)"
+            )
             raise DatabaseMissing("the cluster has never been started here", hint=hint)
         async with draft_store(loaded, secrets) as store:
             yield store

@@ -25,6 +25,7 @@ from everbell.client.errors import NotFound
 from everbell.domain.alerts import REST
 from everbell.domain.errors import ConfigError
 from everbell.domain.long_run import long_run_text
+from everbell.domain.machines import MAX_PORT
 
 COLUMNS: list[Column] = [
     ("NAME", "name"),
@@ -88,7 +89,10 @@ def resume(name: str) -> None:
 @node.command("join")
 @click.argument("members", nargs=-1, required=True)
 @click.option("--address", metavar="HOST:PORT", required=True, help="This machine's own address.")
-def join(members: tuple[str, ...], address: str) -> int:
+@click.option(
+    "--port", metavar="N", type=click.IntRange(0, MAX_PORT), help="Port of the API, as for `start`."
+)
+def join(members: tuple[str, ...], address: str, port: int | None) -> int:
     """Add this machine to the cluster of MEMBERS (HOST:PORT of each), and start its node.
 
     It needs their .everbell file. The addresses are stored, so use `everbell start` next time.
@@ -107,6 +111,8 @@ def join(members: tuple[str, ...], address: str) -> int:
         hint = "copy the .everbell file of a machine of the cluster here"
         raise ConfigError(f"no secrets in {home}", hint=hint)
     given = {"cluster.members": ",".join(everyone), "cluster.address": address}
+    if port is not None:
+        given["server.port"] = str(port)
     loaded = load_settings(path, os.environ, state().overrides | given)
     if loaded.settings.cluster != before.settings.cluster:
         file = home / before.settings.database.url.removeprefix("sqlite:///")

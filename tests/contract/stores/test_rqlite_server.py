@@ -19,6 +19,7 @@ from everbell.config.schema import Cluster, ClusterTls
 from everbell.domain.errors import ConfigError, ConflictError, StoreCorrupt, StoreUnavailable
 from everbell.stores.rqlite import Client, RqliteStore, server
 from everbell.stores.rqlite.disk import CHECK_S
+from everbell.stores.rqlite.replay import Replay
 from everbell.stores.rqlite.server import Server
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from support.certificates import make_certificates
@@ -167,7 +168,7 @@ async def test_a_missing_program_is_reported_with_the_way_to_install_it(tmp_path
     place.settings = Cluster(members=(address,), address=address, program="no-such-program")
     with pytest.raises(ConfigError, match="not installed") as caught:
         await place.new_server().start()
-    assert "github.com/rqlite/rqlite/releases" in caught.value.hint
+    assert "rqlite 10 from https://github.com/rqlite/rqlite/releases" in caught.value.hint
 
 
 async def test_a_port_in_use_ends_the_start_with_the_reason(
@@ -180,16 +181,60 @@ async def test_a_port_in_use_ends_the_start_with_the_reason(
             await alone.ready()
 
 
-async def test_another_version_of_rqlite_is_reported(
-    alone: Place, caplog: pytest.LogCaptureFixture
-) -> None:
-    program = alone.directory / "rqlited"
-    program.write_text("#!/bin/sh\necho rqlited v9.1.0 linux amd64\n")
+async def start_script(place: Place, line: str) -> None:
+    program = place.directory / "rqlited"
+    program.write_text(f"#!/bin/sh\n{line}\n")
     program.chmod(0o700)
-    alone.settings = replace(alone.settings, program="./rqlited")
-    alone.server = alone.new_server()
+    place.settings = replace(place.settings, program="./rqlited")
+    place.server = place.new_server()
+    await place.server.start()
+
+
+@pytest.mark.parametrize(
+    ("version", "flag", "warning"),
+    [
+        ("8.26.8", "-raft-timeout", "needs a slow workaround"),
+        ("8.43.4", "-raft-timeout", "power loss"),
+        ("9.3.19", "-raft-timeout", "power loss"),
+        ("9.4.5", "-raft-timeout", ""),
+        ("10.2.7", "-raft-heartbeat-timeout", ""),
+        ("11.0.0", "-raft-heartbeat-timeout", "is rqlite 11, but Everbell supports 8 to 10"),
+    ],
+)
+async def test_flags_and_warnings_depend_on_the_version(
+    alone: Place, caplog: pytest.LogCaptureFixture, version: str, flag: str, warning: str
+) -> None:
+    await start_script(alone, f"echo rqlited v{version} linux amd64")
+    said = [one.getMessage() for one in caplog.records if one.levelname == "WARNING"]
+    assert [warning in one for one in said] == [True] * bool(warning)
+    assert {"-raft-timeout", "-raft-heartbeat-timeout"} & {*alone.server.options()} == {flag}
+
+
+async def test_a_refused_flag_is_named(alone: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "RESTART_MIN_S", 0.01)
+    await start_script(alone, f'[ "$1" = -version ] || set -- -renamed; exec {PROGRAM} "$@"')
+    with pytest.raises(ConfigError, match="not defined: -renamed") as caught:
+        await alone.ready()
+    assert "rqlite 10" in caught.value.hint
+
+
+@pytest.mark.parametrize("text", ["x'41'", " X'' \n"])
+async def test_a_text_that_looks_like_a_blob_stays_text(alone: Place, text: str) -> None:
     await alone.server.start()
-    assert "is rqlite 9, but Everbell is only tested with rqlite 8" in caplog.text
+    await alone.ready()
+    async with alone.client() as client:
+        store = await RqliteStore.open(client)
+        await store.heartbeat(replace(making.node("n1"), name=text))
+        assert await store.drain(text, text, NOW)
+        assert [(one.name, one.drained) for one in await store.list_nodes()] == [(text, text)]
+
+        def copy_blob(sql: Any) -> None:  # its guard compares with the text X'41'
+            [(blob,)] = sql.execute("SELECT b FROM blobs").fetchall()
+            sql.execute("INSERT INTO blobs VALUES (?)", (blob,))
+
+        await client.execute([["CREATE TABLE blobs (b BLOB); INSERT INTO blobs VALUES (x'41')"]])
+        await Replay(client).call(copy_blob)
+    assert await alone.sql("SELECT b FROM blobs") == [(b"A",), (b"A",)]
 
 
 async def test_a_node_that_has_learned_of_its_removal_says_so(

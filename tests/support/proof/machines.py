@@ -19,7 +19,7 @@ from support.nodes import until
 from support.proof.cluster import BUSY_S, Member, Proof
 from support.proof.network import SilentProxy
 from support.proof.record import now_us
-from support.rqlite_cluster import PROGRAM, STEADY
+from support.rqlite_cluster import PROGRAM, election_options
 
 LEASE_S = 5.0
 """No busy machine lets this run out, although each one also stores everything."""
@@ -43,7 +43,7 @@ class Machines(Proof):
         addresses = [f"127.0.0.1:{port}" for port in [it.port for it in self._proxies] or ports]
         for number, (port, address) in enumerate(zip(ports, addresses, strict=True), 1):
             options = [f"-raft-addr 127.0.0.1:{port} -raft-adv-addr {address}"] if proxied else []
-            options += STEADY if steady else []
+            options += election_options() if steady else []
             program = directory / f"rqlited{number}" if options else PROGRAM
             if options:
                 program.write_text(_WRAPPER.format(program=PROGRAM, options=" ".join(options)))

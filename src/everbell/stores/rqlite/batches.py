@@ -19,7 +19,7 @@ from everbell.domain.records import Node
 from everbell.domain.run import Run
 from everbell.ports.store import Decided, Finish, Finished, HeartbeatReply, Marked
 from everbell.stores import rows
-from everbell.stores.rqlite.client import Client, Result
+from everbell.stores.rqlite.client import Client, Result, statement
 from everbell.stores.rqlite.replay import GUARD, SENT_BEFORE
 from everbell.stores.sqlite import cluster, ledger, limits, marks
 from everbell.stores.sqlite.claims import BLOCKED, DONE, MATCHES_LABELS, OVERLAPS, STALE, TAKEABLE
@@ -402,7 +402,8 @@ async def heartbeat(client: Client, node: Node) -> HeartbeatReply:
         f"REPLACE INTO nodes ({rows.NODE}) SELECT {rows.question_marks(len(values))}"
         " WHERE NOT EXISTS (SELECT 1 FROM nodes WHERE id = ? AND state IN ('dead', 'left'))"
     )
-    results = await client.transact([[new, *values, node.id], [_REPLY, node.id, node.name]])
+    statements = [statement(new, [*values, node.id]), statement(_REPLY, [node.id, node.name])]
+    results = await client.transact(statements)
     if results[-1].error:
         raise apsw.SQLError(results[-1].error)
     state, drained, schema, epoch = results[-1].rows()[0]

@@ -48,6 +48,8 @@ _SHORT = aiohttp.ClientTimeout(total=1.0)
 _QUERY = f"/db/query?timeout={LEADER_S}s&level="
 CHANGES: Statement = ["SELECT number FROM changes"]
 _PLACEHOLDER = re.compile(r"\?(\d*)")
+_LIKE_BLOB = re.compile(r"\s*[xX]'[0-9a-fA-F]*'\s*")
+"""From 8.31 on, rqlite turns such a text into a blob."""
 
 
 class Result(msgspec.Struct, omit_defaults=True):
@@ -92,20 +94,24 @@ class _UnknownOutcome(Exception):
 
 
 def statement(sql: str, values: Iterable[Any]) -> Statement:
-    """Return a statement that can be sent as JSON, which has no bytes.
+    """Return a statement that can be sent as JSON, which has no bytes, and keeps texts as texts.
 
     Raises OverflowError for numbers that rqlite would silently turn into floating point.
     """
     given = list(values)
-    if any(isinstance(value, bytes) for value in given):
+    decoders: dict[int, str] = {}
+    for at, value in enumerate(given):
+        if isinstance(value, bytes):
+            given[at], decoders[at + 1] = value.hex(), "unhex({})"
+        elif isinstance(value, str) and _LIKE_BLOB.fullmatch(value):
+            given[at], decoders[at + 1] = value.encode().hex(), "CAST(unhex({}) AS TEXT)"
+    if decoders:
         places = iter(range(1, len(given) + 1))
 
         def decoded(found: re.Match[str]) -> str:
-            place = int(found[1] or next(places))
-            return f"unhex({found[0]})" if isinstance(given[place - 1], bytes) else found[0]
+            return decoders.get(int(found[1] or next(places)), "{}").format(found[0])
 
         sql = _PLACEHOLDER.sub(decoded, sql)
-        given = [value.hex() if isinstance(value, bytes) else value for value in given]
     if any(type(value) is int and not -(2**63) <= value < 2**63 for value in given):
         raise OverflowError
     return [sql, *given]

@@ -180,7 +180,8 @@ def _guards_of_rows(step: _Step, result: Result) -> list[Statement]:
         f"(WITH found ({', '.join(names)}) AS ({sql})"
         f" SELECT coalesce(group_concat({text}, ';'), '') FROM found) <> ?"
     )
-    return [[GUARD + condition + (str(max(places) + 1) if places else ""), *values, seen]]
+    condition += str(max(places) + 1) if places else ""
+    return [statement(GUARD + condition, [*values, seen])]
 
 
 def _quoted(value: Any) -> str:

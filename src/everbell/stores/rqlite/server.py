@@ -22,6 +22,7 @@ from everbell.config.schema import Cluster
 from everbell.config.secrets import write_private
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.ports.clock import Clock
+from everbell.stores.rqlite import versions
 from everbell.stores.rqlite.certificates import NAME, write_certificates
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.disk import watch_disk
@@ -40,14 +41,9 @@ WAIT_LOG_S = 15.0
 """How often to log that the cluster isn't complete yet."""
 START_TRIES = 3
 """A starting node gives up if rqlite exits at once this many times in a row."""
-SAFE_SNAPSHOTS = (8, 30, 5)
-"""Older versions of rqlite need ``disk.request_full_snapshot``."""
 _ELECTION = "250ms"
 _PR_SET_PDEATHSIG = 1
-_INSTALL = (
-    "download the latest rqlite 8 from https://github.com/rqlite/rqlite/releases and put its"
-    " `rqlited` on the PATH, or set cluster.program"
-)
+_REFUSED_FLAG = re.compile(rb"^flag provided but not defined: .*", re.MULTILINE)
 
 
 class Server:
@@ -78,7 +74,8 @@ class Server:
         self._password = password
         self._authority = authority
         self._lock = -1
-        self._is_old = True
+        self._version: versions.Version = ()
+        self._log_start = 0
         self._failures: deque[str] = deque(maxlen=START_TRIES)
         self._process: asyncio.subprocess.Process | None = None
         self._watcher: asyncio.Task[None] | None = None
@@ -92,8 +89,8 @@ class Server:
         program = shutil.which(str(self._home.absolute() / name) if "/" in name else name)
         if program is None:
             message = f"the cluster needs rqlite, but `{name}` is not installed"
-            raise ConfigError(message, hint=_INSTALL)
-        self._is_old = await _check_version(program) < SAFE_SNAPSHOTS
+            raise ConfigError(message, hint=versions.INSTALL)
+        self._version = await _check_version(program)
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             await self._take_directory()
@@ -145,13 +142,11 @@ class Server:
             if tls.cert
             else (directory / name for name in ("node.pem", "node.key", "ca.pem"))
         )
-        given = {
+        given: dict[str, object] = {
             "node-id": self._name,
             "http-addr": f"127.0.0.1:{self._port}",
             "raft-addr": it.address,
-            "raft-timeout": _ELECTION,
-            "raft-election-timeout": _ELECTION,
-            "raft-leader-lease-timeout": _ELECTION,
+            **dict.fromkeys(versions.election_flags(self._version), _ELECTION),
             "raft-apply-timeout": f"{it.apply_timeout:g}s",
             "raft-snap": it.snapshot_threshold,
             "raft-snap-int": f"{it.snapshot_interval:g}s",
@@ -176,6 +171,7 @@ class Server:
         if self._log.exists() and self._log.stat().st_size > LOG_BYTES:
             self._log.write_bytes(b"")
         with self._log.open("ab") as output:
+            self._log_start = output.tell()
             self._process = await asyncio.create_subprocess_exec(
                 program,
                 *self.options(),
@@ -189,17 +185,15 @@ class Server:
             )
 
     async def _watch(self, program: str) -> None:
-        pause_s = RESTART_MIN_S
+        pause_s, is_old = RESTART_MIN_S, self._version < versions.SAFE_SNAPSHOTS
         while self._process is not None:
             started_s = self._clock.monotonic()
-            await watch_disk(
-                self._process, self._directory, self._clock, full_snapshots=self._is_old
-            )
+            await watch_disk(self._process, self._directory, self._clock, full_snapshots=is_old)
             code = await self._process.wait()
             if self._clock.monotonic() - started_s > RESTART_MAX_S:
                 pause_s = RESTART_MIN_S
                 self._failures.clear()
-            self._failures.append(self.last_lines()[-1])
+            self._failures.append(self._refused_flag() or self.last_lines()[-1])
             log.error("rqlite ended (%s), starting it again: %s", code, self._failures[-1])
             await self._clock.sleep(pause_s)
             pause_s = min(pause_s * 2, RESTART_MAX_S)
@@ -207,6 +201,14 @@ class Server:
                 await self._launch(program)
             except OSError as error:
                 log.error("rqlite can't be started: %s", error)  # noqa: TRY400 - no bug
+
+    def _refused_flag(self) -> str:
+        """Return rqlite's complaint about a flag, which a long help text follows; "" = none."""
+        with contextlib.suppress(OSError), self._log.open("rb") as file:
+            file.seek(self._log_start)
+            if found := _REFUSED_FLAG.search(file.read(4096)):
+                return found[0].decode(errors="replace")
+        return ""
 
     def last_lines(self) -> list[str]:
         """Return the end of rqlite's log; its last line says why it ended."""
@@ -229,6 +231,8 @@ class Server:
                 return
             if len(self._failures) == START_TRIES:
                 hint = f"check cluster.address, cluster.port and cluster.tls; see {self._log}"
+                if _REFUSED_FLAG.match(self._failures[-1].encode()):
+                    hint = versions.INSTALL
                 raise ConfigError(f"rqlite doesn't start: {self._failures[-1]}", hint=hint)
             await self._clock.sleep(READY_S)
             if self._clock.monotonic() > warn_at_s:
@@ -262,21 +266,19 @@ class Server:
             self._lock = -1
 
 
-async def _check_version(program: str) -> tuple[int, ...]:
+async def _check_version(program: str) -> versions.Version:
     """Return the version, and warn about it if necessary. Raises ConfigError: it can't be run."""
     try:
         process = await asyncio.create_subprocess_exec(
             program, "-version", stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
         )
     except OSError as error:
-        raise ConfigError(f"can't run {program}: {error.strerror}", hint=_INSTALL) from error
-    found = re.search(rb"rqlited v?(\d+(\.\d+)*)", (await process.communicate())[0])
-    version = tuple(map(int, found[1].split(b"."))) if found else (8,)
-    if version[0] != 8:
-        text = "%s is rqlite %d, but Everbell is only tested with rqlite 8"
-        log.warning(text, program, version[0])
-    elif version < SAFE_SNAPSHOTS:
-        log.warning("%s needs a slow workaround against data loss; use 8.30.5 or newer", program)
+        raise ConfigError(
+            f"can't run {program}: {error.strerror}", hint=versions.INSTALL
+        ) from error
+    version = versions.parse_version((await process.communicate())[0])
+    if risk := versions.warning(version):
+        log.warning("%s %s", program, risk)
     return version
 
 
