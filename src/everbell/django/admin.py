@@ -22,10 +22,12 @@ from everbell.django.job_list import (
     JobList,
     StateFilter,
     is_failing,
+    latest_runs,
+    needs_arguments,
     read_jobs,
+    task_of,
 )
 from everbell.django.job_pages import (
-    NOT_SKIPPED,
     JobPages,
     situation,
     with_client,
@@ -34,8 +36,6 @@ from everbell.django.job_pages import (
 from everbell.django.models import Job
 from everbell.django.templatetags.everbell import schedule_words, state_words, when
 from everbell.domain.alerts import OUTPUT_TAG
-
-RUNS = 15
 
 
 @admin.register(Job)
@@ -238,7 +238,7 @@ class JobAdmin(JobPages):
         record = job.record
         job.explained = context["adminform"].form.explain()
         (listed,) = (one for one in read_jobs(client) if one.pk == job.pk)
-        runs = client.runs.list(job=record, state=NOT_SKIPPED, limit=RUNS).first().items
+        can_run = self.has_run_permission(request)
         context |= {
             "title": job.name,
             "subtitle": None,
@@ -249,10 +249,11 @@ class JobAdmin(JobPages):
                 "Last skipped": self.last_skipped(listed),
             },
             "before": listed.before,
-            "runs": list(with_output(client, runs)),
+            "runs": list(with_output(client, latest_runs(client, record))),
             "is_failing": is_failing(job),
             "is_retired": is_retired(job),
-            "can_run": self.has_run_permission(request),
+            "can_run": can_run and not needs_arguments(record),
+            "can_retry": can_run and task_of(record),
             "can_hold": self.has_hold_permission(request),
         }
         return super().render_change_form(request, context, *args, **kwargs)

@@ -13,6 +13,7 @@ import asyncio
 import dataclasses
 import functools
 import json
+import logging
 from datetime import datetime
 from traceback import format_exception
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -63,6 +64,7 @@ _ERRORS = {
     "cancelled": "concurrent.futures.CancelledError",
 }
 """Exceptions for runs that ended without raising one."""
+_NO_HANDLER = logging.NullHandler()
 
 
 class Call(Record, frozen=True):
@@ -242,12 +244,25 @@ def run_task(stored: dict[str, Any] | None = None, *, task: str, backend: str) -
             )
             errors = [*result.errors, found]
             _set(result, status=TaskResultStatus.FAILED, finished_at=timezone.now(), errors=errors)
-            task_finished.send_robust(type(used), task_result=result)
+            _signal_failure(type(used), result)
             raise Failure(dataclasses.asdict(found)) from error
         ended = {"status": TaskResultStatus.SUCCESSFUL, "finished_at": timezone.now()}
         _set(result, **ended, _return_value=value)
         task_finished.send_robust(type(used), task_result=result)
         return value
+
+
+def _signal_failure(sender: type, result: TaskResult) -> None:
+    """Send ``task_finished``. Django then logs the traceback, which the output gets anyway."""
+    from everbell.executors.python_capture import CAPTURE
+
+    # In a process of its own, a logger without handlers would write to the run's output.
+    logging.getLogger("django_tasks").addHandler(_NO_HANDLER)
+    token = CAPTURE.set(None)
+    try:
+        task_finished.send_robust(sender, task_result=result)
+    finally:
+        CAPTURE.reset(token)
 
 
 def _without_arguments(path: str, backend: str) -> Call:

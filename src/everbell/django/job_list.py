@@ -6,6 +6,7 @@ plain list with the few methods of a queryset that the admin calls.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Self
 
@@ -14,12 +15,17 @@ from django.contrib import admin
 from django.contrib.admin.views.main import ChangeList
 from django.core.management import get_commands
 from django.http import HttpRequest
+from django.utils.module_loading import import_string
+from msgspec.structs import replace
 
+from everbell.client.records import FINAL_STATES, PythonAction, Run
 from everbell.client.records import Job as Record
-from everbell.client.records import PythonAction
 from everbell.client.sync.client import Client
 from everbell.django.client import list_jobs
 from everbell.django.models import Job
+
+RUNS = 15
+NOT_SKIPPED = {"queued", "claimed", "running"} | FINAL_STATES - {"skipped"}
 
 
 class JobList(list[Job]):
@@ -44,12 +50,43 @@ def as_model(record: Record) -> Job:
     return job
 
 
+def task_of(record: Record) -> str:
+    """Return ``module.function`` of the task whose runs a job has; "" = it is another job."""
+    action = record.action
+    if isinstance(action, PythonAction) and action.function == "everbell.django.backend:run_task":
+        return str(action.kwargs["task"])
+    return ""
+
+
+def needs_arguments(record: Record) -> bool:
+    """Return whether a job belongs to a task that can't be called without arguments."""
+    if not (path := task_of(record)):
+        return False
+    try:
+        task = import_string(path)
+        inspect.signature(task.func).bind(*[None] * task.takes_context)
+    except (ImportError, AttributeError):
+        return False  # its run reports that the task is gone
+    except TypeError:
+        return True
+    return False
+
+
+def latest_runs(client: Client, record: Record) -> list[Run]:
+    """Return the latest runs of a job, by their start.
+
+    The API sorts by slot, and a chained run has the slot of the first run in its chain.
+    """
+    runs = client.runs.list(job=record, state=NOT_SKIPPED, limit=RUNS).first().items
+    return sorted(runs, key=lambda run: run.started_at or run.slot, reverse=True)
+
+
 def _app_of(record: Record) -> str:
     """Return the name of the application that declares a job; "" = none does."""
     action = record.action
     if not isinstance(action, PythonAction):
         return ""
-    module = action.function.partition(":")[0]
+    module = task_of(record) or action.function.partition(":")[0]
     if module.startswith("everbell.django.") and action.args:
         # A command, or a function that runs in its own process.
         name = str(action.args[0])
@@ -69,6 +106,9 @@ def read_jobs(client: Client) -> JobList:
         job.app = _app_of(job.record)
         job.is_held = any(hold.scope == "job" for hold in job.record.held_by)
         job.before = before.get(job.name, [])
+        runs = latest_runs(client, job.record) if job.before else []
+        if last := next((run for run in runs if run.started_at), None):
+            job.record = replace(job.record, last_run=last.started_at, last_status=last.state)
     return jobs
 
 

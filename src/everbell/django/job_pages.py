@@ -20,7 +20,7 @@ from django.utils.http import urlencode
 from django.views.decorators.http import require_POST
 
 from everbell.client.errors import ApiError, ClientError, NotFound
-from everbell.client.records import FINAL_STATES, Hold, NotifyAction, Run
+from everbell.client.records import Hold, NotifyAction, Run
 from everbell.client.records import Job as Record
 from everbell.client.sync.client import Client
 from everbell.django import conf
@@ -33,7 +33,7 @@ from everbell.django.client import (
     release,
     runners,
 )
-from everbell.django.job_list import JobList, as_model
+from everbell.django.job_list import NOT_SKIPPED, JobList, as_model, needs_arguments, task_of
 from everbell.django.models import Job
 from everbell.domain.errors import DatabaseMissing, EverbellError
 
@@ -45,7 +45,6 @@ CHOICES = {
     "skip": "Skip them: the jobs continue with their next planned run",
 }
 """What can happen to runs that were missed during a hold."""
-NOT_SKIPPED = {"queued", "claimed", "running"} | FINAL_STATES - {"skipped"}
 FAILED = {"failed", "timed_out", "missed", "lost"}
 
 View = Callable[..., HttpResponse]
@@ -153,6 +152,7 @@ class JobPages(admin.ModelAdmin):
             "release/": self.release_view,
             "runs/": self.runs_view,
             "runs/<str:run_id>/output/": self.output_view,
+            "runs/<str:run_id>/retry/": self.retry_view,
             "<int:job_id>/run/": self.run_view,
             "<int:job_id>/reset/": self.reset_view,
             "<int:job_id>/preview/": self.preview_view,
@@ -201,7 +201,18 @@ class JobPages(admin.ModelAdmin):
     @admin.action(description="Run selected jobs now", permissions=["run"])
     def run_now(self, request: HttpRequest, jobs: JobList) -> None:
         """Queue a run of each job."""
-        self._each(request, jobs, "queued", request.everbell.jobs.run)
+        tasks = [job for job in jobs if needs_arguments(job.record)]
+        for job in tasks:
+            text = f"{job} needs arguments: use “Run again” beside one of its runs."
+            self.message_user(request, text, messages.ERROR)
+        others = JobList(job for job in jobs if job not in tasks)
+        self._queue(request, others, request.everbell.jobs.run)
+
+    def _queue(self, request: HttpRequest, jobs: JobList, start: Callable[[Record], Any]) -> None:
+        """Queue a run of each job, and say what the runs wait for."""
+        if not jobs:
+            return
+        self._each(request, jobs, "queued", start)
         record = jobs[0].record if len(jobs) == 1 else None
         if waiting := situation(request.everbell, job=record).waiting:
             self.message_user(request, waiting, messages.WARNING)
@@ -213,6 +224,16 @@ class JobPages(admin.ModelAdmin):
         self._require(self.has_run_permission(request))
         self.run_now(request, JobList([self._job(request, job_id)]))
         return HttpResponseRedirect(self._url("change", job_id))
+
+    @method_decorator(require_POST)
+    @with_client
+    def retry_view(self, request: HttpRequest, run_id: str) -> HttpResponse:
+        """Repeat a run with its arguments."""
+        self._require(self.has_run_permission(request))
+        runs = request.everbell.runs
+        job = self._job(request, runs.get(run_id).job_id)
+        self._queue(request, JobList([job]), lambda _: runs.retry(run_id))
+        return HttpResponseRedirect(self._url("change", job.pk))
 
     @method_decorator(require_POST)
     @with_client
@@ -281,6 +302,7 @@ class JobPages(admin.ModelAdmin):
         context = {
             "job": job,
             "runs": list(with_output(client, (one for one in page.items if one.job_id in shown))),
+            "can_retry": job and task_of(job.record) and self.has_run_permission(request),
             "state": kind,
             "kinds": {"": "All", "failed": "Failed", "skipped": "Skipped"},
             "kept": urlencode(kept),

@@ -188,6 +188,66 @@ def test_people_can_run_a_task_without_arguments(tasks):
         tasks.leave.get_result(run.id.partition("-")[2])
 
 
+def test_the_admin_repeats_a_task_with_its_arguments(tasks):
+    from django.contrib.auth.models import Permission, User
+    from django.test import Client
+
+    from everbell.django.client import connect
+
+    home, admin, viewer = "/admin/everbell/job/", Client(), Client()
+    admin.force_login(User.objects.create(username="root", is_staff=True, is_superuser=True))
+    user = User.objects.create(username="viewer", is_staff=True)
+    user.user_permissions.set(Permission.objects.filter(codename="view_job"))
+    viewer.force_login(user)
+    ended(tasks.note.enqueue("again"))
+    ended(tasks.describe.enqueue())
+    with connect() as client:
+        job, plain = (client.jobs.get(f"support.shop.tasks.{it}") for it in ("note", "describe"))
+        run = client.runs.list(job=job).first().items[0]
+    page, retry = f"{home}{job.id}/change/", f"{home}runs/{run.id}/retry/"
+    assert "Run now" in admin.get(f"{home}{plain.id}/change/").text
+    assert "Run now" not in admin.get(page).text
+    assert "needs arguments" in admin.post(f"{home}{job.id}/run/", follow=True).text
+    assert (retry in admin.get(page).text, retry in viewer.get(page).text) == (True, False)
+    assert (viewer.post(retry).status_code, admin.get(retry).status_code) == (403, 405)
+    assert "Queued: " in admin.post(retry, follow=True).text
+    until(lambda: tasks.STARTED == ["again", "again"], 20, "the second run")
+    assert f">{job.name}<" in admin.get(home, {"app": "Shop"}).text
+
+
+@pytest.mark.parametrize("backend", ["default", "apart"])
+def test_the_output_of_a_failed_task_has_its_traceback_once(tasks, backend):
+    from everbell.django.client import connect
+
+    task = tasks.fail.using(backend=backend)
+    ended(task.enqueue("only once"))
+    with connect() as client:
+        job = client.jobs.get(task.get_backend().job_name(task.module_path))
+        output = client.runs.output(client.runs.list(job=job).first().items[0])
+    assert output.count(b"\nValueError: only once") == 1
+
+
+def test_a_chained_run_is_listed_by_its_start():
+    """It has the slot of the run before it, which may be earlier than that of a manual run."""
+    from everbell.django.client import connect
+    from everbell.django.job_list import latest_runs, read_jobs
+
+    with connect() as client:
+        client.jobs.hold("refund")
+        first = client.jobs.run("refund")
+        client.runs.wait(client.jobs.run("report"), timeout=60)
+        client.holds.release(client.holds.list().first().items[0], missed="skip")
+        client.runs.wait(first, timeout=60)
+
+        def chained():
+            runs = latest_runs(client, client.jobs.get("report"))
+            return runs[0].trigger == "chain" and runs[0].ended and runs[0]
+
+        last = until(chained, 60, "the chained run")
+        (listed,) = (one for one in read_jobs(client) if one.name == "report")
+        assert listed.record.last_run == last.started_at
+
+
 def test_a_task_counts_only_if_its_transaction_is_committed(tasks):
     with pytest.raises(ZeroDivisionError), transaction.atomic():
         lost = tasks.note.enqueue("lost")
