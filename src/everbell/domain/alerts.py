@@ -18,8 +18,13 @@ from everbell.domain.run import FINAL, PLANNED, Run, RunKey, Settlement
 FIRST, REST = "1-first", "1-rest"
 """The trigger ids of an alert's messages in one period: its first event, and all others."""
 MESSAGES = frozenset({FIRST, REST})
+TURNS = frozenset({"failure", "parked", "recovered"})
+"""The events that say whether a job works. Those of one job are reported in their order."""
 MARGIN_US = 2 * US
 """How long after the end of a period its other events are reported: clocks of nodes differ."""
+HOUR_US = 3600 * US
+URGENT_US = 10 * US
+"""The length of an extra period, which reports first failures while a long period is running."""
 LATE_US = 300 * US
 """A planned run that starts later than this after its time is late."""
 MAIL = re.compile(r"(?!.*=\?)[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9.-]{1,190}")
@@ -27,6 +32,7 @@ MAIL = re.compile(r"(?!.*=\?)[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9.-]
 WEB = re.compile(r"https?://.+|\$\{secret\.[^}]+\}")
 CHAT = re.compile(
     r"(?![a-z]+://.*://)(?:(slack|tgram|discord|pagerduty|pover)://[^\s?#]+|ntfy://[A-Za-z0-9_-]+"
+    r"|pagerduty://[^\s?#]+\?region=(us|eu)"
     r"|workflows://[a-z0-9.-]+\.(logic\.azure\.com|api\.powerplatform\.com)(:443)?/[^\s?#@]+)"
 )
 """Addresses of chat and on-call services. Only those whose host the address can't choose: a user of
@@ -134,7 +140,12 @@ def is_crowded_out(run: Run) -> bool:
 
 def period_us(action: NotifyAction) -> int:
     """Return the length of an alert's periods in microseconds, without quiet hours."""
-    return 2 * 3600 * US // action.per_hour
+    return 2 * HOUR_US // (action.per_hour - urgent_per_hour(action))
+
+
+def urgent_per_hour(action: NotifyAction) -> int:
+    """Return how many messages are reserved for first failures; none if periods are short."""
+    return action.per_hour // 3 if action.per_hour < 120 else 0
 
 
 def summary_due_us(action: NotifyAction, timezone: str, period: Period) -> int:

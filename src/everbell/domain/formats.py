@@ -115,6 +115,10 @@ def new_parts(definition: Definition) -> Iterator[str]:
     for action in (definition.action, definition.check):
         if isinstance(action, job.HttpAction):
             yield from (f"the header `{name}`" for name in _NEW_HEADERS if action.has_header(name))
+    if isinstance(action := definition.action, job.NotifyAction) and any(
+        to.startswith("pagerduty://") and "?region=" in to for to in action.to
+    ):
+        yield "the `region` of PagerDuty"
     yield from _new_fields(definition, "")
 
 

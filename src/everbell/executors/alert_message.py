@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from html import escape
 from shlex import quote
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple, get_args
 from zoneinfo import ZoneInfo
 
 from everbell.domain.alerts import AlertEvent
@@ -16,9 +16,13 @@ from everbell.domain.job import US, Definition
 from everbell.domain.run import Run, RunKey
 from everbell.domain.times import duration_text, iso
 from everbell.domain.why import summarize
+from everbell.executors.action_text import action_text
 
 LISTED = 20
 """How many events a summary lists; it counts the others."""
+SUMMARY_LINES = 3
+"""How many lines of a failed run's output a summary shows."""
+DESCRIPTION_MAX = 300
 _CONTROL = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 _PLURAL_VERBS = {
     "failure": "failed",
@@ -44,21 +48,27 @@ _SINGULAR_VERBS = {
 }
 
 
-_RED, _YELLOW, _GREEN = "#c62828", "#e0a000", "#2e7d32"
-_COLORS = {
-    "recovered": _GREEN,
-    "output": _GREEN,
-    "late": _YELLOW,
-    "long": _YELLOW,
-    "skipped": _YELLOW,
+Level = Literal["failure", "warning", "success", "info"]
+_LEVELS: dict[str, Level] = {
+    "recovered": "success",
+    "output": "info",
+    "late": "warning",
+    "long": "warning",
+    "skipped": "warning",
 }
-"""The color of an event in HTML; the others are red."""
+_COLORS = {"failure": "#c62828", "warning": "#e0a000", "success": "#2e7d32", "info": "#2e7d32"}
+
+
+def level_of(on: str) -> Level:
+    """Return how serious an event is."""
+    return _LEVELS.get(on, "failure")
 
 
 class Report(NamedTuple):
     """An event with its run, if that is still stored. ``output``: the end of the run's output.
 
-    ``since_us``: the planned time of the first failure in a row.
+    ``since_us``: the planned time of the first failure in a row. ``mailed``: a longer end of the
+    output, for mail; ``is_whole``: it is all of the stored output.
     """
 
     event: AlertEvent
@@ -66,10 +76,16 @@ class Report(NamedTuple):
     definition: Definition | None = None
     output: str = ""
     since_us: int | None = None
+    machine: str = ""
+    mailed: str = ""
+    is_whole: bool = False
 
 
 class Message(NamedTuple):
-    """A message: facts with their names, output, and commands with what they do."""
+    """A message: facts with their names, output, and commands with what they do.
+
+    ``mailed`` replaces the output in mail; ``is_whole``: it is all of the stored output.
+    """
 
     title: str
     facts: Sequence[tuple[str, str]] = ()
@@ -77,6 +93,26 @@ class Message(NamedTuple):
     commands: Sequence[tuple[str, str]] = ()
     events: Sequence[dict[str, Any]] = ()
     link: str = ""
+    mailed: str = ""
+    is_whole: bool = False
+
+    @property
+    def level(self) -> Level:
+        """The level of the most serious event."""
+        levels = {level_of(event["event"]) for event in self.events}
+        return next((one for one in get_args(Level) if one in levels), "info")
+
+    def for_mail(self) -> Message:
+        """Return the message with the longer output, if there is one."""
+        return self._replace(output=self.mailed or self.output)
+
+    def for_chat(self, most: int) -> str:
+        """Return the text below the title, without the first lines of output if it is too long."""
+        message = self
+        while len(text := message.text()) > most and message.output:
+            rest = message.output.partition("\n")[2]
+            message = message._replace(output=rest or message.output[len(text) - most :])
+        return text.partition("\n\n")[2]
 
     def text(self) -> str:
         """Return the message as plain text."""
@@ -88,7 +124,8 @@ class Message(NamedTuple):
             parts.append(self.link)
         if self.output:
             lines = "\n".join(f"    {line}" for line in self.output.splitlines())
-            parts.append(f"The end of the output:\n\n{lines}")
+            is_all = self.is_whole and self.output == self.mailed
+            parts.append(f"{'The output' if is_all else 'The end of the output'}:\n\n{lines}")
         if self.commands:
             parts.append("\n".join(f"{name:{width}}{line}" for name, line in self.commands))
         return "\n\n".join(parts) + "\n"
@@ -107,8 +144,7 @@ class Message(NamedTuple):
             )
             return f'<table style="border-collapse:collapse;margin:16px 0">{"".join(lines)}</table>'
 
-        kinds = [event["event"] for event in self.events[:1]]
-        line = f"border-top:4px solid {_COLORS.get(kinds[0], _RED) if kinds else _GREEN}"
+        line = f"border-top:4px solid {_COLORS[self.level]}"
         wrap = "white-space:pre-wrap;word-break:break-word"
         box = f"{mono};background:#f4f5f7;color:#223;padding:12px;{wrap}"
         return "".join(
@@ -142,7 +178,7 @@ def _page_of(event: dict[str, Any], pages: str) -> str:
 def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
     """Return the message for one event."""
     event, run = report.event, report.run
-    facts = [("Project", project)]
+    facts = [("Project", project), *_about(report)]
     if run is not None and report.definition is not None:
         facts.append(("Result", _result(run, report.definition)))
     elif event.on == "late" or event.is_stall:
@@ -173,7 +209,17 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
         commands.append(("Run it now", f"everbell job run {job}{where}"))
     commands.append(("More", f"everbell why {job}{where}"))
     output = "" if event.on == "recovered" else _readable(report.output)
-    return Message(_title(event, run), facts, output, commands, [_data(report)])
+    message = Message(_title(event, run), facts, output, commands, [_data(report)])
+    return message._replace(mailed=_readable(report.mailed), is_whole=report.is_whole)
+
+
+def _about(report: Report) -> list[tuple[str, str]]:
+    """Return where a job ran, its description, and what it runs."""
+    facts = [("Machine", report.machine)]
+    if report.definition is not None:
+        facts.append(("About", " ".join(report.definition.description.split())[:DESCRIPTION_MAX]))
+        facts += filter(None, [action_text(report.definition.action)])
+    return [(name, _CONTROL.sub("", value)) for name, value in facts if value]
 
 
 def _readable(output: str) -> str:
@@ -210,21 +256,26 @@ def several_events(
         f"{count} jobs {_PLURAL_VERBS[on]}" if count > 1 else f"1 job {_SINGULAR_VERBS[on]}"
         for on, count in Counter(on for on, _ in jobs).items()
     )
-    facts, outputs = [], []
-    for event, run, _, output, _ in reports:
+    facts, outputs, mailed = [], [], []
+    for report in reports:
+        event, run = report.event, report.run
         error = f": {_readable(run.error):.100}" if run is not None and run.error else ""
         facts.append(
             (event.job, f"{_SINGULAR_VERBS[_kind(event)]}, {_local(event.at_us, zone)}{error}")
         )
-        if event.on == "output":
-            outputs.append(f"{event.job}:\n{_readable(output)}")
+        facts += [("", f"{name}: {value}") for name, value in _about(report)]
+        if report.output and event.on != "recovered":
+            lines = _readable(report.output).split("\n")
+            end = "\n".join(lines if event.on == "output" else lines[-SUMMARY_LINES:])
+            outputs.append(f"{event.job}:\n{end}")
+            mailed.append(f"{event.job}:\n{_readable(report.mailed) or end}")
     if len(events) > len(reports):
         facts.append(("and", f"{len(events) - len(reports)} more"))
     where = "" if project == "default" else f" --project {quote(project)}"
     commands = [("Failing jobs", f"everbell job list --failing{where}")]
-    return Message(
-        title, facts, "\n\n".join(outputs), commands, [_data(report) for report in reports]
-    )
+    message = Message(title, facts, "\n\n".join(outputs), commands, [_data(it) for it in reports])
+    is_whole = all(report.is_whole for report in reports)
+    return message._replace(mailed="\n\n".join(mailed), is_whole=is_whole)
 
 
 def _result(run: Run, definition: Definition) -> str:
@@ -240,7 +291,7 @@ def _data(report: Report) -> dict[str, Any]:
     """Return an event for programs."""
     event, run = report.event, report.run
     data = {"event": event.on, "job": event.job, "run": event.run, "at": iso(event.at_us)}
-    more = {"failures": event.failures, "output": report.output}
+    more = {"failures": event.failures, "output": report.output, "machine": report.machine}
     if event.is_stall:
         more["stalled"] = True
     if run is not None:

@@ -11,11 +11,14 @@ import importlib.util
 import logging
 import re
 import sys
+from typing import Any
+from urllib.parse import quote, urlencode
 
 import msgspec
 
 from everbell.domain.alerts import CHAT
 from everbell.domain.run import Outcome
+from everbell.executors.alert_message import Level, Message
 from everbell.executors.deadline import Deadline
 
 TIMEOUT_S = 60.0
@@ -29,16 +32,76 @@ _CLASSES = {
     "workflows": "NotifyWorkflows",
 }
 """The library's class for each scheme."""
+_MOST = {"discord": 1700, "pagerduty": 1000, "pover": 1000, "workflows": 950}
+"""Characters of a message that a service takes, with some room for escapes; others take 3,500."""
+_PASTED = {
+    r"https://hooks\.slack\.com/services/(\w+/\w+/\w+)/?": "slack",
+    r"https://(?:(?:ptb|canary)\.)?discord(?:app)?\.com/api(?:/v\d+)?/webhooks/(\d+/[\w-]+)/?": (
+        "discord"
+    ),
+    r"https://ntfy\.sh/([\w-]+)/?": "ntfy",
+}
+"""The URLs that services show, with their schemes in the library."""
+TEAMS = re.compile(r"https://[a-z0-9.-]+\.api\.powerplatform\.com(:443)?/powerautomate/")
+"""The start of the URL of a workflow, such as those that post to Microsoft Teams."""
 _MARKDOWN = re.compile(r"[\\*_~`|>#\[\]]")
 _ACTIVE = re.compile(r"[@<]|\](?=[(:\[])")
 
 
+class Incident(msgspec.Struct, frozen=True):
+    """Opens the incident ``key`` at PagerDuty, or resolves it if the level is ``success``."""
+
+    key: str
+    level: Level
+    text: str
+    machine: str
+
+
 class ChatMessage(msgspec.Struct, frozen=True):
-    """What the process reads. ``url`` names the service and has its tokens."""
+    """What the process reads. ``url`` names the service and has its tokens.
+
+    ``incidents`` are sent instead of the title and the text.
+    """
 
     url: str
     title: str
     text: str
+    level: Level = "info"
+    incidents: tuple[Incident, ...] = ()
+
+
+def converted(url: str) -> str:
+    """Return the library's address for a URL that a service shows; "" for other text."""
+    for pattern, scheme in _PASTED.items():
+        if found := re.fullmatch(pattern, url, re.ASCII):
+            return f"{scheme}://{found[1]}"
+    return ""
+
+
+def address_of(target: str) -> str:
+    """Return the library's address for one of an alert; "" = it isn't sent with the library."""
+    if CHAT.fullmatch(target):
+        return target
+    address = converted(target)
+    return address if address and is_installed() else ""
+
+
+def most_characters(address: str) -> int:
+    """Return how long a message to this address may be."""
+    return _MOST.get(address.partition(":")[0], 3500)
+
+
+def teams_card(message: Message) -> dict[str, Any]:
+    """Return the fields of a request that the workflows of Microsoft Teams post."""
+    lines = [line.strip() for line in message.for_chat(3500)[:3500].split("\n") if line.strip()]
+    blocks: list[dict[str, Any]] = [
+        {"type": "TextBlock", "text": _inert(text), "wrap": True, "spacing": "None"}
+        for text in (message.title, *lines)
+    ]
+    blocks[0] |= {"weight": "Bolder", "size": "Large"}
+    card = {"type": "AdaptiveCard", "version": "1.4", "body": blocks, "msteams": {"width": "full"}}
+    attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "content": card}
+    return {"type": "message", "attachments": [attachment]}
 
 
 def is_installed() -> bool:
@@ -72,29 +135,45 @@ async def send(message: ChatMessage, cancel: asyncio.Event) -> Outcome:
 
 def main() -> int:
     """Send the message on stdin; return the exit code."""
-    import apprise  # takes 0.3 s
-
     logging.basicConfig(format="%(message)s", level=logging.WARNING)
     message = msgspec.json.decode(sys.stdin.buffer.read(), type=ChatMessage)
-    scheme = message.url.partition(":")[0]
-    options = "overflow=truncate"  # services refuse messages that are too long
+    for incident in message.incidents:
+        options = {"dedup": incident.key, "action": "map", "source": incident.machine}
+        if not _notify(ChatMessage(message.url, "", incident.text, incident.level), options):
+            return 1
+    return 0 if message.incidents or _notify(message, {}) else 1
+
+
+def _notify(message: ChatMessage, options: dict[str, str]) -> bool:
+    """Pass one message to the library; return whether the service accepted it."""
+    import apprise  # takes 0.3 s
+
+    url, _, query = message.url.partition("?")
+    scheme = url.partition(":")[0]
+    options = options | {"overflow": "truncate"}  # services refuse messages that are too long
     title, text, body_format = message.title, message.text, "text"
     if scheme == "slack":
         # Escaped here, because older versions of the library restore mentions and links.
-        options, text, body_format = f"{options}&format=text", html.escape(text, quote=False), ""
+        options["format"], text, body_format = "text", html.escape(text, quote=False), ""
     elif scheme == "discord":
         title, text = (_inert(_MARKDOWN.sub(r"\\\g<0>", one)) for one in (title, text))
     elif scheme == "workflows":
         title, text = _inert(title), _inert(text)
+        if ".api.powerplatform.com" in url:
+            options["pa"] = "yes"  # these hosts have another path
+    elif scheme == "pagerduty" and "@" not in url:
+        url += "@unused"  # the library wants an API key, which PagerDuty doesn't need for events
+    query = "&".join(filter(None, (query, urlencode(options, quote_via=quote))))
     # ``Apprise.add`` would split a text into several addresses, of any service that it knows.
-    service = apprise.Apprise.instantiate(f"{message.url}?{options}")
+    service = apprise.Apprise.instantiate(f"{url}?{query}")
     is_expected = CHAT.fullmatch(message.url) and type(service).__name__ == _CLASSES.get(scheme)
     if service is None or not is_expected:
         logging.getLogger(__name__).error("the address is not valid for this service")
-        return 1
+        return False
     services = apprise.Apprise()
     services.add(service)
-    return 0 if services.notify(text, title, body_format=body_format or None) else 1
+    level = apprise.NotifyType(message.level)
+    return bool(services.notify(text, title, notify_type=level, body_format=body_format or None))
 
 
 def _inert(text: str) -> str:

@@ -7,53 +7,58 @@ import contextlib
 import hashlib
 import smtplib
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
 from functools import partial
-from typing import Any
-from zoneinfo import ZoneInfo
+from typing import Any, NamedTuple
 
+from msgspec import json
 from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
 from everbell.domain.alerts import (
     CHAT,
-    FIRST,
     MAIL,
     REST,
-    AlertEvent,
-    decode_event,
-    first_of,
-    scope_of,
 )
-from everbell.domain.chain import FAILED
-from everbell.domain.errors import NotFoundError, RefusedError, StoreError, ValidationError
+from everbell.domain.errors import RefusedError, StoreError, ValidationError
 from everbell.domain.job import US, Action, HttpAction, NotifyAction
-from everbell.domain.run import Outcome, Run, RunKey
-from everbell.executors import chat, mail
+from everbell.domain.run import Outcome, Run
+from everbell.executors import callback, chat, incidents, mail
 from everbell.executors.alert_message import (
-    LISTED,
     Message,
-    Report,
-    one_event,
-    several_events,
     with_links,
 )
+from everbell.executors.alert_reader import AlertReader
 from everbell.executors.deadline import Deadline
 from everbell.executors.http import HttpExecutor
-from everbell.ports.alerts import close_period
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink, ProgramMail, SendMail
-from everbell.ports.output import end_of_text
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import Store
 
 THREADS = 4
 """Maximum concurrent emails. The threads are separate, so a slow mail server delays no job."""
-TAIL_BYTES, TAIL_LINES = 4096, 20
-STREAK_MAX = 200
+INCIDENTS = 20
+"""How many incidents are sent together; a retry continues after the last such group."""
+SUMMARY_WAIT_S = 30.0
+"""How long a message waits for an earlier summary whose period is still running."""
 _WEB = ("http://", "https://")
 _SENT = Outcome(state="succeeded")
+_WAITING = Outcome(state="failed", error="an earlier message about the same job is not sent yet")
+
+
+_Step = Callable[[], Awaitable[Outcome]]
+
+
+class _Sending(NamedTuple):
+    """A message, with the attempt that sends it."""
+
+    work: AttemptRequest
+    reader: AlertReader
+    message: Message
+    cancel: asyncio.Event
+    sink: OutputSink
 
 
 class NotifyExecutor:
@@ -113,66 +118,143 @@ class NotifyExecutor:
 
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Send the message to all addresses that haven't received it in an earlier attempt."""
-        assert isinstance(work.action, NotifyAction)
+        assert self._store is not None
         try:
             self.check(work.action)
-            message = await _Reader(self._store, work).message(self._clock.now_us())
+            reader = AlertReader(self._store, work)
+            message = await reader.message(self._clock.now_us())
             if message is None:
                 return Outcome(state="skipped", reason="nothing_else")
-            commands = [(name, self._prefix + line) for name, line in message.commands]
-            message = message._replace(commands=commands)
-            message = with_links(message, self._pages) if self._pages else message
-            sink.write("out", message.text().encode())
-            return await self._send(work, message, cancel, sink)
+            sink.write("out", self._finished(message).text().encode())
+            earlier = await reader.earlier()
+            if earlier and await self._is_alone(work, earlier):
+                if failed := await self._send_first(work, earlier, cancel, sink):
+                    return failed
+                earlier = []
+            return await self._send(_Sending(work, reader, message, cancel, sink), earlier)
         except ValidationError as error:
             raise RefusedError(error.message, hint=error.hint) from None
         except StoreError as error:
             return Outcome(state="failed", error=f"database unavailable: {error}")
 
-    async def _send(
-        self, work: AttemptRequest, message: Message, cancel: asyncio.Event, sink: OutputSink
-    ) -> Outcome:
-        assert isinstance(work.action, NotifyAction)
+    def _finished(self, message: Message) -> Message:
+        """Return a message with the program's commands, and with links."""
+        commands = [(name, self._prefix + line) for name, line in message.commands]
+        message = message._replace(commands=commands)
+        return with_links(message, self._pages) if self._pages else message
+
+    async def _is_alone(self, work: AttemptRequest, earlier: Sequence[Run]) -> bool:
+        """Return whether the earlier messages can't start until this one has ended."""
         assert self._store is not None
-        scope = _sent_scope(work.run)
-        sent = {name for _, name, _ in await self._store.recall([scope])}
-        people = [target for target in work.action.to if MAIL.fullmatch(target)]
-        steps: list[tuple[str, Callable[[], Awaitable[Outcome]]]] = []
-        if waiting := [target for target in people if _digest(target) not in sent]:
-            steps.append(("mail", partial(self._mail, work, message, waiting, cancel)))
-        for target in work.action.to:
-            if target in people:
-                continue
-            name = _digest(target)
-            if CHAT.fullmatch(target):
-                text = message.text().partition("\n\n")[2]
-                note = chat.ChatMessage(target, message.title, text)
-                steps.append((name, partial(chat.send, note, cancel)))
-            elif target.startswith(_WEB):
-                steps.append((name, partial(self._request, work, message, target, cancel, sink)))
-            else:
-                steps.append((name, partial(_refuse, work.action.to.index(target) + 1)))
-        result = _SENT
-        for name, send in steps:
+        alerts = await self._store.get_jobs([work.run.key.job_id])
+        is_limited = any(alert.definition.active_limit == 1 for alert in alerts)
+        return is_limited and all(run.state == "queued" for run in earlier)
+
+    async def _send_first(
+        self, work: AttemptRequest, earlier: Sequence[Run], cancel: asyncio.Event, sink: OutputSink
+    ) -> Outcome | None:
+        """Send earlier messages in place of their own runs; return the failure that stopped it."""
+        assert self._store is not None
+        for run in earlier:
+            if run.key.trigger_id == REST and run.attempt == 1:
+                wait_s = (run.due_us - self._clock.now_us()) / US
+                if wait_s > SUMMARY_WAIT_S:
+                    continue
+                await self._clock.sleep(max(wait_s, 0))
+            own = replace(work, run=run)
+            reader = AlertReader(self._store, own)
+            if message := await reader.message(self._clock.now_us()):
+                outcome = await self._send(_Sending(own, reader, message, cancel, sink), ())
+                if outcome.state != "succeeded" and outcome.retryable:
+                    return outcome
+        return None
+
+    async def _send(self, sending: _Sending, earlier: Sequence[Run]) -> Outcome:
+        """Send a message to the addresses for which the ``earlier`` ones are done."""
+        assert self._store is not None
+        scope = _sent_scope(sending.work.run)
+        done: dict[str, set[str]] = {_sent_scope(run): set() for run in earlier}
+        done[scope] = set()
+        for of_run, name, _ in await self._store.recall(done):
+            done[of_run].add(name)
+        sent, failures = done.pop(scope), []
+        for name, send in self._steps(sending, sent):
             if name in sent:
                 continue
-            outcome = await send()
-            if outcome.state == "succeeded":
-                if len(steps) > 1:
-                    await self._store.remember(scope, name, b"", self._clock.now_us())
-            elif result is _SENT or outcome.retryable:
-                result = outcome
-        return result
+            refused = f"{name} refused"
+            is_waiting = any(names.isdisjoint((name, refused)) for names in done.values())
+            outcome = _WAITING if is_waiting else await send()
+            is_sent = outcome.state == "succeeded"
+            if is_sent or not outcome.retryable:
+                # Without the database, a message that has arrived must not be sent again.
+                with contextlib.suppress(StoreError):
+                    mark = name if is_sent else refused
+                    await self._store.remember(scope, mark, b"", self._clock.now_us())
+            if not is_sent:
+                failures.append(outcome)
+        # A failure that is retried decides; a real one says more than one that only waits.
+        return max(failures, key=lambda it: (it.retryable, it is not _WAITING), default=_SENT)
+
+    def _steps(self, sending: _Sending, sent: set[str]) -> list[tuple[str, _Step]]:
+        """Return a name and a function for each channel. All mail goes through one."""
+        work, cancel, message = sending.work, sending.cancel, self._finished(sending.message)
+        assert isinstance(work.action, NotifyAction)
+        people = [target for target in work.action.to if MAIL.fullmatch(target)]
+        steps: list[tuple[str, _Step]] = []
+        if people:
+            waiting = [target for target in people if _digest(target) not in sent]
+            steps.append(("mail", partial(self._mail, work, message.for_mail(), waiting, cancel)))
+        for number, target in enumerate(work.action.to, 1):
+            if target in people:
+                continue
+            address = chat.address_of(target)
+            step: _Step = partial(_refuse, number)
+            if address.startswith("pagerduty:") and sending.reader.events:
+                step = partial(self._page, sending, address, _digest(target), sent)
+            elif address:
+                text = message.for_chat(chat.most_characters(address))
+                note = chat.ChatMessage(address, message.title, text, message.level)
+                step = partial(chat.send, note, cancel)
+            elif target.startswith(_WEB):
+                step = partial(self._request, work, message, target, cancel, sending.sink)
+            steps.append((_digest(target), step))
+        return steps
+
+    async def _page(self, sending: _Sending, address: str, name: str, sent: set[str]) -> Outcome:
+        """Open or resolve an incident for each job of a message."""
+        assert self._store is not None
+        work, events = sending.work, incidents.last_events(sending.reader.events)
+        for at in range(0, len(events), INCIDENTS):
+            if f"{name} {at}" in sent:
+                continue
+            found = []
+            for event in events[at : at + INCIDENTS]:
+                message = self._finished(await sending.reader.message_of(event))
+                text = f"{message.title}\n{message.for_chat(chat.most_characters(address))}"
+                machine = message.events[0]["machine"]
+                found.append(incidents.incident_of(event, work.project_uuid, text, machine))
+            note = chat.ChatMessage(address, "", "", incidents=tuple(found))
+            outcome = await chat.send(note, sending.cancel)
+            if outcome.state != "succeeded":
+                return outcome
+            now_us = self._clock.now_us()
+            await self._store.remember(_sent_scope(work.run), f"{name} {at}", b"", now_us)
+        return _SENT
 
     async def _mail(
         self, work: AttemptRequest, message: Message, people: list[str], cancel: asyncio.Event
     ) -> Outcome:
         """Send one email to all recipients. All attempts have the same Message-ID."""
-        bodies = (message.text(), message.html())
+        if not people:
+            return _SENT
         run = f"{work.run.id}.{work.job_uuid}", self._clock.now_us() / US
-        composed = mail.compose(self._sender, people, message.title, bodies, run)
-        assert self._send_mail is not None, "checked before"
-        call = partial(self._send_mail, composed, mail.split_sender(self._sender)[1], people)
+
+        def call() -> dict[str, str]:
+            assert self._send_mail is not None, "checked before"
+            bodies = (message.text(), message.html())
+            composed = mail.compose(self._sender, people, message.title, bodies, run)
+            return self._send_mail(composed, mail.split_sender(self._sender)[1], people)
+
         deadline = Deadline(cancel, work.timeout_s)
         place = self._place
         try:
@@ -212,7 +294,14 @@ class NotifyExecutor:
         """Send a signed request, as the action ``http`` does."""
         data = {"title": message.title, "text": message.text(), "events": message.events}
         request = replace(work, action=HttpAction(url=url), data=data, parent=None)
-        return await self._http.run(request, cancel, sink)
+        if chat.TEAMS.match(url):
+            # Other workflows have the same URLs, and read the usual fields.
+            body = json.decode(callback.body_of(request)) | chat.teams_card(message)
+            request = replace(request, action=HttpAction(url=url, body=json.encode(body).decode()))
+        outcome = await self._http.run(request, cancel, sink)
+        if outcome.state == "failed" and chat.converted(url):
+            return replace(outcome, error=f"{outcome.error}; this service needs everbell[chat]")
+        return outcome
 
     async def close(self) -> None:
         """Send no more mail. May be called twice."""
@@ -233,81 +322,3 @@ def _sent_scope(run: Run) -> str:
 def _digest(address: str) -> str:
     """Return a name for an address, which may be a secret."""
     return hashlib.blake2b(address.encode(), digest_size=8).hexdigest()
-
-
-class _Reader:
-    """Reads what a message reports. Only runs of the message's project are read."""
-
-    def __init__(self, store: Store | None, work: AttemptRequest) -> None:
-        assert store is not None
-        self._store = store
-        self._work = work
-        self._project = work.project_name
-
-    async def message(self, now_us: int) -> Message | None:
-        """Return the message of a run; None = there is nothing to report. Raises StoreError."""
-        run = self._work.run
-        zone = ZoneInfo("UTC")
-        for alert in await self._store.get_jobs([run.key.job_id]):
-            with contextlib.suppress(KeyError):  # this node may lack the zone
-                zone = ZoneInfo(alert.definition.timezone)
-        if run.key.trigger_id == REST:
-            events = await self._unreported_events(run, now_us)
-            if not events:
-                return None
-            if len(events) > 1:
-                reports = [await self._report(event) for event in events[:LISTED]]
-                return several_events(reports, events, self._project, zone)
-            return one_event(await self._report(events[0]), self._project, zone)
-        if run.parent:
-            return one_event(await self._report(await self._first(run)), self._project, zone)
-        text = self._work.data if isinstance(self._work.data, str) else ""
-        title = text.partition("\n")[0] or f"test message of {self._work.job_name}"
-        return Message(title, [("Project", self._project)], text.partition("\n")[2])
-
-    async def _unreported_events(self, run: Run, now_us: int) -> list[AlertEvent]:
-        """Return the events of a period, except the one that was reported at once."""
-        events = await close_period(self._store, scope_of(run.key), now_us)
-        with contextlib.suppress(NotFoundError):  # quiet hours have no first message
-            first = await self._store.get_run(RunKey(run.key.slot_us, run.key.job_id, FIRST))
-            reported = first_of(events, first.parent)
-            events = [event for event in events if event != reported]
-        return sorted(events, key=lambda event: event.at_us)
-
-    async def _first(self, run: Run) -> AlertEvent:
-        """Return the event that caused a run; after a retry by hand, only its parent is known."""
-        found = await self._store.recall([scope_of(run.key)])
-        if event := first_of((decode_event(value) for _, _, value in found), run.parent):
-            return event
-        key = RunKey.parse(run.parent)
-        parent = await self._run(run.parent)
-        jobs = await self._store.get_jobs([key.job_id] if parent is not None else [])
-        return AlertEvent(
-            on="recovered" if parent is not None and parent.state not in FAILED else "failure",
-            run=run.parent,
-            job_id=key.job_id,
-            job=jobs[0].name if jobs else f"job {key.job_id}",
-            at_us=(parent.finished_us if parent is not None else None) or run.due_us,
-            failures=1,
-        )
-
-    async def _run(self, run_id: str) -> Run | None:
-        try:
-            run = await self._store.get_run(RunKey.parse(run_id))
-        except NotFoundError:
-            return None
-        return run if run.project_id == self._work.run.project_id else None
-
-    async def _report(self, event: AlertEvent) -> Report:
-        run = await self._run(event.run)
-        jobs = await self._store.get_jobs([event.job_id])
-        if run is None or not jobs:
-            return Report(event)
-        chunks = await self._store.read_output(run.key, run.attempt, -TAIL_BYTES, TAIL_BYTES)
-        lines = end_of_text(chunks, TAIL_BYTES).rstrip().split("\n")[-TAIL_LINES:]
-        since_us = None
-        if event.on == "recovered" or (event.failures > 1 and event.on != "missed"):
-            where = RunFilter(job_id=event.job_id, states=tuple(sorted(FAILED)))
-            failed = await self._store.list_runs(where, min(event.failures, STREAK_MAX))
-            since_us = failed[-1].key.slot_us if failed else None
-        return Report(event, run, jobs[0].definition, "\n".join(lines).strip("\n"), since_us)

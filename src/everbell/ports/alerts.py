@@ -9,8 +9,11 @@ from msgspec import msgpack
 
 from everbell.domain.alerts import (
     FIRST,
+    HOUR_US,
     MARGIN_US,
     REST,
+    TURNS,
+    URGENT_US,
     AlertEvent,
     Period,
     decode_event,
@@ -24,6 +27,7 @@ from everbell.domain.alerts import (
     reported_scope,
     scope_of,
     summary_due_us,
+    urgent_per_hour,
 )
 from everbell.domain.chain import FAILED
 from everbell.domain.errors import NotFoundError
@@ -83,12 +87,20 @@ async def messages(
     """Store an event, and return the runs that report the events of its period.
 
     All events of a period return the same runs, and the store queues each run only once. So a
-    thousand failures cause two messages: the first event, and the others.
+    thousand failures cause two messages: the first event, and the others. The first failure of a
+    job doesn't wait for the end of a long period: it gets a short one.
     """
     definition = alert.definition
     assert isinstance(definition.action, NotifyAction)
+    is_urgent = await _is_urgent(store, alert, definition.action, event, clock.now_us())
     while True:
         period = await _period(store, alert, definition.action, clock.now_us())
+        if not period.is_quiet and urgent_per_hour(definition.action):
+            scope, name = f"first {alert.id} {period.start_us}", name_of(event).encode()
+            is_first = await store.remember(scope, "", name, clock.now_us()) in {None, name}
+            if is_urgent and not is_first and period.end_us > clock.now_us() + 2 * URGENT_US:
+                most = urgent_per_hour(definition.action)
+                period = await _urgent_period(store, alert, most, clock.now_us()) or period
         scope = scope_of(RunKey(period.start_us, alert.id))
         await store.remember(scope, name_of(event), encode_event(event), clock.now_us())
         if clock.now_us() < period.end_us + MARGIN_US // 2:
@@ -131,14 +143,54 @@ async def _period(store: DefinitionStore, alert: Job, action: NotifyAction, now_
     if quiet := quiet_at(action.quiet, alert.definition.timezone, now_us):
         return quiet
     length_us, scope = period_us(action), f"periods {alert.id}"
-    part = now_us // length_us
     found = await store.recall([scope], now_us - 2 * length_us)
-    begun = {name: int(value) for _, name, value in found}
-    start_us = begun.get(str(part - 1), 0)
+    start_us = await _start(store, scope, found, length_us, now_us)
+    return Period(start_us, start_us + length_us, is_quiet=False)
+
+
+async def _start(
+    store: DefinitionStore,
+    scope: str,
+    found: Iterable[tuple[str, str, bytes]],
+    length_us: int,
+    now_us: int,
+) -> int:
+    """Return the start of the running period, among those ``found``, or begin a new one."""
+    part = now_us // length_us
+    start_us = {name: int(value) for _, name, value in found}.get(str(part - 1), 0)
     if start_us + length_us <= now_us:
         first = await store.remember(scope, str(part), str(now_us).encode(), now_us)
         start_us = int(first or now_us)
-    return Period(start_us, start_us + length_us, is_quiet=False)
+    return start_us
+
+
+async def _is_urgent(
+    store: DefinitionStore, alert: Job, action: NotifyAction, event: AlertEvent, now_us: int
+) -> bool:
+    """Remember an event; return whether it is a failure of a job that has worked for an hour.
+
+    So a job that keeps failing and recovering can't use up the reserved messages.
+    """
+    if not urgent_per_hour(action) or event.on not in TURNS:
+        return False
+    scope, name = f"events {alert.id} {event.job_id}", name_of(event)
+    await store.remember(scope, name, b"", now_us)
+    if event.on == "recovered":
+        return False
+    return all(other == name for _, other, _ in await store.recall([scope], now_us - HOUR_US))
+
+
+async def _urgent_period(
+    store: DefinitionStore, alert: Job, most: int, now_us: int
+) -> Period | None:
+    """Return a short period with only a summary; None = there were ``most`` in the last hour."""
+    scope = f"urgent periods {alert.id}"
+    found = await store.recall([scope], now_us - HOUR_US)
+    if len(found) >= most and max(int(value) for _, _, value in found) + URGENT_US <= now_us:
+        return None
+    # One microsecond later, because the start names a period, and a long one may begin now too.
+    start_us = await _start(store, scope, found, URGENT_US, now_us) + 1
+    return Period(start_us, start_us + URGENT_US, is_quiet=True)
 
 
 async def enqueue(store: Store, clock: Clock, found: Iterable[NewRun]) -> None:

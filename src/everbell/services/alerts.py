@@ -119,12 +119,12 @@ async def starts_on_time(services: Services) -> bool:
 
 
 async def unsent(store: Store) -> list[tuple[str, str]]:
-    """Return the alerts with a message that is being retried: name and last error."""
+    """Return the alerts with messages that are being retried: name, and the oldest one's error."""
     found = []
     for alert in await read_alerts(store, None):
         where = RunFilter(job_id=alert.id, states=UNFINISHED)
         retried = [run for run in await store.list_runs(where, CHECKED) if run.attempt > 1]
-        if retried and (error := await last_error(store, retried[0])):
+        if retried and (error := await last_error(store, retried[-1])):
             found.append((alert.name, error))
     return found
 

@@ -304,7 +304,7 @@ def test_output_of_successful_runs_is_reported_on_request():
 
 @pytest.mark.parametrize(
     ("at", "sent"),
-    [("20:30", ["20:30", "20:34"]), ("21:58", ["21:58", "07:00"]), ("23:00", ["07:00"])],
+    [("20:30", ["20:30", "20:36"]), ("21:58", ["21:58", "07:00"]), ("23:00", ["07:00"])],
 )
 def test_nothing_is_sent_in_quiet_hours(at, sent):
     async def tell(small):

@@ -14,7 +14,7 @@ import pytest
 import requests
 
 from everbell.domain.alerts import CHAT
-from everbell.executors.chat import ChatMessage, main, send
+from everbell.executors.chat import ChatMessage, Incident, address_of, main, send
 
 # The library loads the modules of all services, and some use old names of Python.
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
@@ -59,6 +59,7 @@ def test_the_service_decides_the_host(
         "workflows://127.0.0.1/x.logic.azure.com/y",
         "workflows://127.0.0.1#.logic.azure.com/abc/def",
         "slack://a/b/c?x=y",
+        "pagerduty://a@b?region=eu&x=y",
         "pover://u@t/!!!,json://127.0.0.1:1/x",
         "slack://a/b/c;json://127.0.0.1:1/x",
     ],
@@ -73,11 +74,11 @@ async def test_an_address_that_the_library_refuses_is_a_failure() -> None:
     assert outcome.error.startswith("slack: ")
 
 
-def requests_for(monkeypatch, url, title, text):
+def requests_for(monkeypatch, url, title, text, **more):
     """Return the requests that the library builds for a message; none is sent."""
     request = Mock(side_effect=requests.ConnectionError)
     monkeypatch.setattr(requests.Session, "request", request)
-    message = msgspec.json.encode(ChatMessage(url, title, text))
+    message = msgspec.json.encode(ChatMessage(url, title, text, **more))
     monkeypatch.setattr("sys.stdin", Mock(buffer=io.BytesIO(message)))
     assert main() == 1
     return [call.kwargs for call in request.call_args_list]
@@ -108,3 +109,55 @@ def test_names_and_output_arrive_as_text(monkeypatch, url):
         "workflows": ["<at>", "[click]("],
     }
     assert [one for one in markup.get(url.partition(":")[0], []) if one in sent] == []
+
+
+@pytest.mark.parametrize(
+    ("url", "called"),
+    [
+        ("https://hooks.slack.com/services/T1JJ3T3L2/A1BRTD4JD/TIiajkdnlazkcOXrIdevi7FQ", None),
+        ("https://discord.com/api/webhooks/123/JHMHI8-qBe7_js", None),
+        ("https://discordapp.com/api/v10/webhooks/1/a", "https://discord.com/api/webhooks/1/a"),
+        ("https://ntfy.sh/my-topic", "https://ntfy.sh"),
+    ],
+)
+def test_the_url_that_a_service_shows_gets_that_services_request(monkeypatch, url, called):
+    (request,) = requests_for(monkeypatch, address_of(url), "backup failed", "disk full")
+    assert request["url"] == (called or url)
+    data = json.loads(request["data"])
+    assert "disk full" in str(data.get("attachments") or data.get("content") or data["message"])
+
+
+@pytest.mark.parametrize(
+    "url", ["https://hooks.slack.com.example/services/a/b/c", "https://ntfy.sh/a?template=x"]
+)
+def test_other_urls_are_not_passed_to_the_library(url):
+    assert not address_of(url)
+
+
+def test_a_current_workflow_of_teams_is_called_at_its_path(monkeypatch):
+    url = "workflows://a1.b2.environment.api.powerplatform.com:443/abc123/def456"
+    (request,) = requests_for(monkeypatch, url, "title", "text")
+    assert "/powerautomate/automations/direct/workflows/abc123/" in request["url"]
+
+
+@pytest.mark.parametrize(
+    ("address", "host"),
+    [("abc123", "events"), ("abc123@key", "events"), ("abc123?region=eu", "events.eu")],
+)
+def test_pagerduty_opens_an_incident_for_a_failure_and_resolves_it(monkeypatch, address, host):
+    sent = []
+    for level in ("failure", "success"):
+        incidents = (Incident("job-7", level, "backup failed\n" + "x" * 2000, "web1"),)
+        (request,) = requests_for(
+            monkeypatch, f"pagerduty://{address}", "", "", incidents=incidents
+        )
+        assert request["url"] == f"https://{host}.pagerduty.com/v2/enqueue"
+        sent.append(json.loads(request["data"]))
+    assert [(one["routing_key"], one["dedup_key"], one["event_action"]) for one in sent] == [
+        ("abc123", "job-7", "trigger"),
+        ("abc123", "job-7", "resolve"),
+    ]
+    payload = sent[0]["payload"]
+    assert (payload["severity"], payload["source"]) == ("critical", "web1")
+    assert payload["summary"].startswith("backup failed")
+    assert len(payload["summary"]) <= 1024

@@ -7,7 +7,7 @@ import pytest
 
 from everbell.domain import formats
 from everbell.domain.errors import ConflictError
-from everbell.domain.job import Definition, HttpAction, Retry, Then
+from everbell.domain.job import Definition, HttpAction, NotifyAction, Retry, Then
 from everbell.domain.stored import decode, encode
 from everbell.services import jobs
 from everbell.services.context import LOCAL, Actor
@@ -98,3 +98,8 @@ async def test_a_key_of_one_project_does_not_learn_the_name_of_the_node(services
     tenant = Actor(name="tenant", scopes=("write",), project_id=1)
     with pytest.raises(ConflictError, match="node n1 runs"):
         await require_format(services, tenant, "this option")
+
+
+def test_the_region_of_pagerduty_is_new():
+    for to, count in (("pagerduty://a@b", 0), ("pagerduty://a@b?region=eu", 1)):
+        assert len(list(formats.new_parts(changed(action=NotifyAction(to=(to,)))))) == count

@@ -1,0 +1,294 @@
+"""Whole nodes on virtual time, with the real executor of messages: what arrives, and when."""
+
+from __future__ import annotations
+
+import json
+from concurrent.futures import Future
+from types import SimpleNamespace
+
+import pytest
+
+from everbell.config.schema import Notifications
+from everbell.domain.job import CommandAction, Definition, HttpAction, NotifyAction
+from everbell.domain.run import Outcome
+from everbell.executors import chat
+from everbell.executors.notify import NotifyExecutor
+from everbell.ports.executor import ProgramMail
+from everbell.services import jobs, projects
+from everbell.services.context import LOCAL
+from everbell.shapes.job import Draft
+from support.engine_bench import passes
+from support.small_cluster import DONE, FAILED, story
+
+A, B, MAIL = "https://a.example/hook", "https://b.example/hook", "ops@example.com"
+
+
+class Receivers:
+    """Stands for all addresses of an alert. Those in ``down`` fail."""
+
+    def __init__(self, small):
+        self.small, self.down, self.received, self.bodies = small, set(), [], []
+        self.connect(small.cluster.lives[0])
+        small.services.checks["notify"] = lambda _: None
+
+    def connect(self, life):
+        http = SimpleNamespace(check=lambda _: None, run=self.request)
+        mail = ProgramMail(self.mail)
+        executor = NotifyExecutor(Notifications(), self.small.clock, http, self.small.store, mail)
+        executor._threads = SimpleNamespace(submit=at_once)
+        life.engine.dependencies.executors["notify"] = executor
+
+    async def alert(self, *to, project=None, **given):
+        definition = Definition(name="ops", action=NotifyAction(to=to, **given))
+        await jobs.create(
+            self.small.services, LOCAL, [Draft(definition=definition, project=project)]
+        )
+
+    async def request(self, work, cancel, sink):
+        if work.action.url in self.down:
+            return Outcome(state="failed", error="down")
+        self.bodies.append(work.action.body)
+        self.received.append((work.action.url, work.data["title"], work.data["text"]))
+        return DONE
+
+    def mail(self, message, sender, to):
+        if MAIL in self.down:
+            raise ConnectionRefusedError
+        self.received.append((MAIL, message["subject"], message.get_body(("plain",)).get_content()))
+        return {}
+
+    def titles(self, address):
+        return [title for to, title, _ in self.received if to == address]
+
+    async def run(self, job, outcome, wait_s=1):
+        self.small.script[job.name, "work"] = [(0, outcome)]
+        await self.small.start(job)
+        await passes(wait_s)
+
+
+def at_once(call):
+    """Call a function without a thread, which virtual time would not wait for."""
+    done = Future()
+    try:
+        done.set_result(call())
+    except OSError as error:
+        done.set_exception(error)
+    return done
+
+
+def prints(small, output, outcome):
+    async def run(work, cancel, sink):
+        sink.write("out", output.encode())
+        return outcome
+
+    small.cluster.lives[0].executor.run = run
+
+
+def test_a_first_failure_is_not_held_back_by_jobs_that_keep_failing_and_recovering():
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(A)
+        noisy = [await small.job(f"noisy{number}") for number in range(3)]
+        for outcome in (FAILED, DONE) * 15:
+            for job in noisy:
+                await to.run(job, outcome, 25)
+        for name in ("backup", "invoices"):
+            await to.run(await small.job(name), FAILED, 15)
+            assert f"{name} failed" in to.titles(A)
+
+    story(tell)
+
+
+@pytest.mark.parametrize("per_hour", [2, 7, 30])
+def test_first_failures_stay_within_the_limit_and_are_all_reported_once(per_hour):
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(A, per_hour=per_hour)
+        for number in range(59):
+            await to.run(await small.job(f"a{number}"), FAILED, 60)
+        assert len(to.received) <= per_hour
+        await passes(3600)
+        counts = [title.split()[0] for title in to.titles(A)]
+        assert sum(int(one) if one.isdigit() else 1 for one in counts) == 59
+
+    story(tell)
+
+
+@pytest.mark.parametrize("addresses", [(MAIL,), (A,), (MAIL, A)])
+@pytest.mark.parametrize("end", ["stays up", "restarts", "is killed"])
+def test_works_again_never_overtakes_failed(addresses, end):
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(*addresses, per_hour=360)
+        to.down = set(addresses)
+        job = await small.job("a")
+        for outcome in (FAILED, DONE, FAILED, DONE):
+            await to.run(job, outcome, 45)
+        if end != "stays up":
+            life = small.cluster.lives[0]
+            if end == "is killed":
+                small.cluster.crash(life, "test")
+            else:
+                await small.cluster.stop(life, 5)
+            await passes(10)
+            to.connect(small.boot())
+        to.down = set()
+        await passes(1800)
+        for address in addresses:
+            assert to.titles(address) == ["a failed", "a works again"] * 2
+
+    story(tell)
+
+
+def test_an_address_that_is_down_delays_no_other():
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(A, B, per_hour=360)
+        to.down = {A}
+        job = await small.job("a")
+        for outcome in (FAILED, DONE):
+            await to.run(job, outcome, 30)
+        assert to.titles(B) == ["a failed", "a works again"]
+
+    story(tell)
+
+
+@pytest.mark.parametrize("addresses", [(A,), (A, B)])
+def test_the_first_message_of_a_period_waits_for_the_summary_of_the_last_one(addresses):
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(*addresses, per_hour=120)
+        first, second = await small.job("a"), await small.job("b")
+        await to.run(first, FAILED, 30)
+        await to.run(second, FAILED, 30.5)
+        await to.run(second, DONE, 30)
+        assert to.titles(A) == ["a failed", "b failed", "b works again"]
+
+    story(tell)
+
+
+def test_messages_and_summaries_name_the_machine_the_description_and_the_command():
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(A)
+        prints(small, "disk full\n", FAILED)
+        for name in "abc":
+            await small.start(await small.job(name, description=f"See the runbook of {name}."))
+            await passes(1)
+        await passes(15)
+        [node] = await small.store.list_nodes()
+        assert to.titles(A) == ["a failed", "2 jobs failed"]
+        for (_, _, text), name in zip(to.received, "ac", strict=True):
+            for part in (node.host, f"See the runbook of {name}.", " work\n", "disk full"):
+                assert part in text
+
+    story(tell)
+
+
+def test_other_projects_learn_a_host_name_only_from_jobs_that_could_print_it():
+    async def tell(small):
+        to = Receivers(small)
+        other = await projects.create(small.services, LOCAL, "other", "")
+        await to.alert(A, project=other.id, per_hour=3600)
+        small.script["hook", "check"] = small.script["dump", "work"] = [(0, FAILED)]
+        actions = {"hook": HttpAction(url=B), "dump": CommandAction(argv=("dump",))}
+        for name, action in actions.items():
+            draft = Draft(definition=Definition(name=name, action=action), project=other.id)
+            await small.start((await jobs.create(small.services, LOCAL, [draft]))[0])
+            await passes(300)
+        [node] = await small.store.list_nodes()
+        [hook, dump] = [text.partition("Machine")[2].split("\n")[0] for _, _, text in to.received]
+        assert (hook.strip(), dump.strip()) == (f"node {node.id}", node.host)
+
+    story(tell)
+
+
+@pytest.mark.parametrize(("lines", "first"), [(3000, True), (30_000, False)])
+def test_an_alert_for_output_mails_all_of_it_up_to_a_limit(lines, first):
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(MAIL, A, on=("output", "failure"))
+        prints(small, "".join(f"line {number:05}\n" for number in range(lines)), DONE)
+        await small.start(await small.job("a"))
+        await passes(5)
+        [(_, _, mail), (_, _, request)] = to.received
+        assert ("line 00000" in mail, "The end of the output" in mail) == (first, not first)
+        assert f"line {lines - 1:05}" in mail
+        assert mail.count("line ") >= min(lines, 23_000)
+        assert request.count("line ") == 20
+
+    story(tell)
+
+
+def test_each_job_of_a_summary_has_its_own_incident_which_its_recovery_resolves(monkeypatch):
+    async def send(message, cancel):
+        calls.append(message)
+        if len(calls) == 3:
+            return Outcome(state="failed", error="too many requests")
+        sent.extend(message.incidents)
+        return DONE
+
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert("pagerduty://0123456789abcdef0123456789abcdef")
+        made = [await small.job(f"a{number}") for number in range(45)]
+        for outcome in (FAILED, DONE):
+            for job in made:
+                await to.run(job, outcome, 0.01)
+            await passes(900)
+
+    calls, sent = [], []
+    monkeypatch.setattr(chat, "send", send)
+    story(tell)
+    assert [one.level for one in sent] == ["failure"] * 45 + ["success"] * 45
+    assert len({one.key for one in sent}) == 45
+    assert {one.key for one in sent[:45]} == {one.key for one in sent[45:]}
+
+
+TEAMS = (
+    "https://default1.2.environment.api.powerplatform.com:443/powerautomate/automations/direct/cu/7"
+    "/workflows/abc/triggers/manual/paths/invoke?api-version=1&sp=%2Ftriggers%2Fmanual%2Frun&sig=x"
+)
+
+
+def test_a_workflow_of_teams_gets_a_card_beside_the_usual_fields():
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(TEAMS)
+        prints(small, "<at>boss</at> disk full", FAILED)
+        await small.start(await small.job("a"))
+        await passes(5)
+        assert to.titles(TEAMS) == ["a failed"]
+        body = json.loads(to.bodies[0])
+        assert (body["type"], body["job"]["data"]["title"]) == ("message", "a failed")
+        [attachment] = body["attachments"]
+        assert attachment["contentType"] == "application/vnd.microsoft.card.adaptive"
+        texts = [block["text"] for block in attachment["content"]["body"]]
+        assert texts[0] == "a failed"
+        assert any("disk full" in text and "<at>" not in text for text in texts)
+
+    story(tell)
+
+
+@pytest.mark.parametrize("is_installed", [True, False])
+def test_a_pasted_url_is_sent_with_the_library_if_the_node_has_it(monkeypatch, is_installed):
+    async def send(message, cancel):
+        sent.append(message)
+        return DONE
+
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(url)
+        prints(small, "".join(f"line {number} {'x' * 150}\n" for number in range(20)), FAILED)
+        await small.start(await small.job("a"))
+        await passes(5)
+        assert (len(sent), len(to.received)) == (is_installed, not is_installed)
+
+    url, sent = "https://discord.com/api/webhooks/1/token", []
+    monkeypatch.setattr(chat, "send", send)
+    monkeypatch.setattr(chat, "is_installed", lambda: is_installed)
+    story(tell)
+    for message in sent:
+        assert (message.url, message.level) == ("discord://1/token", "failure")
+        assert len(message.text) < 2000
+        assert "line 19" in message.text
