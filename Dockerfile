@@ -22,6 +22,7 @@ USER 10001:10001
 # `docker stop` kills the container after 10 seconds. The node must finish before that.
 ENV PATH=/opt/everbell/bin:$PATH \
     HOME=/data \
+    container=oci \
     EVERBELL_SERVER_HOST=0.0.0.0 \
     EVERBELL_EXECUTION_SHUTDOWN_GRACE=8
 WORKDIR /data

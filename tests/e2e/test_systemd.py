@@ -198,6 +198,23 @@ def test_root_uses_the_service_from_any_directory(machine: Machine, node: NodePr
     machine.run("systemctl", "stop", "everbell")
 
 
+def test_without_the_sandbox_roots_jobs_have_the_rights_of_cron(machine: Machine, node) -> None:
+    machine.run("systemctl", "start", "everbell")
+    machine.file("/srv/private", "only for its owner", 0o600)
+    machine.run("chown", "nobody", "/srv/private")
+    machine.file("/srv/tab", "# reader\n0 0 1 1 * cat /srv/private\n")
+    assert "--no-sandbox" in as_root(machine, "import crontab /srv/tab")
+    assert "Permission denied" in as_root(machine, "job run reader --wait || true")
+    try:
+        assert "will restart it" in as_root(machine, "service install --no-sandbox -y")
+        assert "only for its owner" in as_root(machine, "job run reader --wait")
+        assert "nothing to change" in as_root(machine, "service install")
+        assert "--no-sandbox" not in as_root(machine, "import crontab /srv/tab")
+    finally:
+        as_root(machine, "service install --sandbox -y")
+        machine.run("systemctl", "stop", "everbell")
+
+
 def test_a_wrong_configuration_is_not_tried_again(machine: Machine, node: NodeProcess) -> None:
     config = node.directory / "everbell.toml"
     text = config.read_text()

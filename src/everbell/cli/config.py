@@ -166,7 +166,10 @@ def init(directory: str | None, *, new: bool) -> None:
     Everything that exists is kept, so you can run it again at any time. A lost database is not
     replaced by an empty one, unless you add --new.
     """
-    set_up(state(), target_directory(directory), new=new)
+    home = target_directory(directory)
+    set_up(state(), home, new=new)
+    prefix = "" if home.absolute() == Path.cwd() else f"cd {home} && "
+    say(f"next: {prefix}everbell start")
 
 
 def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
@@ -208,8 +211,6 @@ def set_up(at: State, home: Path, *, new: bool = False) -> Loaded:
     parts = {part: value for part, value in flags.items() if value}
     if parts and write_database(path, parts):
         say(f"stored the database's address and login in {path} (mode 0600), for commands here")
-    prefix = "" if home.absolute() == Path.cwd() else f"cd {home} && "
-    say(f"next: {prefix}everbell start")
     return loaded
 
 

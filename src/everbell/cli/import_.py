@@ -33,6 +33,7 @@ from everbell.compat.crontab.model import Dialect
 from everbell.config.addresses import is_shared
 from everbell.config.fields import without_password
 from everbell.config.limited_files import CONFIGURATION
+from everbell.config.service import is_sandboxed
 from everbell.domain.job import Definition, Misfire
 from everbell.domain.machines import ALONE, commands_user, is_isolated
 from everbell.telemetry.clock import SystemClock
@@ -456,6 +457,11 @@ def _keep_user(
 
         labels = user_labels(state().load(notes=False).settings)
     node_user = commands_user(labels)
+    if is_sandboxed(state().load(notes=False).directory):
+        note(
+            "the service's sandbox keeps jobs from sudo, mail, /etc and other users' files; for"
+            " cron's rights: everbell service install --no-sandbox"
+        )
     actions = [one["action"] for one in bodies if "user" not in one["action"]]
     if not actions or (node_user == user and not is_isolated(labels)):
         return

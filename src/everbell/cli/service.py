@@ -18,11 +18,10 @@ import click
 
 from everbell.cli.base import LazyGroup
 from everbell.cli.messages import UsageError, confirm, note, say
-from everbell.config.service import CONFIG, HOME, SECRETS, USER
+from everbell.config.service import CONFIG, HOME, SANDBOX, SECRETS, UNIT, USER
 from everbell.domain.errors import ConfigError
 
-NAME = "everbell.service"
-UNIT = Path("/etc/systemd/system") / NAME
+NAME = UNIT.name
 ENABLED = UNIT.parent / "multi-user.target.wants" / NAME
 SYSTEMD = Path("/run/systemd/system")
 """Exists if systemd runs this machine (``sd_booted``)."""
@@ -45,9 +44,14 @@ def service() -> None:
 
 
 @service.command("install")
+@click.option(
+    "--sandbox/--no-sandbox",
+    default=None,
+    help="Restrict jobs (default), or leave them all rights that they have under cron.",
+)
 @click.option("--dry-run", is_flag=True, help="Only show what is missing.")
 @click.option("--yes", "-y", is_flag=True, help="Don't ask.")
-def install(*, dry_run: bool, yes: bool) -> None:
+def install(*, sandbox: bool | None, dry_run: bool, yes: bool) -> None:
     """Create the user, directory, configuration and unit of a service, and start it.
 
     It shows the steps first, and keeps everything that exists.
@@ -58,7 +62,7 @@ def install(*, dry_run: bool, yes: bool) -> None:
         )
     program = _program()
     _check_usable(program)
-    steps = _missing(program)
+    steps = _missing(program, sandbox=sandbox)
     for step in steps:
         say(f"will {step.text}")
     if not steps:
@@ -95,13 +99,17 @@ def _check_usable(program: Path) -> None:
         raise ConfigError(message, hint=hint) from None
 
 
-def _missing(program: Path) -> list[Step]:
-    """Return the steps that are left, in order."""
-    unit = _shipped_unit().replace(
+def _missing(program: Path, *, sandbox: bool | None) -> list[Step]:
+    """Return the steps that are left, in order. ``sandbox``: None = as it is."""
+    restricted = _shipped_unit().replace(
         SHIPPED_PROGRAM, f'"{program}"' if " " in str(program) else str(program)
     )
-    if UNIT.exists() and UNIT.read_text() != unit:
+    unrestricted = restricted.partition(SANDBOX)[0] + "".join(restricted.partition("[Install]")[1:])
+    unit = unrestricted if sandbox is False else restricted
+    found = UNIT.read_text() if UNIT.exists() else None
+    if found not in {None, restricted, unrestricted}:
         note(f"keeping {UNIT}, which differs from this version's; remove it to get a new one")
+    is_switched = sandbox is not None and found in {restricted, unrestricted} - {unit}
     useradd = ("useradd", "--system", "--user-group", "--home-dir", str(HOME), USER)
     is_set_up = (HOME / CONFIG).exists() and (HOME / SECRETS).exists()
     is_booted = SYSTEMD.is_dir()
@@ -115,7 +123,12 @@ def _missing(program: Path) -> list[Step]:
             partial(_as_service, program, "init"),
         ),
         (os.path.lexists(LINK), f"link {LINK} to {program}", partial(LINK.symlink_to, program)),
-        (UNIT.exists(), f"write {UNIT}", partial(_write_unit, unit)),
+        (
+            found is not None and not is_switched,
+            f"write {UNIT}, {'without' if sandbox is False else 'with'} a sandbox for jobs",
+            partial(_write_unit, unit),
+        ),
+        (not (is_switched and is_running), "restart it", partial(_systemctl, "restart")),
         (
             ENABLED.exists() or not is_booted,
             "start it at every boot",

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
 STOP_EXTRA_S = 15.0
 """How much longer than ``execution.shutdown_grace`` a node may take to stop."""
 POLL_S = 0.2
-CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv")
-"""Docker and Podman create one of these files."""
 
 
 def other_flags(function: Any) -> Any:
@@ -207,8 +205,7 @@ def _show_ready(loaded: Loaded, address: str) -> None:
     url = without_password(settings.database.url)
     say(f"everbell {__version__} · {address} · API {address}/api/v1")
     page = browser_address(settings.server, address)
-    is_container = os.getppid() <= 1 and any(map(os.path.exists, CONTAINER_MARKS))
-    prefix = "docker exec CONTAINER " if is_container else ""
+    prefix = "docker exec CONTAINER " if "container" in os.environ else ""  # the image sets it
     say(f"dashboard {page}/ui/ · `{prefix}everbell open` prints a link that signs in")
     say(f"config {loaded.path or 'defaults'} · database {url} · Ctrl-C to stop")
 

@@ -12,6 +12,9 @@ USER = "everbell"
 HOME = Path("/var/lib/everbell")
 CONFIG = "everbell.toml"
 SECRETS = ".everbell"
+UNIT = Path("/etc/systemd/system/everbell.service")
+SANDBOX = "# The sandbox."
+"""Begins the last part of the unit's section [Service], which restricts the node and its jobs."""
 
 
 def installed_config(directory: Path, env: Mapping[str, str]) -> Path | None:
@@ -26,6 +29,11 @@ def installed_config(directory: Path, env: Mapping[str, str]) -> Path | None:
         hint = "use sudo; or name a node with --config, EVERBELL_CONFIG or --server"
         raise ConfigError(f"only root and the user {USER} can use the node in {HOME}", hint=hint)
     return HOME / CONFIG if (HOME / CONFIG).is_file() else None
+
+
+def is_sandboxed(directory: str) -> bool:
+    """Return whether the node of this directory is the service, and its unit restricts jobs."""
+    return Path(directory) == HOME and UNIT.is_file() and SANDBOX.encode() in UNIT.read_bytes()
 
 
 def keep_owner(new: Path, target: Path) -> None:
