@@ -248,6 +248,7 @@ def _file(path: Path, found: Checkup) -> Iterable[Finding]:
         text = f"other users can read {path}, with the data and output of all jobs"
         yield Finding(WARN, "database", text, f"chmod 600 {path}*")
     yield from _schema(found)
+    yield from _library()
     if found.wal_bytes > MANY_WAL_BYTES:
         text = f"it has grown to {found.wal_bytes / 1e6:.0f} MB"
         hint = "a program has been reading the database for a long time: stop it"
@@ -256,6 +257,16 @@ def _file(path: Path, found: Checkup) -> Iterable[Finding]:
         pids = ", ".join(str(pid) for pid in found.locked_by) or "unknown"
         text = f"the database was locked for a second; processes that have it open: {pids}"
         yield Finding(BAD, "lock", text, "stop the program that has a long transaction")
+
+
+def _library() -> Iterable[Finding]:
+    """Check the version of SQLite: an apsw from a distribution uses that of the system."""
+    import apsw
+
+    version = apsw.sqlite_lib_version()
+    if tuple(map(int, version.split("."))) < (3, 51, 3):
+        text = f"SQLite {version} has a rare bug that can lose commits; 3.51.3 fixed it"
+        yield Finding(WARN, "database", text, "pip install --upgrade apsw")
 
 
 def _schema(found: Checkup) -> Iterable[Finding]:

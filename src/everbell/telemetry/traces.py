@@ -36,14 +36,15 @@ class Traces:
         exporter: SpanExporter | None = None,
     ) -> None:
         try:
-            from opentelemetry.sdk.resources import Resource
+            from opentelemetry.sdk.resources import OTELResourceDetector, Resource
             from opentelemetry.sdk.trace import TracerProvider
             from opentelemetry.sdk.trace.export import BatchSpanProcessor
             from opentelemetry.sdk.trace.sampling import ParentBased, TraceIdRatioBased
         except ImportError as error:
             raise _missing(error) from error
+        from_environment = OTELResourceDetector().detect().attributes
         about = {
-            "service.name": "everbell",
+            "service.name": from_environment.get("service.name", "everbell"),
             "service.version": version,
             "service.instance.id": node,
         }

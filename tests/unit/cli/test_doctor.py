@@ -355,3 +355,9 @@ def test_a_job_whose_machine_is_off_is_not_overdue(ready):
             "job `on-laptop` can't run: no running node has the label `host=laptop`",
         ),
     ]
+
+
+@pytest.mark.parametrize(("version", "is_named"), [("3.51.2", True), ("3.51.3", False)])
+def test_a_sqlite_that_can_lose_commits_is_named(ready, monkeypatch, version, is_named):
+    monkeypatch.setattr(apsw, "sqlite_lib_version", lambda: version)
+    assert any(f"SQLite {version}" in found for _, _, found in findings(ready)) == is_named

@@ -114,3 +114,17 @@ def test_without_opentelemetry_the_setting_is_refused(monkeypatch):
     with pytest.raises(ConfigError) as caught:
         Traces(Telemetry(), node="n", version="1", exporter=InMemorySpanExporter())
     assert "everbell[otel]" in caught.value.hint
+
+
+@pytest.mark.parametrize(
+    ("variable", "value", "name"),
+    [
+        ("OTEL_SERVICE_NAME", "cron", "cron"),
+        ("OTEL_RESOURCE_ATTRIBUTES", "service.name=cron", "cron"),
+        ("OTEL_RESOURCE_ATTRIBUTES", "team=ops", "everbell"),
+    ],
+)
+def test_the_environment_can_name_the_service(monkeypatch, variable, value, name):
+    monkeypatch.setenv(variable, value)
+    [span] = traced(Listening())
+    assert span.resource.attributes["service.name"] == name

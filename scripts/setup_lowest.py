@@ -1,0 +1,45 @@
+"""Installs the lowest versions that pyproject.toml allows into a second environment.
+
+Usage: setup_lowest.py DIRECTORY. Does nothing if the environment already has these versions.
+"""
+
+import subprocess
+import sys
+import tomllib
+import venv
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+PROJECT = Path(__file__).resolve().parent.parent / "pyproject.toml"
+
+
+def lowest_versions() -> str:
+    """Return a requirements file with the lower bound of each dependency, also of the extras."""
+    project = tomllib.loads(PROJECT.read_text(encoding="utf-8"))["project"]
+    pins = set()
+    for group in (project["dependencies"], *project["optional-dependencies"].values()):
+        for wanted in map(Requirement, group):
+            bounds = [one.version for one in wanted.specifier if one.operator == ">="]
+            if not bounds:
+                sys.exit(f"error: {wanted.name} has no lower bound (>=) in {PROJECT}")
+            if wanted.marker is None or wanted.marker.evaluate():
+                pins.add(f"{wanted.name}=={bounds[0]}\n")
+    return "".join(sorted(pins))
+
+
+def main(directory: Path) -> None:
+    """Create the environment, unless it is up to date."""
+    pins, stamp = lowest_versions(), directory / "requirements.txt"
+    if stamp.is_file() and stamp.read_text() == pins:
+        return
+    print(f"installing the lowest allowed versions of the dependencies into {directory}")
+    venv.create(directory, clear=True, symlinks=True)
+    pip = [sys.executable, "-m", "pip", "--python", str(directory / "bin/python")]
+    if subprocess.call([*pip, "install", "--quiet", *pins.split()]):
+        sys.exit("error: the lowest versions can't be installed together; see pip's error above")
+    stamp.write_text(pins)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

@@ -1,0 +1,137 @@
+"""Everbell with the lowest versions of its dependencies and extras that pyproject.toml allows."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import urllib.request
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from threading import Thread
+
+import pytest
+
+from support.nodes import STEADY_NODE, until
+from support.offline.loopback_only import python_path
+from support.pages import ROOT
+
+PYTHON = Path(sys.prefix) / "lowest/bin/python"
+IMPORT_ALL = """
+import importlib, pkgutil, django, everbell
+django.setup()
+for module in pkgutil.walk_packages(everbell.__path__, "everbell."):
+    if not module.name.endswith(("__main__", ".django.backend")) and ".testing" not in module.name:
+        importlib.import_module(module.name)
+"""
+PAGE = """
+import requests
+from everbell.executors import chat
+def show(*_, data, **__):
+    print(data)
+    raise requests.ConnectionError
+requests.Session.request = show
+chat.main()
+"""
+DJANGO = """
+SECRET_KEY, USE_TZ = "for-tests-only", True
+INSTALLED_APPS = ["everbell.django"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}
+SCHEDULED_JOBS = {"check-project": {"command": "check", "schedule": "0 3 * * *"}}
+"""
+
+
+def environment(directory, **more):
+    assert PYTHON.exists(), "the lowest versions are not installed; run `make test-setup`"
+    path = python_path(ROOT / "src", ROOT / "tests", directory)
+    return {**os.environ, "PYTHONPATH": path, **more}
+
+
+def python(directory, *words, stdin="", **more):
+    done = subprocess.run(
+        [PYTHON, *words], input=stdin, cwd=directory, env=environment(directory, **more),
+        capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+class Collector(BaseHTTPRequestHandler):
+    """Keeps the traces that it receives."""
+
+    def do_POST(self):
+        self.server.bodies.append(self.rfile.read(int(self.headers["content-length"])))
+        self.send_response(200)
+        self.end_headers()
+
+
+@pytest.fixture
+def collector():
+    with HTTPServer(("127.0.0.1", 0), Collector) as server:
+        server.bodies = []
+        Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.mark.parametrize("extras", [False, True])
+def test_jobs_run_through_the_command_line_and_the_api(new_node, request, collector, extras):
+    config = STEADY_NODE
+    if extras:
+        server, redis = map(request.getfixturevalue, ("postgres_server", "redis_server"))
+        config += f'[database]\nurl = "{server.url(server.new_database())}"\n'
+        config += f'[redis]\naddr = "{redis.addr}"\n'
+        config += "[telemetry]\ntraces = true\nmetrics = true\n"
+        config += f'traces_endpoint = "http://127.0.0.1:{collector.server_port}/v1/traces"\n'
+    node = new_node(config=config)
+    home, url = node.directory, f"http://127.0.0.1:{node.port}"
+    with (home / "node.log").open("ab") as log:
+        command = [PYTHON, "-m", "everbell", "start"]
+        node.process = subprocess.Popen(command, cwd=home, env=environment(home), stderr=log)
+    until(node.ready, 30, "the node is ready")
+
+    def everbell(*words, stdin=""):
+        return python(home, "-m", "everbell", *words, stdin=stdin)
+
+    everbell("secret", "set", "NAME", stdin="world")
+    line = ("--env", "NAME=${secret.NAME}", "--", "sh", "-c", "echo hello ${#NAME}")
+    everbell("job", "create", "hello", "--every", "1h", "--timeout", "1m", *line)
+    assert "hello 5" in everbell("job", "run", "hello", "--wait")
+    action = {"kind": "http", "url": f"{url}/healthz", "method": "GET"}
+    node.make("/api/v1/jobs", {"name": "call", "action": action, "schedule": "@every 1s"})
+    until(lambda: node.runs("&job=call&state=succeeded"), 20, "the callback succeeds")
+    assert "hello" in everbell("job", "list")
+    with urllib.request.urlopen(f"{url}/ui/") as page:
+        assert b"<form" in page.read()
+    if extras:
+        assert "everbell_runs_total" in node.call("GET", "/metrics")[1]
+    assert node.stop() == 0
+    assert "Traceback" not in node.log()
+    assert any(b"run hello" in body for body in collector.bodies) == extras
+    everbell("verify")
+
+
+def test_every_module_can_be_imported(tmp_path):
+    settings = {"DJANGO_SETTINGS_MODULE": "support.shop.settings", "SHOP_DIR": str(tmp_path)}
+    python(tmp_path, "-c", IMPORT_ALL, **settings)
+
+
+def test_a_django_project_registers_its_jobs(tmp_path):
+    (tmp_path / "settings.py").write_text(DJANGO)
+    manage = ("-m", "django")
+    python(tmp_path, *manage, "migrate", DJANGO_SETTINGS_MODULE="settings")
+    listed = python(tmp_path, *manage, "everbell", "job", "list", DJANGO_SETTINGS_MODULE="settings")
+    assert "check-project" in listed
+
+
+def test_the_chat_library_resolves_an_incident(tmp_path):
+    incident = {"key": "job-7", "level": "success", "text": "works again", "machine": "web1"}
+    message = {"url": "pagerduty://abc123", "title": "", "text": "", "incidents": [incident]}
+    sent = json.loads(python(tmp_path, "-c", PAGE, stdin=json.dumps(message)))
+    assert (sent["event_action"], sent["dedup_key"]) == ("resolve", "job-7")
+
+
+def test_sqlite_does_not_have_the_bug_that_loses_commits_in_wal_mode(tmp_path):
+    number = python(tmp_path, "-c", "import apsw; print(apsw.SQLITE_VERSION_NUMBER)")
+    assert int(number) >= 3_051_003
