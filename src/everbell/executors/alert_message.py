@@ -68,7 +68,8 @@ class Report(NamedTuple):
     """An event with its run, if that is still stored. ``output``: the end of the run's output.
 
     ``since_us``: the planned time of the first failure in a row. ``mailed``: a longer end of the
-    output, for mail; ``is_whole``: it is all of the stored output.
+    output, for mail; ``is_whole``: it is all of the stored output. ``has_input``: the run got its
+    own arguments or data, which a new run of the job would lack.
     """
 
     event: AlertEvent
@@ -79,6 +80,7 @@ class Report(NamedTuple):
     machine: str = ""
     mailed: str = ""
     is_whole: bool = False
+    has_input: bool = False
 
 
 class Message(NamedTuple):
@@ -205,6 +207,8 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
         commands.append(("Run it again", f"everbell job resolve {job}{where}"))
     elif event.on == "long":
         commands.append(("Stop it", f"everbell run cancel {event.run}"))
+    elif event.on == "failure" and report.has_input:
+        commands.append(("Run it again", f"everbell run retry {event.run}"))
     elif event.on in {"failure", "missed"} and not event.is_stall:
         commands.append(("Run it now", f"everbell job run {job}{where}"))
     commands.append(("More", f"everbell why {job}{where}"))

@@ -159,6 +159,8 @@ class AlertReader:
             failed = await self._store.list_runs(where, min(event.failures, STREAK_MAX))
             since_us = failed[-1].key.slot_us if failed else None
         report = Report(event, run, definition, "\n".join(lines).strip("\n"), since_us, machine)
+        if event.on == "failure" and await self._store.read_input(run.key):
+            report = report._replace(has_input=True)
         if not mailed_bytes:
             return report
         mailed = end_of_text(chunks, most).rstrip().strip("\n")

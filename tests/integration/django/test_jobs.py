@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -93,6 +94,19 @@ def test_sys_exit_fails_the_run_and_mails_its_output(shop):
     assert "To: ops@example.com" in text
     assert "no provider" in text
     assert "  manage.py everbell why refund\n" in text
+
+
+def test_the_mail_about_a_task_offers_to_repeat_its_run(shop):
+    from everbell.django.client import connect
+    from support.shop import tasks
+
+    result = tasks.fail.enqueue("no money")
+    text = mail(shop, "support.shop.tasks.fail failed").replace("=\n", "")
+    assert re.search(rf"manage.py everbell run retry \d+-{result.id}\n", text)
+    assert "job run" not in text
+    assert text.count("Traceback") == text.count("Content-Type: text/")
+    with connect() as client:
+        client.jobs.delete("support.shop.tasks.fail")
 
 
 def mail(shop, subject):
