@@ -200,6 +200,13 @@ export interface Schedules {
   preview (body: schemas.PreviewIn): Promise<schemas.PreviewOut>
 }
 
+export interface Agents {
+  /** Only this response contains the token. */
+  add (body: schemas.AgentIn): Promise<schemas.AgentOut>
+  list (query?: Slice): Pages<schemas.AgentOut>
+  remove (name: string): Promise<void>
+}
+
 export interface Nodes {
   list (): Pages<schemas.NodeOut>
   drain (id: string, body?: schemas.DrainIn): Promise<schemas.NodeOut>
@@ -248,6 +255,7 @@ export class Everbell {
   readonly secrets: Secrets
   readonly schedules: Schedules
   readonly nodes: Nodes
+  readonly agents: Agents
   readonly overview: Overview
   readonly audit: Audit
   readonly health: Health

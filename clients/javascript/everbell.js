@@ -83,6 +83,9 @@ export const OPERATIONS = {
   nodes_drain: ['POST', '/nodes/{id}/drain', 'again'],
   nodes_resume: ['POST', '/nodes/{id}/resume', 'again'],
   nodes_remove: ['DELETE', '/nodes/{id}'],
+  agents_add: ['POST', '/agents'],
+  agents_list: ['GET', '/agents'],
+  agents_remove: ['DELETE', '/agents/{id}'],
   cluster_get: ['GET', '/cluster'],
   status_get: ['GET', '/status'],
   doctor: ['GET', '/doctor'],
@@ -647,6 +650,12 @@ class Schedules extends Group {
   preview (body) { return this._data('schedules_preview', { body }) }
 }
 
+class Agents extends Group {
+  add (body) { return this._data('agents_add', { body }) }
+  list (query) { return this._list('agents_list', query) }
+  remove (id) { return this._data('agents_remove', { id }) }
+}
+
 class Nodes extends Group {
   list () { return this._list('nodes_list') }
   drain (id, body = {}) { return this._data('nodes_drain', { id, body }) }
@@ -696,6 +705,7 @@ export class Everbell {
     this.secrets = new Secrets(core)
     this.schedules = new Schedules(core)
     this.nodes = new Nodes(core)
+    this.agents = new Agents(core)
     this.overview = new Overview(core)
     this.audit = new Audit(core)
     this.health = new Health(core)

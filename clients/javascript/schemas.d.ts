@@ -117,7 +117,7 @@ export interface SessionOut {
   /** ISO 8601, UTC, ends with Z */
   created_at: string
   expires_at: string | null
-  kind: "key" | "link" | "session"
+  kind: "agent" | "key" | "link" | "session"
 }
 
 /** A job. The field names of other schedulers are accepted too. */
@@ -753,6 +753,30 @@ export interface AuditOut {
 export interface Health {
   status: "degraded" | "ok" | "ready"
   notes?: Array<string>
+}
+
+/** An agent to add. It runs the jobs that are bound to `host=NAME` or one of its `labels`. With `project`, it runs only jobs of that project. */
+export interface AgentIn {
+  name: string
+  labels?: Array<string>
+  project?: number | string | null
+}
+
+/** A process on another machine that runs commands and scripts. `state`: `invited` (its token is unused), `expired` (it never joined), `up`, `draining` or `offline`. `project_id` null = all projects. `token` is only in the response that adds it: the agent joins with it once, until `expires_at`. */
+export interface AgentOut {
+  name: string
+  state: string
+  labels: Array<string>
+  project_id: number | null
+  /** ISO 8601, UTC, ends with Z */
+  created_at: string
+  expires_at: string | null
+  seen_at: string | null
+  address: string
+  version: string
+  running: number
+  workers: number
+  token?: string | null
 }
 
 /** The result for some of the jobs: `slots` in their schedules, and what happened to them. If `next` is set, there is more: repeat the request with it as `cursor`. The last part lists up to 100 jobs that are `stalled` now; their slots may all be accounted for. */

@@ -18,6 +18,7 @@ from starlette.types import Receive, Scope, Send
 
 from everbell import compat
 from everbell.api import scheduler0
+from everbell.api.agent_calls import AGENT_CALLS
 from everbell.api.auth import LOCAL_FLAG, address_of, identify
 from everbell.api.call import Call, Endpoint
 from everbell.api.limits import LARGE_BYTES, RateLimiter
@@ -59,7 +60,7 @@ def create_app(
     context = _AppContext(services, ready, notices, limits, refusals, answered, offload)
     routes = [
         scheduler0.ClientRoutes(_routes(context, scheduler0.ENDPOINTS)),
-        *_routes(context, (*ENDPOINTS, *PINGS)),
+        *_routes(context, (*ENDPOINTS, *PINGS, *AGENT_CALLS)),
     ]
 
     async def refuse(request: Request, error: Exception) -> Response:

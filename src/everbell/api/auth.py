@@ -34,7 +34,7 @@ async def identify(services: Services, request: Request) -> Actor:
     if request.scope.get(LOCAL_FLAG) is True:
         user = request.scope.get(LOCAL_USER)
         return replace(LOCAL, name=user) if user else LOCAL
-    key, secret = _given(request)
+    key, secret = given_credential(request)
     refusals: Refusals = request.app.state.refusals
     address, now_s = address_of(request), services.clock.monotonic()
     async with refusals.turn(address, now_s):
@@ -59,7 +59,8 @@ def _ip_address(text: str) -> str:
         return ""
 
 
-def _given(request: Request) -> tuple[str, str]:
+def given_credential(request: Request) -> tuple[str, str]:
+    """Return the key and the secret in the headers. Raises AuthenticationError."""
     key = request.headers.get("x-api-key")
     secret = request.headers.get("x-secret-key")
     if key and secret:

@@ -32,6 +32,10 @@ PINGS_PER_S = 1.0
 PINGS_AT_ONCE = 60.0
 """How many pings a job may send: the sustained rate per second, and the burst."""
 
+AGENT_PER_S = 50.0
+AGENT_AT_ONCE = 8
+"""How many requests an agent may send per second, and have in progress."""
+
 
 def connection_limit(settings: Server) -> int:
     """Return the maximum number of connections: half of the file descriptors."""
@@ -130,6 +134,8 @@ class RateLimiter:
     def __init__(self, settings: Settings) -> None:
         self._requested = TokenBuckets(settings.api.rate_limit, settings.api.rate_burst)
         self._pings = TokenBuckets(PINGS_PER_S, PINGS_AT_ONCE)
+        self._agents = TokenBuckets(AGENT_PER_S, 2 * AGENT_PER_S)
+        self._agent_requests = Counter[int]()
         self._requests = Quota(connection_limit(settings.server))
         self._followers = Quota(settings.api.max_followers)
         self._shares: WeakValueDictionary[str, Share] = WeakValueDictionary()
@@ -159,6 +165,19 @@ class RateLimiter:
                 " many jobs fit into one POST /jobs",
                 retry_after_s=wait_s,
             )
+
+    @contextmanager
+    def agent_request(self, agent_id: int, now_s: float) -> Iterator[None]:
+        """Count a request of an agent until it is answered. Raises RateLimited."""
+        wait_s = self._agents.take(str(agent_id), now_s)
+        if wait_s or self._agent_requests[agent_id] >= AGENT_AT_ONCE:
+            hint = f"at most {AGENT_PER_S:g} a second, and {AGENT_AT_ONCE} at once"
+            raise RateLimited("too many requests from this agent", hint=hint, retry_after_s=wait_s)
+        self._agent_requests[agent_id] += 1
+        try:
+            yield
+        finally:
+            self._agent_requests[agent_id] -= 1
 
     def take_ping(self, job_id: int, now_s: float) -> None:
         """Count a ping of a job. Raises RateLimited if the job sends too many."""

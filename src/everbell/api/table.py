@@ -7,6 +7,7 @@ from typing import Any
 from starlette.responses import Response
 
 from everbell.api import (
+    routes_agents,
     routes_apply,
     routes_batches,
     routes_cluster,
@@ -40,6 +41,7 @@ _MODULES = (
     routes_limits,
     routes_secrets,
     routes_cluster,
+    routes_agents,
     routes_ledger,
     routes_overview,
     routes_versions,

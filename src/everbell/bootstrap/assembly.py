@@ -33,7 +33,7 @@ from everbell.ports.executor import ProgramMail
 from everbell.ports.functions import Functions
 from everbell.ports.store import JobFilter, Page, SharedStore
 from everbell.ports.wakeups import HasWakeups
-from everbell.services.context import Services
+from everbell.services.context import AgentDesk, Services
 from everbell.services.long_runs import long_runs
 from everbell.services.offload import Offload, RequestThreads
 from everbell.services.stalls import stalls
@@ -93,13 +93,15 @@ def assemble(
     )
     external = executors["external"]
     assert isinstance(external, ExternalExecutor)
+    sinks = ProjectSinks(settings, clock.monotonic)
     world = NodeDependencies(
         store=store,
         clock=clock,
         entropy=entropy,
         load=SystemLoad(),
         executors=executors,
-        new_sink=ProjectSinks(settings, clock.monotonic).open,
+        new_sink=sinks.open,
+        output_budget=sinks,
         secret_key=secrets.key,
         encryption_keys=secrets.keys_of_values,
         observer=instruments.metrics,
@@ -120,6 +122,7 @@ def assemble(
         on_ping=external.wake,
         background=partial(offload, "background"),
         identity=identity_provider(settings, clock),
+        agent_desk=AgentDesk(engine.dispatcher, store),
     )
     return engine, _create_api(engine, services, instruments, offload), services
 

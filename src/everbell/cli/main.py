@@ -89,6 +89,7 @@ COMMANDS = {
     ),
     "sign-in": ("everbell.cli.sign_in:sign_in", "Check access rules; list and end sessions."),
     "node": ("everbell.cli.node:node", "List, add, drain and remove nodes."),
+    "agent": ("everbell.cli.agent:agent", "Run commands on other machines."),
     "cluster": ("everbell.cli.node:cluster", "Show how the work is spread over the nodes."),
     "config": ("everbell.cli.config:config", "Write, check and show the configuration."),
     "doctor": ("everbell.cli.doctor:doctor", "Find problems, and how to fix them."),

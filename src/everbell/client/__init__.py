@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     )
     from everbell.client.records import (
         FINAL_STATES,
+        Agent,
         Alert,
         Attempt,
         AuditEntry,
@@ -94,6 +95,7 @@ _MODULES = ("errors", "base", "wire", "records")
 __all__ = [
     "FINAL_STATES",
     "Action",
+    "Agent",
     "Alert",
     "AnswerLost",
     "AnswerUnreadable",

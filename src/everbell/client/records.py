@@ -769,6 +769,28 @@ class Health(Record, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
 
 
+class Agent(Record, frozen=True, kw_only=True):
+    """A process on another machine that runs commands and scripts.
+
+    ``state``: ``invited`` (its token is unused), ``expired`` (it never joined), ``up``,
+    ``draining`` or ``offline``. ``project_id`` null = all projects. ``token`` is only in the
+    response that adds it: the agent joins with it once, until ``expires_at``.
+    """
+
+    name: str = ""
+    state: str = ""
+    labels: tuple[str, ...] = ()
+    project_id: int | None = None
+    created_at: datetime
+    expires_at: datetime | None = None
+    seen_at: datetime | None = None
+    address: str = ""
+    version: str = ""
+    running: int = 0
+    workers: int = 0
+    token: str | None = None
+
+
 class Verification(Record, frozen=True, kw_only=True, rename={"start": "from", "end": "to"}):
     """The result for some of the jobs: ``slots`` in their schedules, and what happened to them.
 

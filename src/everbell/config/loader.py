@@ -32,6 +32,7 @@ RESERVED_ENV = frozenset(
         "EVERBELL_CONFIG",
         "EVERBELL_JOB",
         "EVERBELL_JOB_UUID",
+        "EVERBELL_JOIN",
         "EVERBELL_PARENT_CODE",
         "EVERBELL_PARENT_ERROR",
         "EVERBELL_PARENT_JOB",

@@ -172,6 +172,13 @@ class NodeSettings(Record, frozen=True):
     """A node whose clock differs more than this from the database's takes no new work."""
 
 
+class Agents(Record, frozen=True):
+    """Agents: processes on other machines that run commands for this server."""
+
+    lease: Annotated[float, Meta(ge=1, le=600, extra={DURATION: True})] = 60.0
+    """Time without contact after which the runs of an agent are repeated or marked `lost`."""
+
+
 class RedisTls(Record, frozen=True):
     """TLS to Redis: `ca` alone, or with `cert` and `key`."""
 
@@ -485,6 +492,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     queues: Queues = Queues()
     crypto: Crypto = Crypto()
     node: NodeSettings = NodeSettings()
+    agents: Agents = Agents()
     engine: Engine = Engine()
     execution: Execution = Execution()
     python: Python = Python()

@@ -17,8 +17,11 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
     no slot runs twice even if two nodes have the same name.
     """
     warnings: dict[str, str] = {}
+    if node.is_agent:
+        return warnings
     roles = set(node.roles)
-    for other in sorted(others, key=lambda it: (it.name, it.started_us, it.id)):
+    nodes = (it for it in others if not it.is_agent)
+    for other in sorted(nodes, key=lambda it: (it.name, it.started_us, it.id)):
         if other.id == node.id or other.state in _GONE or other.lease_until_us < now_us:
             continue
         roles.update(other.roles)

@@ -142,4 +142,4 @@ def _new_fields(record: Record, path: str) -> Iterator[str]:
 def older_nodes(nodes: Iterable[Node], now_us: int, needed: int = FORMAT) -> list[Node]:
     """Return the live nodes whose format is below ``needed``."""
     alive = (node for node in nodes if node.state in LIVING and node.lease_until_us >= now_us)
-    return [node for node in alive if node.format < needed]
+    return [node for node in alive if node.format < needed and not node.is_agent]

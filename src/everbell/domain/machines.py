@@ -26,6 +26,8 @@ USER_LABEL = "user"
 """Label with the user that the node runs as."""
 COMMANDS_LABEL = "commands"
 """Label with the user that job commands run as, if it is a different one."""
+PROJECT_LABEL = "everbell.project"
+"""Label with the id of the only project whose jobs an agent runs."""
 
 
 def labels_of(host: str, given: Iterable[str]) -> tuple[str, ...]:
@@ -40,7 +42,7 @@ def host_in(labels: Iterable[str]) -> str:
 
 def given_labels(labels: Iterable[str]) -> tuple[str, ...]:
     """Return the labels from a node's settings, without those that describe its machine."""
-    own = ("host=", f"{USER_LABEL}=", f"{COMMANDS_LABEL}=")
+    own = ("host=", f"{USER_LABEL}=", f"{COMMANDS_LABEL}=", f"{PROJECT_LABEL}=")
     return tuple(label for label in labels if not label.startswith(own))
 
 

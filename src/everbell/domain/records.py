@@ -27,15 +27,16 @@ class Project(Record, frozen=True):
     updated_us: int
 
 
-CredentialKind = Literal["key", "session", "link"]
-"""An API key; a person who is signed in to the dashboard; a link that signs in once."""
+CredentialKind = Literal["key", "session", "link", "agent"]
+"""An API key; a person who is signed in to the dashboard; a link that signs in once; an agent."""
 
 
 class Credential(Record, frozen=True):
     """An API key. The secret is shown once; only its keyed hash is stored.
 
     ``project_id`` None = all projects. ``old_hash`` is valid until ``old_until_us`` after a
-    rotation. ``archived`` = revoked. ``origin``: how a session began, see ``services.sessions``.
+    rotation. ``archived`` = revoked. ``origin``: how a session began, see ``services.sessions``;
+    for an agent, its labels.
     """
 
     id: int
@@ -119,6 +120,7 @@ def hold_targets(project_id: int, *job_ids: int, is_alert: bool = False) -> list
 
 LIVING = frozenset({"up", "draining", "throttled"})
 """The states of live nodes."""
+AGENT_ROLES = ("worker", "agent")
 
 
 class Node(Record, frozen=True):
@@ -161,6 +163,11 @@ class Node(Record, frozen=True):
     certain_us: int = 0
     labels: tuple[str, ...] = ()
     format: int = 0
+
+    @property
+    def is_agent(self) -> bool:
+        """Whether it is the session of an agent, see ``domain.agents``."""
+        return "agent" in self.roles
 
 
 def name_scope(node_id: str) -> str:

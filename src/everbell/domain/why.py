@@ -166,7 +166,7 @@ def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> st
 
 def no_node_text(nodes: Sequence[Node], now_us: int) -> str:
     """Return why no node takes new runs; "" = at least one does."""
-    alive = [node for node in nodes if node.lease_until_us >= now_us]
+    alive = [node for node in nodes if node.lease_until_us >= now_us and not node.is_agent]
     if any(node.state == "up" for node in alive):
         return ""
     for node in alive:

@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 from functools import partial
 
 from msgspec.structs import replace
 
-from everbell.domain.errors import Bug, RefusedError, UserError
+from everbell.domain.errors import Bug, RefusedError
 from everbell.domain.job import Action, Job, NotifyAction
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
 from everbell.domain.run_input import with_input
 from everbell.domain.secrets import derive_webhook_secret
 from everbell.domain.settle import (
-    CHECK_TIMEOUT_S,
     Defaults,
-    read_check,
-    settle,
     timeout_of,
     wants_check,
 )
@@ -27,20 +23,24 @@ from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt
+from everbell.engine.outcomes import (
+    OVERRUN_GRACE_S,
+    after_check,
+    check_request,
+    outcome_of_error,
+    refused,
+    settle_attempt,
+)
 from everbell.engine.redaction import RedactedSink
 from everbell.engine.secrets import Filled, SecretReader
 from everbell.engine.service import until_available
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest
 from everbell.ports.observer import LOG_HIDES
-from everbell.ports.store import OutputChunk
-
-log = logging.getLogger(__name__)
+from everbell.ports.store import Finish, NewRun, OutputChunk
 
 CHECK_AGAIN_S = 0.1
 """Pause between checks of the lease."""
-OVERRUN_GRACE_S = 15.0
-"""An executor that is still running this long after its timeout is abandoned."""
 
 
 class AttemptRunner:
@@ -133,7 +133,7 @@ class AttemptRunner:
         try:
             filled = await fill(job.definition, project)
         except RefusedError as error:
-            return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
+            return refused(error.message)
         if filled.redaction is not None:
             attempt.redaction = filled.redaction
             attempt.sink = RedactedSink(attempt.sink, filled.redaction)
@@ -149,18 +149,10 @@ class AttemptRunner:
 
     async def _check(self, attempt: Attempt, work: AttemptRequest, check: Action) -> Outcome | None:
         """Run the job's check. Return the outcome of the run, or None if its action follows."""
-        timeout_s = min(work.timeout_s, CHECK_TIMEOUT_S)
-        checked = await self._call(attempt, replace(work, action=check, timeout_s=timeout_s))
-        found = read_check(check, checked)
+        checked = await self._call(attempt, check_request(work, check))
         if not await self.may_continue(attempt):
             return Outcome(state="cancelled")
-        if found == "nothing":
-            reason = checked.reason or "nothing_to_do"  # a function may return its own reason
-            return Outcome(state="skipped", reason=reason, code=checked.code)
-        if found == "unsure":
-            answer = checked.error or f"it returned {checked.code}"
-            attempt.sink.write("err", f"the check failed, so the job runs: {answer}\n".encode())
-        return None
+        return after_check(check, checked, attempt.sink)
 
     def _has_lease(self, attempt: Attempt) -> bool:
         return attempt.stop_reason != "fenced" and self._events.may_start()
@@ -200,18 +192,11 @@ class AttemptRunner:
             task = asyncio.current_task()
             if not attempt.is_overrun or task is None or task.uncancel():
                 raise
-            return _timed_out(timeout_s)
-        except TimeoutError:
-            return _timed_out(timeout_s)
-        except (RefusedError, UserError) as error:
-            return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
+            return outcome_of_error(TimeoutError(), work)
         except Bug:
             raise
-        except Exception as error:  # executor boundary
-            log.exception("executor %s raised", tag)
-            # Not its repr: that of a UnicodeError has the whole text, which may be a password.
-            text = f"executor failed: {type(error).__name__}: {error}"
-            return Outcome(state="failed", error=text)
+        except Exception as error:  # noqa: BLE001  (executor boundary)
+            return outcome_of_error(error, work)
         finally:
             attempt.deadline_s = math.inf
         if self._observer is not None:
@@ -222,19 +207,33 @@ class AttemptRunner:
         self, attempt: Attempt, outcome: Outcome, job: Job | None, now_us: int
     ) -> Settlement:
         """Decide whether the run ends with this outcome, or gets another attempt."""
-        if attempt.stop_reason == "node_stopped" and outcome.state == "cancelled":
-            # The node is stopping: another one repeats the run, if the job allows that.
-            may_repeat = job is not None and job.definition.delivery == "at_least_once"
-            return Settlement(state="cancelled", next_due_us=now_us if may_repeat else None)
-        if job is None:
-            return Settlement(state=outcome.state)
-        settlement = settle(attempt.run, outcome, job.definition, self._defaults, now_us)
-        if attempt.cancel.is_set():  # a cancelled run isn't retried, whatever its outcome was
-            settlement = replace(settlement, next_due_us=None)
-        if settlement.next_due_us is None and settlement.state in {"failed", "timed_out"}:
-            why = " ".join(outcome.error[:300].split()) or settlement.state
-            log.warning("run %s of job %r failed: %s", attempt.run.id, job.name, why)
-        return settlement
+        stopped = (attempt.stop_reason or "cancelled") if attempt.cancel.is_set() else ""
+        return settle_attempt(attempt.run, outcome, job, self._defaults, now_us, stopped=stopped)
+
+    def result(
+        self,
+        attempt: Attempt,
+        outcome: Outcome,
+        settlement: Settlement,
+        then: tuple[NewRun, ...],
+        now_us: int,
+    ) -> Finish:
+        """Return what is stored about an attempt that ended at ``now_us``."""
+        return Finish(
+            run=attempt.run,
+            state=settlement.state,
+            started_us=outcome.started_us or attempt.started_us,
+            finished_us=now_us,
+            code=outcome.code,
+            error=outcome.error,
+            reason=attempt.stop_reason or outcome.reason,
+            output_bytes=attempt.sink.total_bytes,
+            truncated=attempt.sink.truncated,
+            next_due_us=settlement.next_due_us,
+            failures=settlement.failures,
+            park_after=settlement.park_after,
+            then=then,
+        )
 
     def stop_overrun(self, attempt: Attempt) -> None:
         """Abandon the executor of a run that is still running long after its timeout.
@@ -268,7 +267,3 @@ class AttemptRunner:
             )
             attempt.output_offset += len(data)
         self._finisher.output(chunks)
-
-
-def _timed_out(timeout_s: float) -> Outcome:
-    return Outcome(state="timed_out", error=f"did not end after {timeout_s:g} s")

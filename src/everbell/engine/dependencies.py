@@ -10,7 +10,7 @@ from everbell.domain.job import US, Retry
 from everbell.domain.run import Run
 from everbell.domain.settle import Defaults
 from everbell.ports.clock import Clock, Entropy
-from everbell.ports.executor import CaptureSink, Executor
+from everbell.ports.executor import CaptureSink, Executor, OutputBudget
 from everbell.ports.load import LoadMeter
 from everbell.ports.observer import RunObserver, Tracer
 from everbell.ports.queue import ReadyQueue
@@ -36,7 +36,7 @@ class NodeDependencies(NamedTuple):
     """The adapters that a node uses; only bootstrap, tests and benchmarks choose them.
 
     ``new_sink`` returns the sink that captures a run's output, by project id. ``encryption_keys``
-    decrypt secrets, besides ``secret_key``.
+    decrypt secrets, besides ``secret_key``. ``output_budget`` is that of the sinks, for agents.
     """
 
     store: Store
@@ -50,6 +50,7 @@ class NodeDependencies(NamedTuple):
     observer: RunObserver | None = None
     tracer: Tracer | None = None
     transports: Transports = Transports()
+    output_budget: OutputBudget | None = None
 
 
 class RunEvents(Protocol):
@@ -74,6 +75,10 @@ class RunEvents(Protocol):
 
     def on_claimed(self) -> None:
         """Watch for changes: this node has runs that others may cancel."""
+        ...
+
+    def on_queued(self) -> None:
+        """Wake agents: slots were queued."""
         ...
 
     def on_unverified(self) -> None:

@@ -83,7 +83,7 @@ class Heartbeat(Service):
         # The time at the last heartbeat without a jump of the clock.
         self._steady_us = clock.now_us()
         self._steady_s = clock.monotonic()
-        self._reliable_from_s = clock.monotonic()
+        self.reliable_from_s = clock.monotonic()
         # When (monotonic) the latest heartbeats of the other nodes were first seen, by their time.
         self._peer_beats_s: dict[int, float] = {}
         self._oldest_beat_us: int | None = None
@@ -109,7 +109,7 @@ class Heartbeat(Service):
         """Note the nodes that were there first. Each of them may run by another time."""
         self.on_nodes_seen(nodes)
         self._joined_s = self.clock.monotonic()
-        if living := [it for it in nodes if it.state in LIVING]:
+        if living := [it for it in nodes if it.state in LIVING and not it.is_agent]:
             self._oldest_beat_us = min(it.heartbeat_us for it in living)
             longest_us = max(it.lease_until_us - it.heartbeat_us for it in living)
             self._watch_s = max(self._watch_s, min(longest_us, LEASE_MAX_US) / US)
@@ -119,7 +119,8 @@ class Heartbeat(Service):
 
         After an administrator sets the clock, one node may follow it ten minutes before another.
         """
-        beats = (it.heartbeat_us for it in nodes if it.id != self.node_id and it.state in LIVING)
+        peers = (it for it in nodes if it.id != self.node_id and not it.is_agent)
+        beats = (it.heartbeat_us for it in peers if it.state in LIVING)
         now_s = self.clock.monotonic()
         self._peer_beats_s = {it: self._peer_beats_s.get(it, now_s) for it in beats}
 
@@ -131,6 +132,11 @@ class Heartbeat(Service):
         if latest_us <= now_us + STEP_S * US:
             return max(now_us, latest_us)
         return latest_us + int(self._settings.heartbeat * US)  # its age when it was first seen
+
+    def lease_times_us(self) -> tuple[int, int]:
+        """Return the time of a heartbeat that is stored now, and when its lease starts."""
+        now_us = self.clock.now_us() + self.clock.lag_us()
+        return now_us, self._lease_start_us(now_us)
 
     def lease_holds(self) -> bool:
         """Return whether the lease is certainly valid, by the monotonic clock.
@@ -161,9 +167,9 @@ class Heartbeat(Service):
                 self._settings.lease,
             )
             self._note_steady_clock()
-            self._reliable_from_s = self.clock.monotonic() + self._settings.lease
+            self.reliable_from_s = self.clock.monotonic() + self._settings.lease
             self.wake()
-        is_over = self.clock.monotonic() >= self._reliable_from_s
+        is_over = self.clock.monotonic() >= self.reliable_from_s
         return self.lease_holds() and is_over and self.clock.agrees_with_database()
 
     def lease_check_time_us(self) -> int:
@@ -205,7 +211,7 @@ class Heartbeat(Service):
         self.clock.compare(begun_s, reply.store_us, elsewhere=reply.elsewhere)
         if not self.lease_holds():
             await self._run_loop.claims.verify()
-            self._reliable_from_s = self.clock.monotonic() + self._settings.lease
+            self.reliable_from_s = self.clock.monotonic() + self._settings.lease
         self._renewed_s = begun_s
         if self.lease_checks_reliable():
             self._note_steady_clock()

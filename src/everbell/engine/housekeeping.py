@@ -13,6 +13,7 @@ from everbell.domain.records import LIVING, Node, name_scope
 from everbell.domain.run import Run, RunKey, Settlement
 from everbell.domain.settle import Defaults, recover
 from everbell.domain.stored import is_readable
+from everbell.engine.agent_sessions import AgentSessions
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.run_loop import RunLoop
@@ -42,8 +43,7 @@ HOUR_US = 3600 * US
 class Recovery(Service):
     """Declares nodes dead, and takes over or gives up their runs. Runs on every node.
 
-    ``on_death`` is called when a node died, ``on_recovered`` when its runs are in the queue, and
-    ``on_stored_time`` with the latest time (us) that its clock had reached.
+    ``on_death`` is called when a node died, ``on_recovered`` when its runs are in the queue.
 
     ``is_waiting``: this node found runs with expired leases when it started, and can't tell yet
     whether their nodes are dead (see ``Heartbeat.lease_check_time_us``).
@@ -53,24 +53,25 @@ class Recovery(Service):
 
     def __init__(
         self,
-        clock: Clock,
+        clock: NodeClock,
         *,
         store: Store,
         heartbeat: Heartbeat,
+        agents: AgentSessions,
         defaults: Defaults,
         on_death: Callable[[], None],
         on_recovered: Callable[[], None],
-        on_stored_time: Callable[[int], None],
         period_s: float,
     ) -> None:
         super().__init__(clock)
         self._store = store
         self._successors = Successors(clock, store)
         self._heartbeat = heartbeat
+        self._agents = agents
         self._defaults = defaults
         self._on_death = on_death
         self._on_recovered = on_recovered
-        self._on_stored_time = on_stored_time
+        self._on_stored_time = clock.on_stored_time
         self.period_s = period_s
         self._check_orphans_at_s = -math.inf
         self._is_alone = False
@@ -91,7 +92,7 @@ class Recovery(Service):
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Poll for dead nodes often only while there are others that can die."""
         was_alone, me = self._is_alone, self._heartbeat.node_id
-        self._is_alone = all(node.id == me or node.state not in LIVING for node in nodes)
+        self._is_alone = all(it.id == me or it.is_agent or it.state not in LIVING for it in nodes)
         if was_alone and not self._is_alone:
             self.wake()
 
@@ -108,6 +109,8 @@ class Recovery(Service):
         pause_s = min(DEAD_POLL_S, self.period_s) if polls_often else self.period_s
         if not self._heartbeat.lease_checks_reliable():
             return pause_s
+        if await self._agents.extend_after_outage():
+            return 0.0  # that took time, so check again whether this node can judge
         lease_check_time_us = self._heartbeat.lease_check_time_us()
         if dead := await self._store.declare_dead(lease_check_time_us):
             log.warning("lost %s: %s", _count(len(dead), "node"), ", ".join(dead))
@@ -143,15 +146,18 @@ class Recovery(Service):
             self._on_recovered()
             # Runs that were claimed while the clock was ahead must not wait for that time again.
             self._on_stored_time(max(_reached_us(run) for run in orphans))
-        # Their node died before it could end them. Now they are queued, and end at once.
-        for key in sorted(self._cancelled):
-            with contextlib.suppress(NotFoundError):
-                await self._store.request_cancel(key, now_us)
-            self._cancelled.remove(key)
+        await self._end_cancelled(now_us)
         if len(orphans) >= ORPHANS_MAX:
             return 0.0
         self._check_orphans_at_s = self.clock.monotonic() + self.period_s - DEAD_POLL_S / 2
         return pause_s
+
+    async def _end_cancelled(self, now_us: int) -> None:
+        """End cancelled runs whose node died first. Now they are queued, and end at once."""
+        for key in sorted(self._cancelled):
+            with contextlib.suppress(NotFoundError):
+                await self._store.request_cancel(key, now_us)
+            self._cancelled.remove(key)
 
     def _not_left_to_others(
         self, orphans: list[Run], jobs: dict[int, Job], own: list[Run]

@@ -11,9 +11,11 @@ from everbell.domain.cluster_warnings import notices
 from everbell.domain.errors import StoreError, StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.records import Node
 from everbell.domain.run import Run
+from everbell.engine.agent_sessions import AgentSessions
 from everbell.engine.change_watcher import ChangeWatcher
 from everbell.engine.clock_correction import ClockCorrection
 from everbell.engine.dependencies import NodeDependencies, job_defaults, look_ahead_us
+from everbell.engine.dispatch import Dispatcher
 from everbell.engine.heartbeat import Heartbeat, Identity
 from everbell.engine.holds import HoldEnds
 from everbell.engine.housekeeping import Recovery, Reporter, Retention
@@ -93,6 +95,15 @@ class NodeEngine:
             run_loop=self.run_loop,
             placement=self.placement,
         )
+        self.agents = AgentSessions(store, self.heartbeat, settings, self.run_loop.set_agent_labels)
+        self.dispatcher = Dispatcher(
+            clock,
+            settings=settings,
+            dependencies=dependencies,
+            sessions=self.agents,
+            run_loop=self.run_loop,
+            on_released=self._on_released,
+        )
         self.intake: Intake | None = None
         if transports.ready is not None and self.run_loop.is_worker:
             self.intake = Intake(clock, transports.ready, self.run_loop)
@@ -104,19 +115,15 @@ class NodeEngine:
             clock,
             store=store,
             heartbeat=self.heartbeat,
+            agents=self.agents,
             defaults=job_defaults(settings),
             on_death=self._on_death,
-            on_stored_time=clock.on_stored_time,
             on_recovered=self._on_released,
             period_s=max(settings.node.lease / 3, 0.2),
         )
         self.holds = HoldEnds(clock, store, self._on_released, lambda: self.watcher.counter)
-        self.retention = Retention(
-            clock,
-            store,
-            settings.engine.history_days,
-            settings.api.audit_days,
-        )
+        days = (settings.engine.history_days, settings.api.audit_days)
+        self.retention = Retention(clock, store, *days)
         for wakeups in transports.wakeups:
             wakeups.listen(self._on_notified)
 
@@ -128,6 +135,7 @@ class NodeEngine:
     def services(self) -> tuple[Service, ...]:
         """Return the services in the order in which they start."""
         services: tuple[Service, ...] = (self.heartbeat, self.notifier, self.placement)
+        services += (self.dispatcher.hints,)
         if self.run_loop.is_scheduler or self.run_loop.is_worker:
             services += (
                 self.finisher,
@@ -243,6 +251,7 @@ class NodeEngine:
         if self._is_running:
             self.notifier.notify()
             if change.work:
+                self.on_queued()
                 self.run_loop.poll_now()
 
     # RunEvents --------------------------------------------------------------------------------
@@ -268,6 +277,10 @@ class NodeEngine:
         """See RunEvents."""
         self.watcher.on_claimed()
         self.run_loop.successors.on_claimed()
+
+    def on_queued(self) -> None:
+        """See RunEvents."""
+        self.dispatcher.hints.on_queued()
 
     def on_unverified(self) -> None:
         """See RunEvents."""
@@ -303,6 +316,7 @@ class NodeEngine:
 
     def _on_released(self) -> None:
         """Start runs that are free to claim now."""
+        self.on_queued()
         self.run_loop.poll_now()
         self.notifier.notify()
 
@@ -314,6 +328,7 @@ class NodeEngine:
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Log once if the live nodes disagree on something."""
         self.heartbeat.on_nodes_seen(nodes)
+        self.agents.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
         self.run_loop.quarantine.on_nodes_seen(nodes)
         me = next((node for node in nodes if node.id == self.node_id), None)

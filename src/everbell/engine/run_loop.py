@@ -23,6 +23,7 @@ from everbell.config.schema import Settings
 from everbell.domain.decision import Decision, DueJob
 from everbell.domain.errors import StoreError, StoreUnknownOutcome
 from everbell.domain.job import US, ExternalAction, Job
+from everbell.domain.machines import matches
 from everbell.domain.pauses import BLOCKED_S, pause_s
 from everbell.domain.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
 from everbell.domain.run import PLANNED, NewRun, Outcome, Run, RunKey
@@ -107,6 +108,7 @@ class RunLoop(Service):
         )
         # Leave jobs that are bound to other machines to those; None = decide all of them.
         self._labels = labels if self.is_worker else None
+        self._decided_labels = self._labels
         self._planning = PlannerOptions(
             look_ahead_us=look_ahead_us(settings),
             grace_us=int(engine.misfire_grace * US),
@@ -161,6 +163,11 @@ class RunLoop(Service):
         self._share = share
         self.wake()
 
+    def set_agent_labels(self, labels: Iterable[str]) -> None:
+        """Also decide the jobs of agents with these labels; their slots are queued when due."""
+        if self.is_scheduler and self._labels is not None:
+            self._decided_labels = (*self._labels, *labels)
+
     # The loop --------------------------------------------------------------------------------
 
     async def step(self) -> float:
@@ -190,7 +197,8 @@ class RunLoop(Service):
             # Claim queued runs later: slots that passed earlier didn't overlap with a run that is
             # taken over only now.
             progress, _ = await self._decide(node_id, self._queue_space())
-            next_us = await self._store.next_due_us(self._share, queued=False, labels=self._labels)
+            labels = self._decided_labels
+            next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
             overdue = next_us is not None and next_us <= self.clock.now_us()
             self._is_starting = progress and overdue
             self._poll_requested = True
@@ -231,7 +239,7 @@ class RunLoop(Service):
         """Return jobs whose next slot comes soon, those of this node's share first."""
         until_us = self.clock.now_us() + (0 if self._is_starting else self._planning.look_ahead_us)
         size, share = self._batch_size + len(self.catalog.unusable), self._share
-        read = partial(self._store.due, until_us, size, labels=self._labels)
+        read = partial(self._store.due, until_us, size, labels=self._decided_labels)
         # In a burst, help others only after this share, or all nodes would plan the same jobs.
         own = share and share.own_from(self._burst_slot_us, until_us)
         self.finisher.on_read()
@@ -290,7 +298,8 @@ class RunLoop(Service):
             if self._is_starting:
                 options = replace(options, look_ahead_us=0)
             waits = self.inflight.ready.refusal((job.project_id, entry.needs_worker))
-            if waits or is_full:
+            is_own = self._labels is None or matches(entry.job.definition.run_on, self._labels)
+            if waits or is_full or not is_own:
                 options = replace(options, waits=waits or "worker")
             if job.id in self._plan_singly:
                 self._plan_singly.discard(job.id)
@@ -324,6 +333,7 @@ class RunLoop(Service):
         self._accept(node_id, claimed)
         marks = ((decision.job_id, mark) for decision in stored for mark in decision.marks)
         if queued := [RunKey(it.slot_us, job_id) for job_id, it in marks if it.state == "queued"]:
+            self._events.on_queued()
             if self.is_worker:
                 self.poll_now()  # no other node offers what was queued here
             if not self.is_worker or self.inflight.ready.crowded:
@@ -507,21 +517,7 @@ class RunLoop(Service):
                 return
         attempt.end_trace(settlement.state, outcome.error, self.clock)
         self.attempts.store_output(attempt, last=True)
-        finish = Finish(
-            run=run,
-            state=settlement.state,
-            started_us=outcome.started_us or attempt.started_us,
-            finished_us=now_us,
-            code=outcome.code,
-            error=outcome.error,
-            reason=attempt.stop_reason or outcome.reason,
-            output_bytes=attempt.sink.total_bytes,
-            truncated=attempt.sink.truncated,
-            next_due_us=settlement.next_due_us,
-            failures=settlement.failures,
-            park_after=settlement.park_after,
-            then=then,
-        )
+        finish = self.attempts.result(attempt, outcome, settlement, then, now_us)
         self.inflight.move(attempt.local, "ending")
         self.finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
 
@@ -565,7 +561,8 @@ class RunLoop(Service):
         """Return the seconds until more can be decided; blocked slots can be at ``wait_us``."""
         now_us, ahead_us = self.clock.now_us(), self._planning.look_ahead_us
         share = self._share if self.is_scheduler else NO_SLOTS
-        next_us = await self._store.next_due_us(share, queued=self.is_worker, labels=self._labels)
+        labels = self._decided_labels
+        next_us = await self._store.next_due_us(share, queued=self.is_worker, labels=labels)
         self._has_overdue = next_us is not None and next_us <= now_us
         self._is_idle = next_us is None or next_us > now_us + ahead_us + int(self._poll_s * US)
         if next_us is None:

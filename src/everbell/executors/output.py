@@ -38,20 +38,22 @@ class ProjectSinks:
         """Return the sink of a run that starts now."""
         if kept := self._far_below_limit.get(project_id):
             return BoundedSink(self._max_bytes, "", kept)
-        kept = partial(self._count, project_id)
-        limit = self._limit(project_id)
+        kept = partial(self.count, project_id)
+        limit = self.limit(project_id)
         if limit < self._max_bytes:
             why = ": the project stores too much output (setting engine.max_project_output)"
             return BoundedSink(limit, why, kept)
         self._far_below_limit[project_id] = kept
         return BoundedSink(self._max_bytes, "", kept)
 
-    def _count(self, project_id: int, size: int) -> None:
+    def count(self, project_id: int, size: int) -> None:
+        """See OutputBudget."""
         self._usage.add(project_id, size / self._per_day, self._monotonic())
-        if self._limit(project_id) < self._max_bytes:
+        if self.limit(project_id) < self._max_bytes:
             self._far_below_limit.pop(project_id, None)
 
-    def _limit(self, project_id: int) -> int:
+    def limit(self, project_id: int) -> int:
+        """See OutputBudget."""
         left = max(1.0 - self._usage.used(project_id, self._monotonic()), 0.0)
         return int(min(left * self._per_day / PROJECT_PART, self._max_bytes))
 

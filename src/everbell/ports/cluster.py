@@ -85,7 +85,8 @@ class ClusterStore(Protocol):
     """The nodes.
 
     - ``heartbeat`` stores the node, except ``drained``, which belongs to the name. A node that
-      isn't accepted must drop all its runs.
+      isn't accepted must drop all its runs. Any process may store an agent, so only its lease
+      decides whether it is alive.
     - ``list_nodes`` is sorted by (name, started). ``prune_nodes`` deletes nodes that are long gone.
     - ``declare_dead``: nodes whose lease has expired and, if the store ``sees_deaths``, nodes whose
       process has ended, because the kernel or the database server has released their lock. This

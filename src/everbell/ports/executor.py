@@ -130,3 +130,15 @@ class Executor(Protocol):
     async def close(self) -> None:
         """Close connections. May be called twice."""
         ...
+
+
+class OutputBudget(Protocol):
+    """Limits the output that each project stores."""
+
+    def limit(self, project_id: int) -> int:
+        """Return how many bytes a run that starts now may keep."""
+        ...
+
+    def count(self, project_id: int, size: int) -> None:
+        """Count stored bytes."""
+        ...

@@ -49,6 +49,7 @@ __all__ = [  # noqa: RUF022  (grouped by port)
     "Verdict",
     "Finished",
     "Marked",
+    "BoundRun",
     "RunStore",
     "OutputChunk",
     "OutputStore",
@@ -223,7 +224,7 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         ...
 
     async def purge_credentials(self, before_us: int) -> int:
-        """Delete sessions and links that expired before a time, and return how many."""
+        """Delete credentials, except keys, that expired before a time, and return how many."""
         ...
 
     async def change_credential(self, credential: Credential, was: Credential) -> Credential:
@@ -358,6 +359,18 @@ class Finished(Record, frozen=True, gc=False):
     run: Run | None = None
 
 
+BOUND_MAX = 256
+
+
+class BoundRun(Record, frozen=True, gc=False):
+    """A queued run, with the current ``version`` and ``run_on`` of its job."""
+
+    key: RunKey
+    project_id: int
+    version: int
+    run_on: str
+
+
 class RunStore(Protocol):
     """The runs.
 
@@ -376,6 +389,9 @@ class RunStore(Protocol):
       key). The attempt stays the same, the token is new, and the version becomes the job's current
       one. The reason is kept, because it says what the run waited for. For disabled or parked jobs,
       only manual runs and retries are claimed.
+    - ``bound_queue`` lists due queued runs whose ``run_on`` is one of the labels, by (due, key), if
+      holds and ``max_running`` would let ``take_queued`` claim them. For each label and project, it
+      lists at most ``BOUND_MAX``; the first run of every job has priority over second ones.
     - ``finish`` is guarded by (key, attempt, token): a superseded attempt is ``stale``. Repeating a
       finish returns ``stored`` again. If the database lost the claim in a failover, its result is
       stored, unless the slot was claimed again. With ``next_due_us``, the attempt is kept as an
@@ -454,6 +470,10 @@ class RunStore(Protocol):
         labels: Collection[str] | None = None,
     ) -> list[Run]:
         """Claim queued runs. ``room`` None = no limit."""
+        ...
+
+    async def bound_queue(self, labels: Collection[str], now_us: int) -> list[BoundRun]:
+        """Return the runs that wait for machines with these labels."""
         ...
 
     async def mark_running(

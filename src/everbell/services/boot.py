@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
+from everbell.domain.agents import Agent, agent_runs
 from everbell.domain.errors import UserError
-from everbell.domain.job import US
+from everbell.domain.job import US, Job
 from everbell.domain.machines import AT_BOOT, matches
 from everbell.domain.run import RunKey
 from everbell.ports.lookup import all_jobs
@@ -20,6 +23,8 @@ log = logging.getLogger(__name__)
 
 FILE_NAME = ".everbell-boot"
 """Has the id of the last boot. The ledger alone would forget it when old runs are deleted."""
+BOOT_GAP_US = 10 * US
+"""A further boot that an agent reports within this time is ignored."""
 
 
 class Boot(NamedTuple):
@@ -51,6 +56,28 @@ async def start_jobs(
     own = [job async for job in tagged if matches(job.definition.run_on, labels)]
     if not own or (last.exists() and last.read_text(errors="replace").strip() == boot.id):
         return
+    await _queue(services, own, boot)
+    last.write_text(f"{boot.id}\n")
+
+
+async def start_agent_jobs(services: Services, agent: Agent, boot_id: str, ago_s: float) -> None:
+    """Queue the jobs for a boot of an agent's machine, once. Raises StoreError.
+
+    Only jobs that are bound to its name: other machines could take the runs of other jobs.
+    """
+    store, now_us, name = services.store, services.clock.now_us(), f"boot of agent {agent.name}"
+    new = msgspec.json.encode((boot_id, max(now_us - int(ago_s * US), 0), now_us)).decode()
+    known_id, at_us, seen_us = msgspec.json.decode(await store.meta(name, new))
+    if known_id != boot_id:
+        if 0 <= now_us - seen_us < BOOT_GAP_US:
+            return
+        _, at_us, _ = msgspec.json.decode(await store.meta(name, new, overwrite=True))
+    tagged = all_jobs(store, JobFilter(tag=AT_BOOT, run_on=agent.labels[0]))
+    own = [it async for it in tagged if agent_runs(agent.node_labels, it.definition, it.project_id)]
+    await _queue(services, own, Boot(boot_id, at_us))
+
+
+async def _queue(services: Services, own: Iterable[Job], boot: Boot) -> None:
     held = await services.store.list_holds()
     for job in own:
         it = job.definition
@@ -64,4 +91,3 @@ async def start_jobs(
             await runs.trigger(services, job, key, reason="the machine has started")
         except UserError as error:
             log.warning("job %r doesn't run at this boot: %s", job.name, error.message)
-    last.write_text(f"{boot.id}\n")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConflictError, ForbiddenError, NotFoundError
@@ -12,6 +13,7 @@ from everbell.domain.job import Action, Definition, Record
 from everbell.domain.project_use import DAY_S, ProjectUse
 from everbell.domain.records import SCOPES, Scope
 from everbell.domain.rights import has_scope, names_user, scope_for
+from everbell.ports.agents import Dispatch
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.identity import IdentityProvider
 from everbell.ports.observer import Change, Hints
@@ -32,6 +34,13 @@ class NoHints:
 
     def changed(self, change: Change) -> None:
         """Do nothing."""
+
+
+class AgentDesk(NamedTuple):
+    """What serves agents. The ``store`` is the node's own: that for requests may be behind."""
+
+    dispatch: Dispatch
+    store: Store
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +73,7 @@ class Services:
     background: Callable[[], Offload] = InPlace
     recent: Recent = field(default_factory=Recent)
     identity: IdentityProvider | None = None
+    agent_desk: AgentDesk | None = None
 
 
 class Actor(Record, frozen=True, kw_only=True):

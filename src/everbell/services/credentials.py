@@ -137,7 +137,7 @@ async def require_separate_users(services: Services) -> None:
         raise ConflictError(message, hint=hint)
     for node in await services.store.list_nodes():
         apart = commands_user(node.labels) == "per-project" or "worker" not in node.roles
-        if node.state in LIVING and node.labels and not apart:
+        if node.state in LIVING and node.labels and not apart and not node.is_agent:
             hint = f"set it on node {node.name} too, and restart that node"
             raise ConflictError(message, hint=hint)
 
@@ -170,6 +170,8 @@ async def authenticate(services: Services, key: str, secret: str) -> Actor:
     old = hmac.compare_digest(given, (credential.old_hash if credential else "") or "0" * 64)
     if credential is None or not (current or (old and now_us < credential.old_until_us)):
         raise AuthenticationError(_WRONG, hint=_HINT)
+    if credential.kind == "agent":
+        raise AuthenticationError("the credential of an agent is not an API key", hint=_HINT)
     _check_usable(credential, now_us)
     return actor_of(services, credential)
 

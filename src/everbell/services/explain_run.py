@@ -77,7 +77,7 @@ async def why_run(services: Services, run: Run, job: Job) -> str:
         if len(active) >= job.definition.active_limit:
             return f"waiting for an earlier run of the job to end ({', '.join(active[:3])})"
     no_node = no_node_text(await store.list_nodes(), now_us)
-    no_machine = await without_machine(store, [job.definition], now_us)
+    no_machine = await without_machine(store, [job.definition], now_us, job.project_id)
     return no_node or no_machine.get(job.name) or reason_text(run)
 
 
@@ -129,7 +129,9 @@ class _Explainer:
         if run is not None and run.state == "queued":
             now = await why_run(self._services, run, self._job)
         elif not now and (slot is None or run is not None):  # otherwise the outcome says it
-            no_machine = await without_machine(self._store, [self._job.definition], self._now_us)
+            no_machine = await without_machine(
+                self._store, [self._job.definition], self._now_us, self._job.project_id
+            )
             now = no_machine.get(self._job.name, "")
         verdict = Summary("", self._no_slot(at_us, version)) if slot is None else slot.summary
         facts = [f"now: {now}"] if now not in verdict.detail else []
@@ -255,7 +257,9 @@ class _Explainer:
         if not job.enabled or job.next_slot_us is None or slot_us < job.next_slot_us:
             detail = "there is no run and no explanation (see `everbell verify`)"
             return Summary("", f"unaccounted for: {detail}")
-        no_machine = await without_machine(self._store, [job.definition], self._now_us)
+        no_machine = await without_machine(
+            self._store, [job.definition], self._now_us, job.project_id
+        )
         no_node = no_node_text(await self._store.list_nodes(), self._now_us)
         cause = blocked or no_machine.get(job.name) or no_node or "a node is about to start it"
         return Summary("undecided", f": {cause}")

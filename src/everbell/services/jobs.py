@@ -30,6 +30,7 @@ from everbell.domain.records import Project
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.services import projects, quotas
+from everbell.services.agents import refuse_unsupported
 from everbell.services.audit import audited_store
 from everbell.services.chains import refuse_cycles, require_followers
 from everbell.services.context import MACHINES, Actor, Services, VersionMismatch, as_key, missing
@@ -103,6 +104,7 @@ async def create(
             )
         )
     await refuse_new_parts(services, actor, [(it.definition, None) for it in new])
+    await refuse_unsupported(services, [(it.definition, None) for it in new])
     most = await quotas.check_count(services, new)
     quotas.check_bytes(services, actor)
     for owner in {one.project_id for one in new}:
@@ -225,6 +227,7 @@ async def change(
     await require_followers(services, actor, job.project_id, [(draft, job.definition)])
     await refuse_unknown(services, job.project_id, [(draft, job.definition)])
     await refuse_new_parts(services, actor, [(draft.definition, job.definition)])
+    await refuse_unsupported(services, [(draft.definition, job.definition)])
     is_counted = isinstance(job.definition.action, NotifyAction)
     new = [] if is_counted else [(job.project_id, draft.definition)]
     async with quotas.room_for_alerts(services, new):

@@ -13,6 +13,7 @@ from uuid import UUID, uuid5
 
 import msgspec
 
+from everbell.domain.agents import is_online, latest_sessions, node_runs, unsupported_kind
 from everbell.domain.errors import (
     ConflictError,
     NotFoundError,
@@ -20,11 +21,13 @@ from everbell.domain.errors import (
     UserError,
     ValidationError,
 )
+from everbell.domain.formats import older_nodes
 from everbell.domain.job import CommandAction, Definition, Job
 from everbell.domain.job_rules import schedule_problem
 from everbell.domain.machines import host_in, is_isolated, label_wanted, matches
 from everbell.domain.records import LIVING, Node
 from everbell.domain.stored import is_readable
+from everbell.domain.times import time_text
 from everbell.ports.lookup import all_jobs
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Store
@@ -64,8 +67,16 @@ async def update_copies(services: Services) -> list[tuple[Job, str, UserError]]:
     templates = {job.id: job for job in bound if job.definition.on_each}
     left = {(job.copy_of, job.definition.run_on): job for job in bound if job.copy_of}
     refused: list[tuple[Job, str, UserError]] = []
-    machines = _machines(await services.store.list_nodes()) if templates else {}
+    nodes = await services.store.list_nodes() if templates else []
+    # An older node makes copies for all agents, and would enable those that this one disables.
+    is_exact = not older_nodes(nodes, services.clock.now_us())
+    latest = _machines(nodes)
     for template in templates.values():
+        machines = {
+            host: node.labels
+            for host, node in latest.items()
+            if not is_exact or node_runs(node, template.definition, template.project_id)
+        }
         for host, definition in wanted_copies(template, machines).items():
             copy = left.pop((template.id, definition.run_on), None)
             try:
@@ -122,29 +133,48 @@ async def _update(
     services.hints.changed(Change(jobs=(stored.id,)))
 
 
-def _machines(nodes: Iterable[Node]) -> dict[str, tuple[str, ...]]:
-    """Return the labels of each machine that runs jobs, from its latest node."""
+def _machines(nodes: Iterable[Node]) -> dict[str, Node]:
+    """Return the latest node of each machine that runs jobs."""
     ordered = sorted(nodes, key=lambda node: node.heartbeat_us)
-    workers = [node.labels for node in ordered if "worker" in node.roles and node.labels]
-    return {host_in(labels): labels for labels in workers}
+    return {host_in(it.labels): it for it in ordered if "worker" in it.roles and it.labels}
 
 
-async def without_machine(store: Store, jobs: Iterable[Definition], now_us: int) -> dict[str, str]:
-    """Return why no live node can run a job, by the names of such jobs.
+async def without_machine(
+    store: Store, jobs: Iterable[Definition], now_us: int, project_id: int | None = None
+) -> dict[str, str]:
+    """Return why no live node can run a job, by the names of such jobs; ``project_id`` is theirs.
 
     Returns nothing if no node is running, because then all jobs wait.
     """
     bound = [job for job in jobs if job.run_on]
-    living = [
-        node.labels
-        for node in (await store.list_nodes() if bound else ())
-        if node.state in LIVING and node.lease_until_us >= now_us and "worker" in node.roles
-    ]
+    nodes = await store.list_nodes() if bound else []
+    living = [it for it in nodes if is_online(it, now_us) and "worker" in it.roles]
+    agents = list(latest_sessions(nodes).values())
+    if not living and not (agents and any(is_online(it, now_us) for it in nodes)):
+        return {}
+    working = [it for it in living if not (it.is_agent and it.drained)]
     return {
-        job.name: f"no running node has the label `{label_wanted(job.run_on) or job.run_on}`"
+        job.name: _no_machine_text(job, agents, now_us, project_id)
         for job in bound
-        if living and not any(matches(job.run_on, labels) for labels in living)
+        if not any(node_runs(it, job, project_id) for it in working)
     }
+
+
+def _no_machine_text(job: Definition, agents: list[Node], now_us: int, project: int | None) -> str:
+    """Return why no machine runs a job. It names none: the keys of a project don't see them."""
+    label = f"the label `{label_wanted(job.run_on) or job.run_on}`"
+    matching = [it for it in agents if matches(job.run_on, it.labels)]
+    if not matching:
+        return f"no running node has {label}"
+    if kind := unsupported_kind(job):
+        return f"no running node has {label}, and agents can't run {kind} jobs"
+    if not (own := [it for it in matching if node_runs(it, job, project)]):
+        return f"the agents with {label} only run jobs of other projects"
+    who = "the agent" if len(own) == 1 else "every agent"
+    if any(is_online(it, now_us) for it in own):
+        return f"{who} with {label} is drained{'' if len(own) == 1 else ' or offline'}"
+    since = time_text(max(it.heartbeat_us for it in own))
+    return f"{who} with {label} has been offline since {since}"
 
 
 async def other_user(store: Store) -> list[str]:

@@ -277,7 +277,7 @@ async def revoke(services: Services, actor: Actor, key: int | str) -> Credential
         found = await services.store.get_credential(as_key(key))
     except NotFoundError:
         raise missing("session", key) from None
-    if found.kind == "key" or actor.project_id not in {None, found.project_id}:
+    if found.kind not in {"session", "link"} or actor.project_id not in {None, found.project_id}:
         raise missing("session", key)
     if not found.archived:
         await _archive(services, actor, found)

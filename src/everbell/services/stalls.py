@@ -139,7 +139,7 @@ class _Judge:
             self._no_node = no_node_text(await self._store.list_nodes(), self._now_us)
         if self._no_node or not job.definition.run_on:
             return self._no_node
-        found = await without_machine(self._store, [job.definition], self._now_us)
+        found = await without_machine(self._store, [job.definition], self._now_us, job.project_id)
         return found.get(job.name, "")
 
 

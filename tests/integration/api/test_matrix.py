@@ -4,7 +4,10 @@ import re
 
 import pytest
 
+from everbell.api.refusals import Refusals
 from everbell.api.table import ENDPOINTS
+from everbell.domain.agents import Token
+from everbell.services import agents
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 SCOPES = ["read", "run", "write", "admin"]
@@ -26,6 +29,7 @@ BODIES = {
     "jobs_change_many": {"action": "disable", "jobs": [1]},
     "crontabs_preview": {"text": "@daily true"},
     "holds_release": {"missed": "skip"},
+    "agents_add": {"name": "x"},
     "limits_set": {"most": 2},
     "credentials_change": {"scopes": ["read"]},
     "secrets_set": {"value": "x"},
@@ -33,7 +37,7 @@ BODIES = {
     "schedules_preview": {"schedule": "@hourly"},
     "jobs_backfill": {"from": "2026-02-02T02:39:00Z", "to": "2026-02-02T02:40:00Z"},
 }
-OF_NO_PROJECT = frozenset({"nodes"})
+OF_NO_PROJECT = frozenset({"nodes", "agents"})
 ids = [one.name for one in GUARDED]
 
 
@@ -51,6 +55,7 @@ async def stocked(memory_world):
     await world.local.put("/secrets/hidden?project=yours", {"value": "marlin"})
     await world.local.post("/sign-in-links")
     [link] = (await world.local.get("/sessions")).data
+    await world.local.post("/agents", {"name": "web1", "labels": ["kind=halibut"]})
     world.keys = {
         "sessions": [link["id"], link["uuid"]],
         "limits": ["hidden?project=yours"],
@@ -61,8 +66,9 @@ async def stocked(memory_world):
         "holds": [hold["id"]],
         "credentials": [key["id"], key["uuid"], key["api_key"]],
         "nodes": ["n1"],
+        "agents": ["web1"],
     }
-    world.words = ["swordfish", job["uuid"], yours["uuid"], key["uuid"], key["api_key"]]
+    world.words = ["swordfish", "halibut", job["uuid"], yours["uuid"], key["uuid"], key["api_key"]]
     return world
 
 
@@ -76,6 +82,7 @@ async def state(world):
         "/limits",
         "/audit",
         "/secrets",
+        "/agents",
     )
     return [(await world.local.get(path)).body for path in paths]
 
@@ -147,6 +154,22 @@ async def test_no_revoked_expired_or_wrong_key_opens(stocked, one):
             got = await world.anyone.request(one.method, target, body, headers=headers)
             assert got.status == 401, (target, got.text)
             assert "www-authenticate" in got.headers
+    assert await state(world) == before
+
+
+async def test_the_credential_of_an_agent_opens_no_other_route(stocked):
+    world = stocked
+    token = Token.parse((await world.local.post("/agents", {"name": "web2"})).data["token"])
+    await agents.join(world.services, token.key, token.secret, "s" * 40, "")
+    unused = Token.parse((await world.local.post("/agents", {"name": "web3"})).data["token"])
+    before = await state(world)
+    for key, secret in ((token.key, "s" * 40), (unused.key, unused.secret)):
+        headers = {"x-api-key": key, "x-secret-key": secret}
+        for one in GUARDED:
+            world.app.state.refusals = Refusals(0)  # no limit of failed logins
+            target, body = targets(world, one)[0], BODIES.get(one.name)
+            got = await world.anyone.request(one.method, target, body, headers=headers)
+            assert got.status == 401, (target, got.text)
     assert await state(world) == before
 
 

@@ -9,17 +9,21 @@ from msgspec.structs import replace
 from everbell.domain.job import Job
 from everbell.domain.placement import SHARDS, shard_of
 from everbell.domain.run import RunKey
-from everbell.ports.store import ShardAssignment, Share, Store
+from everbell.ports.store import BOUND_MAX, BoundRun, Page, ShardAssignment, Share, Store
 from support.contracts.making import (
     NOW,
     SEC,
     add_job,
     add_jobs,
     claimed,
+    credential,
+    decision,
     hold,
+    mark,
     new_job,
     new_run,
     node,
+    project,
 )
 
 
@@ -165,3 +169,56 @@ class PlacementContract:
         found = await store.shard_loads()
         assert set(found.values()) in ({1.0}, {2.0})
         assert len(found) == SHARDS
+
+    async def test_the_bound_queue_lists_due_runs_of_these_labels(self, store: Store) -> None:
+        free, web, db, held, off = await add_jobs(
+            store,
+            new_job("free"),
+            new_job("web", run_on="role=web", overlap="allow"),
+            new_job("db", run_on="role=db"),
+            new_job("held", run_on="role=web"),
+            new_job("off", run_on="role=web"),
+        )
+        await store.add_hold(hold("job", held.id))
+        await store.change_job(replace(off, parked="failed"), off.version, NOW)
+        for job in (free, db, held):
+            await store.enqueue(new_run(job), NOW)
+        await store.enqueue(new_run(off, trigger="chain"), NOW)
+        for name, due in (("b", NOW - 1), ("a", NOW), ("later", NOW + 1)):
+            await store.enqueue(new_run(web, name, due=due), NOW)
+        found = await store.bound_queue(["role=web", "host=x"], NOW)
+        assert found == [
+            BoundRun(key=RunKey(NOW, web.id, name), project_id=1, version=1, run_on="role=web")
+            for name in ("b", "a")
+        ]
+        assert await store.bound_queue([], NOW) == []
+
+    async def test_the_bound_queue_has_only_runs_that_fit_under_max_running(
+        self, store: Store
+    ) -> None:
+        job = await add_job(store, run_on="host=a", overlap="queue", max_running=2)
+        for name in "abc":
+            await store.enqueue(new_run(job, name), NOW)
+        for expected in (["a", "b"], ["b"], []):
+            found = await store.bound_queue(["host=a"], NOW)
+            assert [it.key.trigger_id for it in found] == expected
+            await store.take_queued("n1", NOW, 1)
+
+    async def test_a_long_bound_queue_hides_no_other_job_or_project(self, store: Store) -> None:
+        long = await add_job(store, "long", run_on="host=a", overlap="allow")
+        other = await store.add_project(project("other"))
+        short, foreign = await add_jobs(
+            store, new_job("short", run_on="host=a"), new_job("far", other.id, run_on="host=a")
+        )
+        marks = tuple(mark(NOW - SEC + it, "queued") for it in range(BOUND_MAX + 5))
+        await store.decide("n1", [decision(long, marks=marks)], NOW)
+        for job in (short, foreign):
+            await store.enqueue(new_run(job), NOW)
+        found = [it.key.job_id for it in await store.bound_queue(["host=a"], NOW)]
+        assert found == [long.id] * (BOUND_MAX - 1) + [short.id, foreign.id]
+
+    async def test_an_agent_that_has_joined_is_never_purged(self, store: Store) -> None:
+        joined = await store.add_credential(credential("a", kind="agent", scopes=(), origin="x=y"))
+        await store.add_credential(credential("b", kind="agent", scopes=(), expires_us=NOW - 1))
+        assert await store.purge_credentials(NOW) == 1
+        assert await store.list_credentials(Page(), "agent") == ([joined], 1)

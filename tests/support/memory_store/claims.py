@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice
 
@@ -14,7 +15,7 @@ from everbell.domain.job import Job
 from everbell.domain.placement import shard_of
 from everbell.domain.run import Run, RunKey
 from everbell.domain.sharing import Capacity, needs_worker, take_turns
-from everbell.ports.store import Decided, NewRun, Share
+from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 from support.memory_store.definitions import MemoryDefinitions
@@ -72,6 +73,26 @@ class MemoryClaims(MemoryDefinitions):
         ]
         waiting = [run.due_us for run, _ in self._takeable(labels)] if queued else []
         return min(planned + waiting, default=None)
+
+    async def bound_queue(self, labels: Collection[str], now_us: int) -> list[BoundRun]:
+        """See RunStore."""
+        places: Counter[int] = Counter()
+        lines: dict[tuple[str, int], list[tuple[int, int, BoundRun]]] = {}
+        for run, job in sorted(self._takeable(labels), key=lambda it: (it[0].due_us, it[0].key)):
+            run_on, most = job.definition.run_on, job.definition.active_limit
+            room = BOUND_MAX if most is None else most - self._data.active(job.id)
+            if run_on and run.due_us <= now_us and places[job.id] < room:
+                places[job.id] += 1
+                found = BoundRun(
+                    key=run.key, project_id=job.project_id, version=job.version, run_on=run_on
+                )
+                lines.setdefault((run_on, job.project_id), []).append(
+                    (places[job.id], run.due_us, found)
+                )
+        kept = [
+            it for line in lines.values() for it in sorted(line, key=lambda it: it[0])[:BOUND_MAX]
+        ]
+        return [it[2] for it in sorted(kept, key=lambda it: (it[1], it[2].key))]
 
     def _takeable(self, labels: Collection[str] | None) -> Iterator[tuple[Run, Job]]:
         data = self._data

@@ -139,7 +139,8 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
     async def purge_credentials(self, before_us: int) -> int:
         """See DefinitionStore."""
         found = self._data.credentials
-        old = [it.id for it in found.values() if it.kind != "key" and it.expires_us < before_us]
+        ending = [it for it in found.values() if it.kind != "key" and it.expires_us is not None]
+        old = [it.id for it in ending if it.expires_us < before_us]
         for key in old:
             del found[key]
         return len(old)

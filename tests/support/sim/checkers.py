@@ -10,6 +10,7 @@ from everbell.domain.account import Account, periods_of
 from everbell.domain.job import US, Job, JobVersion, compile_schedule
 from everbell.domain.rewind import AHEAD_US
 from everbell.domain.run import FINAL, Run, RunKey
+from everbell.ports.agents import FRESH_S
 from support.sim.chained import chains_complete, checked_first, limits_respected
 from support.sim.history import (
     Checked,
@@ -195,7 +196,8 @@ def success_recorded(history: History) -> Iterator[Violation]:
 def stopped_means_stopped(history: History) -> Iterator[Violation]:
     """Promise 6: nothing starts in a held, disabled or deleted scope after the acknowledgement.
 
-    A first attempt may still start within the look-ahead and one round trip to the store.
+    A first attempt may still start within the look-ahead and one round trip to the store; on an
+    agent, for as long as a reply counts as fresh.
     """
     project_of = {row.key.job_id: row.project_id for row in history.rows}
     project_of |= {job.id: job.project_id for job in history.jobs}
@@ -210,12 +212,13 @@ def stopped_means_stopped(history: History) -> Iterator[Violation]:
         job_id, begun_us = event.key.job_id, event.at_us
         if isinstance(event, Start) and event.begun_us is not None:
             begun_us = event.begun_us
+        notice_us = int(FRESH_S * US) if event.node.startswith("a") else history.notice_us
         scopes = (("all", 0), ("project", project_of.get(job_id, -1)), ("job", job_id))
         for scope in scopes:
             for kind, begin, end in spans.get(scope, ()):
                 if kind == "disable" and event.key.trigger_id:
                     continue
-                if begin + history.look_ahead_us + history.notice_us < begun_us < end:
+                if begin + history.look_ahead_us + notice_us < begun_us < end:
                     late = (begun_us - begin) / US
                     detail = f"{_at(event)} {late:.3f} s after {kind} of {scope[0]} {scope[1]}"
                     yield Violation(promise="6", kind=f"start after {kind}", detail=detail)

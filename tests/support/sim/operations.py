@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Literal
 
 import msgspec
@@ -52,8 +52,14 @@ class Operator:
     """Uses the same use cases as the API, and records what was acknowledged."""
 
     def __init__(
-        self, services: Services, cluster: Any, chance: random.Random, clock: SimClock
+        self,
+        services: Services,
+        cluster: Any,
+        chance: random.Random,
+        clock: SimClock,
+        labels: Sequence[str] = (),
     ) -> None:
+        self._labels = labels
         self._services = services
         self._cluster = cluster
         self._chance = chance
@@ -117,7 +123,7 @@ class Operator:
     def _definition(self, name: str) -> Definition:
         chance = self._chance
         at_most_once = chance.random() < 0.25
-        return Definition(
+        definition = Definition(
             name=name,
             action=chance.choice(
                 (HttpAction(url="http://sim.example/x"), CommandAction(argv=("true",)))
@@ -142,6 +148,10 @@ class Operator:
             then=self._then(),
             limits=chance.choice([(), (), (), ("a",), ("b",), ("a", "b")]),
         )
+        if self._labels and chance.random() < 0.7:
+            bound = {"action": CommandAction(argv=("true",)), "run_on": chance.choice(self._labels)}
+            return msgspec.structs.replace(definition, **bound)
+        return definition
 
     def _then(self) -> tuple[Then, ...]:
         """Choose followers among the jobs created before, so that there are no cycles."""

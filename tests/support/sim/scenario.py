@@ -10,13 +10,15 @@ from typing import Any
 
 import msgspec
 
-from everbell.config.schema import Engine, Execution, NodeSettings, Role, Settings
+from everbell.config.schema import Agents, Engine, Execution, NodeSettings, Role, Settings
 from everbell.domain.job import US
 from everbell.domain.run import Run
 from everbell.engine.node_clock import CONFIRM_S
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.services.context import Services
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
+from support.sim.agents import FAULTS as AGENT_FAULTS
+from support.sim.agents import Fleet, incomplete_output
 from support.sim.checkers import check_all
 from support.sim.cluster import CRASH_POINTS, SECRET, SPLIT, Cluster
 from support.sim.history import History, Violation
@@ -59,6 +61,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     roles: str = "both"
     layout: str = "split"
     sees_deaths: bool = False
+    agents: int = 0
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,7 +74,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     virtual_s: float
 
 
-def draw(seed: int, *, store: str = "", minutes: float = 0) -> Options:
+def draw(seed: int, *, store: str = "", minutes: float = 0, agents: int | None = None) -> Options:
     """Choose the options of a seed. Each kind of fault is enabled in about half of the seeds."""
     chance = random.Random(f"{seed}/options")
     faults = tuple(kind for kind in KINDS if chance.random() < 0.5)
@@ -105,9 +108,19 @@ def draw(seed: int, *, store: str = "", minutes: float = 0) -> Options:
         drawn = msgspec.structs.replace(drawn, faults=(*drawn.faults, "step"))
     if chance.random() < 0.5:
         drawn = msgspec.structs.replace(drawn, sees_deaths=True)
+    drawn = _with_agents(drawn, agents)
     if store:
         drawn = msgspec.structs.replace(drawn, store=store)
     return msgspec.structs.replace(drawn, minutes=minutes) if minutes else drawn
+
+
+def _with_agents(drawn: Options, wanted: int | None) -> Options:
+    """Add agents to a third of the seeds, unless their number is given."""
+    chance = random.Random(f"{drawn.seed}/agent options")
+    count = chance.choice([0, 0, 0, 0, 1, 3])
+    count = count if wanted is None else wanted
+    faults = tuple(kind for kind in AGENT_FAULTS if count and chance.random() < 0.6)
+    return msgspec.structs.replace(drawn, agents=count, faults=(*drawn.faults, *faults))
 
 
 def simulate(options: Options) -> Result:
@@ -134,6 +147,7 @@ class _Simulation:
         chance = self.chance
         settings = Settings(
             node=NodeSettings(name="sim", heartbeat=2.0, lease=6.0),
+            agents=Agents(lease=20.0 if options.seed % 2 else Agents().lease),
             engine=Engine(
                 max_workers=options.workers,
                 look_ahead=0.2 if options.seed % 4 == 3 else Engine().look_ahead,
@@ -168,8 +182,13 @@ class _Simulation:
             hints=self.cluster,
         )
         self.services = services
+        self.fleet = Fleet(self.cluster, options.agents, options.workers, set(options.faults))
         self.operator = Operator(
-            services, self.cluster, random.Random(f"{options.seed}/operator"), self.clock
+            services,
+            self.cluster,
+            random.Random(f"{options.seed}/operator"),
+            self.clock,
+            self.fleet.labels,
         )
 
     async def run(self) -> Result:
@@ -187,9 +206,11 @@ class _Simulation:
             if "clock" in on and slot == self.options.nodes - 1:
                 self._misset(slot)
             self.cluster.boot(slot)
+        self.fleet.boot_all()
         await self._trouble(on)
         await self._heal()
         await self._collect()
+        self.fleet.end_all()
         await self.cluster.reap()
         history = self.cluster.history
         return Result(
@@ -228,6 +249,7 @@ class _Simulation:
             )
             if kind in on
         ]
+        actions += [self.fleet.disturb] * (2 if self.options.agents else 0)
         busy: set[asyncio.Task[Any]] = set()
         while self.loop.time() < end:
             await asyncio.sleep(self.chance.expovariate(1 / 8))
@@ -306,10 +328,15 @@ class _Simulation:
             self.cluster.boot(life.slot)
 
     async def _drain(self) -> None:
-        slot = self.chance.randrange(self.options.nodes)
-        if await self.operator.drain(f"n{slot}"):
+        name = self.chance.choice(self._names())
+        if await self.operator.drain(name):
             await asyncio.sleep(self.chance.choice([1, 5, 20]))
-            await self.operator.undrain(f"n{slot}")
+            await self.operator.undrain(name)
+
+    def _names(self) -> list[str]:
+        return [f"n{it}" for it in range(self.options.nodes)] + [
+            it.name for it in self.fleet.agents
+        ]
 
     def _any(self) -> Any:
         lives = [life for _, life in sorted(self.cluster.lives.items())]
@@ -329,8 +356,9 @@ class _Simulation:
         for slot in range(self.options.nodes):
             if slot not in self.cluster.lives:
                 self.cluster.boot(slot)
-        for slot in range(self.options.nodes):
-            await self.operator.undrain(f"n{slot}")
+        self.fleet.faults.clear()
+        for name in self._names():
+            await self.operator.undrain(name)
         await self.operator.release_all()
         await asyncio.sleep(15)
         if any(life.engine.clock.difference() for life in self.cluster.lives.values()):
@@ -345,7 +373,7 @@ class _Simulation:
             # A replacement keeps the time that its user chose, even if the clock was days ahead.
             if run.key.trigger_id.startswith("i") and run.due_us > self.clock.now_us() + 600 * US:
                 await self.store.request_cancel(run.key, self.clock.now_us())
-        for life in self.cluster.lives.values():
+        for life in (*self.cluster.lives.values(), *self.fleet.lives.values()):
             life.executor.brisk = True
         for _ in range(QUIET_ROUNDS):
             await asyncio.sleep(15)
@@ -368,6 +396,7 @@ class _Simulation:
             if len(page) < 1000:
                 break
             after = page[-1].key
+        history.stuck += await incomplete_output(store, history.rows)
         history.jobs, _ = await store.list_jobs(JobFilter(), Page(limit=1000))
         for job in history.jobs:
             history.versions[job.id] = await store.job_versions(job.id)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -47,14 +47,14 @@ class Graves:
 def recovery(store: Graves, clock: HandClock, reports: list[str] | None = None) -> Recovery:
     reports = [] if reports is None else reports
     return Recovery(
-        clock,
+        Mock(wraps=clock, on_stored_time=lambda _: None),
         store=store,  # type: ignore[arg-type]  # only these methods are called
         heartbeat=Mock(
             lease_checks_reliable=lambda: store.may_judge, lease_check_time_us=clock.now_us
         ),
+        agents=Mock(extend_after_outage=AsyncMock(return_value=False)),
         defaults=Defaults(http_timeout_s=1.0, process_timeout_s=1.0, retry=Retry(), max_crashes=3),
         on_death=lambda: reports.append("died"),
-        on_stored_time=lambda _: None,
         on_recovered=lambda: reports.append("recovered"),
         period_s=2.0,
     )
@@ -109,9 +109,9 @@ async def test_a_node_that_may_not_declare_deaths_sends_no_queries() -> None:
 
 async def test_a_node_polls_for_the_dead_often_only_while_others_live() -> None:
     one = recovery(Graves(sees_deaths=True), HandClock())
-    one.on_nodes_seen([Mock(id="n2", state="left")])
+    one.on_nodes_seen([Mock(id="n2", is_agent=False, state="left")])
     assert await one.step() == 2.0
-    one.on_nodes_seen([Mock(id="n3", state="up")])
+    one.on_nodes_seen([Mock(id="n3", is_agent=False, state="up")])
     assert await one.step() == DEAD_POLL_S
 
 

@@ -1,4 +1,4 @@
-"""Projects, credentials, sessions, nodes, the audit log and health."""
+"""Projects, credentials, sessions, nodes, agents, the audit log and health."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from everbell.client.aio.core import AsyncCore, AsyncPages
 from everbell.client.aio.jobs import ProjectRef
 from everbell.client.errors import AnswerUnreadable
 from everbell.client.records import (
+    Agent,
     AuditEntry,
     Cluster,
     Credential,
@@ -177,6 +178,29 @@ class AsyncNodes:
     async def cluster(self) -> Cluster:
         """Return how the work is spread over the nodes."""
         return await self._core.data(Ask("cluster_get"), Cluster)
+
+
+class AsyncAgents:
+    """``client.agents``; adding and removing needs the scope ``admin`` for all projects."""
+
+    def __init__(self, core: AsyncCore) -> None:
+        self._core = core
+
+    async def add(
+        self, name: str, *, labels: Collection[str] | None = None, project: ProjectRef | None = None
+    ) -> Agent:
+        """Add an agent. Only this response contains its token. Raises Conflict (name)."""
+        body = given(name=name, labels=labels, project=project)
+        return await self._core.data(Ask("agents_add", body=body), Agent)
+
+    def list(self, *, limit: int | None = None, offset: int | None = None) -> AsyncPages[Agent]:
+        """List agents sorted by name; ``limit`` is the size of a page."""
+        ask = Ask("agents_list", query={"limit": limit, "offset": offset})
+        return AsyncPages(self._core, ask, Agent)
+
+    async def remove(self, name: str) -> None:
+        """Remove an agent; it kills its commands and exits. Raises NotFound."""
+        await self._core.nothing(Ask("agents_remove", name))
 
 
 class AsyncAudit:

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Self
 
 from everbell.client.aio.admin import (
+    AsyncAgents,
     AsyncAudit,
     AsyncCredentials,
     AsyncHealthChecks,
@@ -55,6 +56,7 @@ class AsyncClient:
         self.secrets = AsyncSecrets(self._core)
         self.schedules = AsyncSchedules(self._core)
         self.nodes = AsyncNodes(self._core)
+        self.agents = AsyncAgents(self._core)
         self.overview = AsyncOverview(self._core)
         self.audit = AsyncAudit(self._core)
         self.health = AsyncHealthChecks(self._core)

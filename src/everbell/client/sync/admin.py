@@ -1,5 +1,5 @@
 # Generated from everbell/client/aio by scripts/gen_client.py; change that instead.
-"""Projects, credentials, sessions, nodes, the audit log and health."""
+"""Projects, credentials, sessions, nodes, agents, the audit log and health."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import msgspec
 
 from everbell.client.errors import AnswerUnreadable
 from everbell.client.records import (
+    Agent,
     AuditEntry,
     Cluster,
     Credential,
@@ -176,6 +177,29 @@ class Nodes:
     def cluster(self) -> Cluster:
         """Return how the work is spread over the nodes."""
         return self._core.data(Ask("cluster_get"), Cluster)
+
+
+class Agents:
+    """``client.agents``; adding and removing needs the scope ``admin`` for all projects."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    def add(
+        self, name: str, *, labels: Collection[str] | None = None, project: ProjectRef | None = None
+    ) -> Agent:
+        """Add an agent. Only this response contains its token. Raises Conflict (name)."""
+        body = given(name=name, labels=labels, project=project)
+        return self._core.data(Ask("agents_add", body=body), Agent)
+
+    def list(self, *, limit: int | None = None, offset: int | None = None) -> Pages[Agent]:
+        """List agents sorted by name; ``limit`` is the size of a page."""
+        ask = Ask("agents_list", query={"limit": limit, "offset": offset})
+        return Pages(self._core, ask, Agent)
+
+    def remove(self, name: str) -> None:
+        """Remove an agent; it kills its commands and exits. Raises NotFound."""
+        self._core.nothing(Ask("agents_remove", name))
 
 
 class Audit:

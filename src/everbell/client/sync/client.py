@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Self
 
 from everbell.client.sync.admin import (
+    Agents,
     Audit,
     Credentials,
     HealthChecks,
@@ -56,6 +57,7 @@ class Client:
         self.secrets = Secrets(self._core)
         self.schedules = Schedules(self._core)
         self.nodes = Nodes(self._core)
+        self.agents = Agents(self._core)
         self.overview = Overview(self._core)
         self.audit = Audit(self._core)
         self.health = HealthChecks(self._core)

@@ -8,8 +8,8 @@ from typing import Any
 from everbell.domain.decision import Claim, Decision, DueJob, SlotDecision, claimed, with_releases
 from everbell.domain.placement import SHARDS
 from everbell.domain.run import Run, RunKey
-from everbell.ports.store import Decided, Share
-from everbell.stores import rows
+from everbell.ports.store import BoundRun, Decided, Share
+from everbell.stores import bound, rows
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session, Sql
 
@@ -54,6 +54,7 @@ _FIRST_SHARED = (
 )
 _NEXT = f"SELECT least(({_FIRST}), ({_QUEUED}))".format("$1")
 _NEXT_SHARED = f"SELECT least(({_FIRST_SHARED}), ({_QUEUED}))".format("$1")
+_BOUND = bound.query(TAKEABLE, "run_on = ANY ($1::text[])", "$2")
 _CLAIMS = arrays.from_literals("int8 int8 int8 int8 int8 int8 text int8", first=3)
 _DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
 _DECIDE_FULL = f"SELECT * FROM decide_3({arrays.numbered(20)})"
@@ -142,6 +143,11 @@ async def next_due_us(
         wanted = (mine, share.behind_us, _mask(share))
         found = await sql.value(_NEXT_SHARED if queued else _FIRST_SHARED.format("$1"), *wanted)
     return found
+
+
+async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[BoundRun]:
+    """See RunStore.bound_queue."""
+    return [bound.bound_run(row) for row in await sql.rows(_BOUND, list(labels), now_us)]
 
 
 def slots(decisions: Sequence[Decision]) -> Iterator[int]:

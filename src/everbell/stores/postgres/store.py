@@ -162,6 +162,7 @@ class PostgresStore(Connected):
 
     due = reads(claims.due, quick=True)
     next_due_us = reads(claims.next_due_us, quick=True)
+    bound_queue = reads(claims.bound_queue, quick=True)
     take_queued = calls(turns.take_queued)
     mark_running = calls(ledger.mark_running)
     finish = calls(finish.finish)
@@ -213,6 +214,8 @@ class PostgresStore(Connected):
 
     async def heartbeat(self, node: Node) -> HeartbeatReply:
         """See ClusterStore."""
+        if node.is_agent:
+            return (await cluster.heartbeat(self._session, node, None))[0]
         await self.presence.hold(node.id)
         presence = self.presence.key(node.id)
         reply, stored = await cluster.heartbeat(self._heartbeat_session, node, presence)

@@ -12,8 +12,8 @@ from everbell.domain.decision import Decision, DueJob, blocked, claimed, with_re
 from everbell.domain.errors import NotFoundError
 from everbell.domain.placement import SHARDS
 from everbell.domain.run import Run
-from everbell.ports.store import Decided, NewRun, Share
-from everbell.stores import rows
+from everbell.ports.store import BoundRun, Decided, NewRun, Share
+from everbell.stores import bound, rows
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.connection import insert_rows
 
@@ -69,6 +69,7 @@ _QUEUED = (
     f"SELECT due_us, {TAKEABLE}{{}} FROM runs INDEXED BY runs_queued CROSS JOIN jobs ON id = job_id"
     " WHERE state = 'queued' ORDER BY due_us"
 )
+_BOUND = bound.query(TAKEABLE, "run_on IN (SELECT value FROM json_each(?1))", "?2")
 
 HELD_MAX = 1000
 """How many queued runs of held jobs are skipped to find the next one that can start."""
@@ -159,6 +160,12 @@ def _next_queued_us(sql: apsw.Cursor, mine: str, given: tuple[str, ...]) -> int 
         if may_start or number >= HELD_MAX:
             return int(due_us)
     return None
+
+
+def bound_queue(sql: apsw.Cursor, labels: Collection[str], now_us: int) -> list[BoundRun]:
+    """See RunStore.bound_queue."""
+    found = sql.execute(_BOUND, (rows.json_list(labels), now_us)).fetchall()
+    return [bound.bound_run(row) for row in found]
 
 
 class Tokens:

@@ -9,7 +9,7 @@ import apsw
 import msgspec
 
 from everbell.domain.errors import no_such, node_alive
-from everbell.domain.records import Node
+from everbell.domain.records import AGENT_ROLES, Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment, packed, unpacked
 from everbell.stores import rows
 from everbell.stores.sqlite.presence import Presence
@@ -20,6 +20,7 @@ _LIST = (
     " FROM nodes ORDER BY name, started_us, id"
 )
 GONE = frozenset({"dead", "left"})
+_AGENT = " ".join(AGENT_ROLES)
 _encode = msgspec.json.encode
 
 
@@ -60,9 +61,11 @@ def leave(sql: apsw.Cursor, node_id: str, now_us: int) -> None:
 def check_liveness(sql: apsw.Cursor, now_us: int, presence: Presence) -> tuple[bool, list[str]]:
     """Return whether any lease has expired, and the nodes whose processes have ended."""
     found: list[Any] = sql.execute(
-        "SELECT id, lease_until_us < ? FROM nodes WHERE state NOT IN ('dead', 'left')", (now_us,)
+        "SELECT id, lease_until_us < ?, roles FROM nodes WHERE state NOT IN ('dead', 'left')",
+        (now_us,),
     ).fetchall()
-    return any(over for _, over in found), presence.died(node_id for node_id, _ in found)
+    with_locks = (node_id for node_id, _, roles in found if roles != _AGENT)
+    return any(row[1] for row in found), presence.died(with_locks)
 
 
 def declare_dead(sql: apsw.Cursor, now_us: int, ended: Sequence[str]) -> list[str]:

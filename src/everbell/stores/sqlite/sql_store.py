@@ -75,6 +75,7 @@ class SqlStore(Connected):
 
     due = reads(claims.due)
     next_due_us = reads(claims.next_due_us)
+    bound_queue = reads(claims.bound_queue)
     enqueue = writes(claims.enqueue)
     request_cancel = writes(ledger.request_cancel)
     hand_back = writes(ledger.hand_back)

@@ -176,7 +176,7 @@ class SqliteStore(SqlStore):
 
     async def heartbeat(self, node: Node) -> HeartbeatReply:
         """See ClusterStore."""
-        if self._presence is not None:
+        if self._presence is not None and not node.is_agent:
             self._presence.hold(node.id)
         reply = await self._writer.call(lambda sql: cluster.heartbeat(sql, node))
         if self._presence is not None and not reply.accepted:

@@ -1,0 +1,120 @@
+"""The routes that agents call. Only their credentials work here, and nowhere else.
+
+They aren't part of the API's description: ``ports.agents`` defines the messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple, TypeVar
+
+import msgspec
+from starlette.responses import Response
+
+from everbell.api.auth import address_of, given_credential
+from everbell.api.bodies import read_body
+from everbell.api.call import ENDLESS, Call, Endpoint, answer
+from everbell.api.problems import NotReady
+from everbell.domain.agents import Agent, check_protocol
+from everbell.domain.errors import AuthenticationError, LimitError, ValidationError
+from everbell.ports.agents import (
+    MAX_PIECES,
+    MAX_SYNC_BYTES,
+    Dispatch,
+    Hint,
+    Join,
+    Joined,
+    Sync,
+    Versioned,
+)
+from everbell.services import agents, boot
+from everbell.services.context import Services
+
+M = TypeVar("M", bound=Versioned)
+MAX_JOIN_BYTES = 4096
+
+
+class _Caller(NamedTuple):
+    agent: Agent
+    services: Services
+    dispatch: Dispatch
+
+
+async def _identify(call: Call, check: Callable[[Services, str, str], Awaitable[Agent]]) -> _Caller:
+    """Return the calling agent. Failed logins are limited like those of other callers."""
+    state, now_s = call.request.app.state, call.services.clock.monotonic()
+    key, secret = given_credential(call.request)
+    if (desk := call.services.agent_desk) is None:
+        raise NotReady("this process runs no node, so it can't serve agents")
+    services, address = (
+        dataclasses.replace(call.services, store=desk.store),
+        address_of(call.request),
+    )
+    async with state.refusals.turn(address, now_s):
+        try:
+            agent = await check(services, key, secret)
+        except AuthenticationError:
+            state.refusals.failed(address, now_s)
+            raise
+    call.held.enter_context(state.limits.agent_request(agent.id, now_s))
+    return _Caller(agent, services, desk.dispatch)
+
+
+async def _read(call: Call, kind: type[M], limit: int) -> M:
+    body = await read_body(call.request, limit, call.services.settings.api.body_timeout)
+    try:
+        check_protocol(msgspec.json.decode(body, type=Versioned).protocol)
+        return msgspec.json.decode(body, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise ValidationError(f"the message is not valid: {str(error)[:200]}") from None
+
+
+async def _join(call: Call) -> Response:
+    """Exchange a token for a credential."""
+    given_credential(call.request)
+    message = await _read(call, Join, MAX_JOIN_BYTES)
+
+    def check(services: Services, key: str, secret: str) -> Awaitable[Agent]:
+        return agents.join(services, key, message.token_secret, secret, address_of(call.request))
+
+    return answer(Joined(name=(await _identify(call, check)).agent.name))
+
+
+async def _sync(call: Call) -> Response:
+    """Store what an agent reports, and return its orders."""
+    agent, services, dispatch = await _identify(call, agents.authenticate)
+    message = await _read(call, Sync, MAX_SYNC_BYTES)
+    if sum(len(report.output) for report in message.runs) > MAX_PIECES:
+        raise LimitError(f"more than {MAX_PIECES} pieces of output in one message")
+    if message.boot is not None:
+        await boot.start_agent_jobs(services, agent, message.boot.id, message.boot.ago_s)
+    return answer(await dispatch.sync(agent, message, address_of(call.request)))
+
+
+async def _wait(call: Call) -> Response:
+    """Return when runs may be waiting for the agent."""
+    agent, _, dispatch = await _identify(call, agents.authenticate)
+    call.request.scope[ENDLESS] = True
+    waiting = asyncio.ensure_future(dispatch.wait(agent))
+    closed = asyncio.ensure_future(_until_closed(call))
+    try:
+        await asyncio.wait([waiting, closed], return_when=asyncio.FIRST_COMPLETED)
+        return answer(Hint(has_work=waiting.done() and waiting.result()))
+    finally:
+        waiting.cancel()
+        closed.cancel()
+
+
+async def _until_closed(call: Call) -> None:
+    """Return when the agent has gone, or the server closes the connection because it stops."""
+    while (await call.request.receive())["type"] != "http.disconnect":
+        pass
+
+
+AGENT_CALLS = (
+    Endpoint("POST /agent/join", "agent_join", None)(_join),
+    Endpoint("POST /agent/sync", "agent_sync", None)(_sync),
+    Endpoint("GET /agent/wait", "agent_wait", None)(_wait),
+)

@@ -1,0 +1,63 @@
+"""Adding, listing and removing agents."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.api.call import PAGED, Call, Endpoint, Param, answer, listing, no_content
+from everbell.domain.agents import agent_of
+from everbell.services import agents
+from everbell.shapes.agents import AgentIn, AgentOut
+from everbell.shapes.times import iso
+
+
+def _shown(it: agents.AgentStatus, token: str | None = None) -> AgentOut:
+    credential, session = it.credential, it.session
+    is_online = session is not None and it.state in {"up", "draining"}
+    return AgentOut(
+        name=credential.name,
+        state=it.state,
+        labels=agent_of(credential).labels,
+        project_id=credential.project_id,
+        created_at=iso(credential.created_us),
+        expires_at=iso(credential.expires_us),
+        seen_at=iso(session.heartbeat_us) if session else None,
+        address=session.address if session else "",
+        version=session.version if session else "",
+        running=session.running if session and is_online else 0,
+        workers=session.workers if session else 0,
+        token=token,
+    )
+
+
+@Endpoint(
+    "POST /agents",
+    "agents_add",
+    "admin",
+    body=AgentIn,
+    answer=AgentOut,
+    status=201,
+    errors=(404, 409),
+)
+async def add_agent(call: Call) -> Response:
+    """Add an agent, and return the token with which it joins."""
+    given = await call.body(AgentIn)
+    added, token = await agents.add(
+        call.services, call.actor, given.name, given.labels, given.project
+    )
+    return answer(_shown(added, token.text), 201)
+
+
+@Endpoint("GET /agents", "agents_list", "read", query=PAGED, answer=AgentOut, many=True)
+async def list_agents(call: Call) -> Response:
+    """List agents by name."""
+    page, found = call.page(), await agents.list_all(call.services, call.actor)
+    part = found[page.offset : page.offset + page.limit]
+    return listing([_shown(it) for it in part], page, len(found))
+
+
+@Endpoint("DELETE /agents/{id}", "agents_remove", "admin", key=Param("id", "Name of the agent."))
+async def remove_agent(call: Call) -> Response:
+    """Remove an agent. It stops its commands and exits."""
+    await agents.remove(call.services, call.actor, call.key)
+    return no_content()

@@ -1,0 +1,189 @@
+"""Joins a server as an agent, and runs the agent. It imports no database and no web server."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import hashlib
+import logging
+import os
+import secrets
+import socket
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from everbell import __version__
+from everbell.config.agent_file import (
+    FILE_NAME,
+    NAME_FILE,
+    AgentFile,
+    read_agent_file,
+    write_agent_file,
+)
+from everbell.config.schema import Settings
+from everbell.domain.agents import PROTOCOL, Token
+from everbell.domain.errors import ConfigError, ConflictError
+from everbell.domain.kinds import KINDS
+from everbell.engine.agent import AgentEngine, Installation
+from everbell.engine.agent_attempt import Workplace
+from everbell.executors import users
+from everbell.executors.agent_link import HttpLink, check_url
+from everbell.executors.commands import CommandExecutor
+from everbell.executors.environment import remove_leftovers
+from everbell.executors.launcher.linux import keep_capabilities
+from everbell.executors.output import BoundedSink
+from everbell.ports.agents import MAX_WORKERS, Boot, Sync
+from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.telemetry.signals import catch_signals
+from everbell.telemetry.systemd import Supervisor
+
+log = logging.getLogger(__name__)
+
+_USER_AGENT = f"everbell-agent/{__version__}"
+
+
+@contextlib.contextmanager
+def only_agent(directory: Path) -> Iterator[None]:
+    """Lock a directory for one agent. Raises ConflictError, OSError."""
+    lock = os.open(directory / f"{FILE_NAME}.lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            message = f"an agent is already running in {directory}"
+            raise ConflictError(message, hint="stop it first, or use another directory") from None
+        yield
+    finally:
+        os.close(lock)
+
+
+def credential(directory: Path, token: str, url: str | None, *, allow_http: bool) -> AgentFile:
+    """Return the agent's credential; with a new ``token``, join the server first.
+
+    ``url`` replaces the address in the token or the file. Raises UserError, StoreUnavailable.
+    """
+    path = directory / FILE_NAME
+    saved, given = read_agent_file(path), Token.parse(token) if token else None
+    if given is not None and (saved is None or saved.key != given.key):
+        check_url(url or given.url, allow_http=allow_http)
+        # Saved before it is sent, in case the reply is lost; and beside a credential that works.
+        draft = path.with_name(f"{FILE_NAME}.new")
+        new = read_agent_file(draft)
+        secret = new.secret if new and new.key == given.key else secrets.token_urlsafe(32)
+        new = AgentFile(url=url or given.url, key=given.key, secret=secret, allow_http=allow_http)
+        write_agent_file(draft, new)
+        saved = replace(new, name=asyncio.run(_join(new, given.secret)))
+        (directory / NAME_FILE).write_text(f"{saved.name}\n")
+        (directory / NAME_FILE).chmod(0o644)
+        write_agent_file(path, saved)
+        draft.unlink()
+    if saved is None:
+        hint = "run `everbell agent add NAME` on the server, and here the command that it prints"
+        raise ConfigError(f"no agent has joined a server in {directory}", hint=hint)
+    saved = replace(saved, url=url or saved.url, allow_http=allow_http or saved.allow_http)
+    check_url(saved.url, allow_http=saved.allow_http)
+    return saved
+
+
+async def _join(new: AgentFile, token_secret: str) -> str:
+    async with contextlib.aclosing(HttpLink(new.url, new.key, new.secret, _USER_AGENT)) as link:
+        return await link.join(token_secret)
+
+
+class _Machine:
+    """Describes the agent to its server, and keeps its file up to date."""
+
+    def __init__(
+        self, directory: Path, file: AgentFile, settings: Settings, on_ready: Callable[[], None]
+    ) -> None:
+        self._path, self._file = directory / FILE_NAME, file
+        self._on_ready: Callable[[], None] | None = on_ready
+        self._boot_id = _text("/proc/sys/kernel/random/boot_id")
+        # A copy of the file in another place is another instance, so it can't end this session.
+        place = ascii(
+            (socket.gethostname(), _text("/etc/machine-id"), directory.resolve())
+        ).encode()
+        self._sync = Sync(
+            protocol=PROTOCOL,
+            instance=hashlib.sha256(place).hexdigest()[:8],
+            start=0,
+            version=__version__,
+            workers=min(settings.engine.max_workers, MAX_WORKERS),
+            has_project_users=bool(settings.execution.project_uids and not settings.execution.user),
+        )
+
+    def describe(self) -> Sync:
+        boot = None
+        if self._boot_id and self._boot_id != self._file.boot:
+            boot = Boot(id=self._boot_id, ago_s=time.clock_gettime(time.CLOCK_BOOTTIME))
+        pages = int((_text("/proc/self/statm") or "0 0").split()[1])
+        return replace(self._sync, boot=boot, rss_bytes=pages * os.sysconf("SC_PAGESIZE"))
+
+    def next_start(self) -> int:
+        # With the time: after a restore of the file, a new process must not continue a session.
+        start = max(self._file.start + 1, SystemClock().now_us() // 1000)
+        self._save(replace(self._file, start=start))
+        return self._file.start
+
+    def on_synced(self) -> None:
+        if self._file.boot != self._boot_id:
+            self._save(replace(self._file, boot=self._boot_id))
+        if self._on_ready is not None:
+            self._on_ready()
+            self._on_ready = None
+
+    def _save(self, file: AgentFile) -> None:
+        self._file = file
+        try:
+            write_agent_file(self._path, file)
+        except OSError as error:  # jobs must run on a full disk too: one of them may clean it up
+            log.warning("can't write %s: %s", self._path, error.strerror or error)
+
+
+def _text(path: str) -> str:
+    try:
+        return Path(path).read_text(errors="replace").strip()
+    except OSError:
+        return ""
+
+
+def run_agent(
+    directory: Path, file: AgentFile, settings: Settings, on_ready: Callable[[], None]
+) -> None:
+    """Run an agent until a signal stops it. ``on_ready`` is called after its first sync.
+
+    Raises RefusedError if it can't run commands as the settings say, and like ``AgentEngine.run``.
+    """
+    if settings.execution.user:
+        users.named_user(settings.execution.user)
+    if settings.execution.project_uids:
+        users.check_project_users(settings.execution.project_uids)
+    keep_capabilities()
+    remove_leftovers()
+    asyncio.run(_run(_Machine(directory, file, settings, on_ready), file, settings))
+
+
+async def _run(machine: _Machine, file: AgentFile, settings: Settings) -> None:
+    stop, clock, supervisor = asyncio.Event(), SystemClock(), Supervisor(os.environ)
+    catch_signals(stop, log_file=bool(settings.log.file))
+    commands = CommandExecutor(settings.execution)
+    executors = {kind.name: commands for kind in KINDS if kind.runs_on_agents}
+    link = HttpLink(file.url, file.key, file.secret, _USER_AGENT)
+    engine = AgentEngine(
+        link,
+        Workplace(clock, SystemEntropy(), executors, BoundedSink),
+        Installation(machine.describe, machine.next_start, machine.on_synced),
+    )
+    # Ready before the first sync: the service must start while the server is unavailable, too.
+    supervisor.notify("READY=1", f"STATUS=agent {file.name} of {file.url}")
+    watchdog = asyncio.get_running_loop().create_task(supervisor.watch(clock, lambda: True))
+    try:
+        await engine.run(stop, settings.execution.shutdown_grace)
+    finally:
+        watchdog.cancel()
+        await link.aclose()
+        await commands.close()

@@ -1,0 +1,46 @@
+"""The file in which an agent keeps its server's address and its credential."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from everbell.config.secrets import write_private
+from everbell.domain.errors import ConfigError
+
+FILE_NAME = ".everbell-agent"
+NAME_FILE = "agent-name"
+"""Has the agent's name, for other users of its machine."""
+
+
+class AgentFile(msgspec.Struct, frozen=True, kw_only=True):
+    """``start``: the number of the latest session. ``boot``: the latest boot that the server knows.
+
+    ``allow_http``: an unencrypted ``url`` was accepted.
+    """
+
+    url: str
+    key: str
+    secret: str
+    name: str = ""
+    allow_http: bool = False
+    start: int = 0
+    boot: str = ""
+
+
+def read_agent_file(path: Path) -> AgentFile | None:
+    """Return the content of the file; None = there is none. Raises ConfigError, OSError."""
+    try:
+        text = path.read_bytes().decode("utf-8-sig")
+        return msgspec.json.decode(text, type=AgentFile)
+    except FileNotFoundError:
+        return None
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        hint = "delete it, remove the agent on the server, and add it again"
+        raise ConfigError(f"{path} is damaged: {error}", hint=hint) from None
+
+
+def write_agent_file(path: Path, content: AgentFile) -> None:
+    """Replace the file; only its owner can read it. Raises OSError."""
+    write_private(path, msgspec.json.format(msgspec.json.encode(content)) + b"\n", replace=True)

@@ -1,0 +1,223 @@
+"""The loop of an agent: it reports its runs to the server, and does what the reply says."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import StoreUnavailable
+from everbell.engine.agent_attempt import AgentAttempt, Room, Workplace
+from everbell.engine.service import Wakeup
+from everbell.ports.agents import MAX_REPORTS, Claim, Orders, Result, ServerLink, Sync
+
+log = logging.getLogger(__name__)
+
+REPORT_S = 1.0
+"""Time between syncs while commands run."""
+GAP_S = 0.05
+"""Shortest time between two syncs, so that results share one."""
+RETRY_MAX_S = 4.0
+EMPTY_HINT_MAX_S = 1.0
+"""Longest pause after hints that brought no run, as when a shared limit is used up."""
+LEAVE_S = 10.0
+"""Time limit for reporting the last results."""
+
+
+class Installation(NamedTuple):
+    """What an agent knows about itself.
+
+    ``describe`` returns a sync without runs. ``next_start`` stores and returns the number of a new
+    session. ``on_synced`` is called after each successful sync.
+    """
+
+    describe: Callable[[], Sync]
+    next_start: Callable[[], int]
+    on_synced: Callable[[], None] = lambda: None
+
+
+class AgentEngine:
+    """Runs commands for a server. They continue while the server is unavailable.
+
+    It has one sync in progress at most, and ignores the reply to one that it has given up on.
+    """
+
+    def __init__(self, link: ServerLink, workplace: Workplace, installation: Installation) -> None:
+        self._link = link
+        self._workplace = workplace
+        self._clock = workplace.clock
+        self._installation = installation
+        self._start = installation.next_start()
+        self._workers = installation.describe().workers
+        self._attempts: dict[tuple[str, int], AgentAttempt] = {}
+        # A database that fails over may forget a result, and would have the run started again.
+        self._reported: OrderedDict[tuple[str, int], Result] = OrderedDict()
+        self._wakeup = Wakeup(self._clock)
+        self._may_listen = asyncio.Event()
+        self._has_received = False
+        self._is_leaving = False
+        self._failures = 0
+        self._fresh_until_s = -math.inf
+
+    async def run(self, stop: asyncio.Event, grace_s: float) -> None:
+        """Work until ``stop`` is set; then commands have ``grace_s`` to end.
+
+        Raises AuthenticationError and ConflictError like the link, after killing all commands.
+        """
+        loop = asyncio.get_running_loop()
+        tasks = [
+            loop.create_task(it)
+            for it in (self._sync_forever(), self._listen(), self._shut_down(stop, grace_s))
+        ]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                if task in done:
+                    task.result()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            await self._kill_all()
+
+    async def _sync_forever(self) -> None:
+        """Sync until the agent has left."""
+        while True:
+            sent_s, message = self._clock.monotonic(), self._message()
+            try:
+                orders = await self._link.sync(message)
+            except StoreUnavailable as error:
+                if self._is_leaving and not self._attempts:
+                    return
+                await self._clock.sleep(GAP_S)
+                await self._wakeup.wait(self._retry_s(error))
+                continue
+            if self._failures:
+                log.warning("the server is available again")
+            self._failures = 0
+            self._installation.on_synced()
+            if orders.is_over and self._is_leaving:
+                return
+            if orders.is_over:
+                log.error("this agent was declared dead; it kills its commands and rejoins")
+                self._fresh_until_s = -math.inf
+                await self._kill_all()
+                self._start = self._installation.next_start()
+                await self._clock.sleep(GAP_S)
+                continue
+            self._fresh_until_s = sent_s + orders.fresh_s
+            self._follow(message, orders)
+            if self._running() < self._workers and not orders.is_drained:
+                self._may_listen.set()
+            await self._wakeup.wait(self._pause_s(orders))
+            await self._clock.sleep(sent_s + GAP_S - self._clock.monotonic())
+
+    def _message(self) -> Sync:
+        room = Room()
+        # Ended attempts first: a command with endless output must not delay their results.
+        ordered = sorted(self._attempts.values(), key=lambda it: it.is_running)
+        return replace(
+            self._installation.describe(),
+            start=self._start,
+            runs=tuple(attempt.report(room) for attempt in ordered),
+            is_leaving=self._is_leaving,
+        )
+
+    def _follow(self, sent: Sync, orders: Orders) -> None:
+        """Forget what the server has stored, then stop and start attempts."""
+        busy = {claim.key for claim in orders.busy}
+        for report in sent.runs:
+            self._attempts[report.key].on_stored(report)
+            if report.result is not None and report.key not in busy:
+                del self._attempts[report.key]
+                self._reported[report.key] = report.result
+        while len(self._reported) > MAX_REPORTS:
+            self._reported.popitem(last=False)
+        for claim in orders.stale:
+            if (attempt := self._attempts.get(claim.key)) and not attempt.is_stopped:
+                log.warning("stopping run %s: it was taken over, or its job was deleted", claim.run)
+                attempt.stop("cancelled")
+        for stop in orders.stop:
+            self._known(stop).stop("cancelled", kill=stop.kill)
+        for order in orders.start:
+            is_new = order.key not in self._attempts and order.key not in self._reported
+            attempt = self._known(order)
+            if is_new and self._is_fresh() and not self._is_leaving:
+                self._has_received = True
+                attempt.start(order, self._is_fresh, self._wakeup.set)
+
+    def _is_fresh(self) -> bool:
+        """Return whether the server has just confirmed the attempts, so programs may start."""
+        return self._clock.monotonic() <= self._fresh_until_s
+
+    def _known(self, claim: Claim) -> AgentAttempt:
+        """Return the attempt of a claim. A new one counts as returned until it is started."""
+        if claim.key not in self._attempts:
+            result = self._reported.get(claim.key, Result(state="returned"))
+            self._attempts[claim.key] = AgentAttempt(self._workplace, claim, result)
+        return self._attempts[claim.key]
+
+    def _running(self) -> int:
+        return sum(attempt.is_running for attempt in self._attempts.values())
+
+    def _pause_s(self, orders: Orders) -> float:
+        if any(attempt.has_unsent for attempt in self._attempts.values()):
+            return 0.0
+        return min(orders.again_s, REPORT_S if self._attempts or self._is_leaving else math.inf)
+
+    def _retry_s(self, error: StoreUnavailable) -> float:
+        """Log a failure, but not each one, and return the pause before the next try."""
+        self._failures += 1
+        if self._failures == 1 or self._failures % 30 == 0:
+            hint = f"; {error.hint}" if error.hint else ""
+            log.warning("server unavailable, retrying; commands continue: %s%s", error, hint)
+        # With jitter, so that the agents of a server that has restarted don't all come at once.
+        share = 0.5 + self._workplace.entropy.token_bytes(1)[0] / 510
+        return min(0.2 * 2.0 ** min(self._failures, 10), RETRY_MAX_S) * share
+
+    async def _listen(self) -> None:
+        """Wait for hints while a worker is free. A sync follows each wait."""
+        pause_s = 0.0
+        while True:
+            await self._may_listen.wait()
+            pause_s = 0.0 if self._has_received else pause_s
+            await self._clock.sleep(pause_s)
+            self._has_received = False
+            try:
+                has_work = await self._link.wait()
+            except StoreUnavailable:
+                has_work = True  # so the agent polls if a proxy cuts off long requests
+            pause_s = min(max(pause_s * 2, GAP_S), EMPTY_HINT_MAX_S) if has_work else 0.0
+            self._may_listen.clear()
+            self._wakeup.set()
+
+    async def _shut_down(self, stop: asyncio.Event, grace_s: float) -> None:
+        """Stop commands that outlast the grace period; return if the server stays unavailable."""
+        await stop.wait()
+        self._is_leaving = True
+        self._wakeup.set()
+        if tasks := self._tasks():
+            log.info("shutting down; running jobs have %g s to finish", grace_s)
+            await asyncio.wait(tasks, timeout=grace_s)
+        if tasks := self._tasks():
+            log.warning("stopping runs that did not end in time: %d", len(tasks))
+            for attempt in self._attempts.values():
+                attempt.stop("node_stopped")
+            await asyncio.wait(tasks)
+        await self._clock.sleep(LEAVE_S)
+        log.warning("server unavailable; it recovers what is left when the lease has expired")
+
+    def _tasks(self) -> list[asyncio.Task[None]]:
+        return [it.task for it in self._attempts.values() if it.task and not it.task.done()]
+
+    async def _kill_all(self) -> None:
+        if tasks := self._tasks():
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        self._attempts.clear()

@@ -1,0 +1,98 @@
+"""Wakes agents for which runs are waiting. One poll of the database serves all of them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+
+from everbell.domain.agents import Agent, agent_runs
+from everbell.engine.catalog import Catalog
+from everbell.engine.service import IDLE_S, Service
+from everbell.ports.clock import Clock
+from everbell.ports.store import BoundRun, Store
+
+POLL_S = 0.2
+"""Polling interval while agents wait: other nodes and the command line queue runs too."""
+
+
+async def bound_runs(
+    store: Store, catalog: Catalog, labels: Collection[str], now_us: int
+) -> list[BoundRun]:
+    """Return the runs that wait for these labels, with their jobs read into the catalog."""
+    found = await store.bound_queue(labels, now_us)
+    await catalog.load(list(dict.fromkeys((it.key.job_id, it.version) for it in found)))
+    return found
+
+
+def is_for(agent: Agent, waiting: BoundRun, catalog: Catalog) -> bool:
+    """Return whether an agent can run one of ``bound_runs``."""
+    entry = catalog.latest(waiting.key.job_id)
+    if entry is None or entry.job.quarantined:
+        return False
+    return agent_runs(agent.node_labels, entry.job.definition, entry.job.project_id)
+
+
+class AgentHints(Service):
+    """Wakes one agent for each waiting run, the one that has waited longest first."""
+
+    name = "agents"
+
+    def __init__(self, clock: Clock, store: Store, catalog: Catalog) -> None:
+        super().__init__(clock)
+        self._store = store
+        self._catalog = catalog
+        self._waiting: dict[int, tuple[Agent, asyncio.Future[bool]]] = {}
+        self._is_idle = True
+
+    async def wait(self, agent: Agent, seconds: float) -> bool:
+        """Return whether there may be work. A second wait of an agent ends its first one."""
+        loop = asyncio.get_running_loop()
+        answer: asyncio.Future[bool] = loop.create_future()
+        if earlier := self._waiting.pop(agent.id, None):
+            _resolve(earlier[1], has_work=False)
+        self._waiting[agent.id] = (agent, answer)
+        timer = loop.call_later(seconds, _resolve, answer)
+        if self._is_idle:
+            self.wake()
+        try:
+            return await answer
+        finally:
+            timer.cancel()
+            if self._waiting.get(agent.id, (agent, None))[1] is answer:
+                del self._waiting[agent.id]
+
+    def on_queued(self) -> None:
+        """Poll now: this node may have queued runs."""
+        if self._waiting:
+            self.wake()
+
+    async def step(self) -> float:
+        """Poll once."""
+        self._is_idle = not self._waiting
+        if self._is_idle:
+            return IDLE_S
+        begun_s = self.clock.monotonic()
+        labels = {label for agent, _ in self._waiting.values() for label in agent.labels}
+        if found := await bound_runs(self._store, self._catalog, labels, self.clock.now_us()):
+            self._wake_agents(found)
+        # However often it is woken, and however long the queue is, this takes little of the time.
+        await self.clock.sleep(min(2 * (self.clock.monotonic() - begun_s), POLL_S))
+        return POLL_S
+
+    def _wake_agents(self, found: Sequence[BoundRun]) -> None:
+        by_label: dict[str, list[BoundRun]] = defaultdict(list)
+        for waiting in found:
+            by_label[waiting.run_on].append(waiting)
+        for agent, answer in self._waiting.values():
+            for runs in (by_label[it] for it in agent.labels if it in by_label):
+                own = (it for it in runs if agent.project_id in {None, it.project_id})
+                waiting_run = next((it for it in own if is_for(agent, it, self._catalog)), None)
+                if waiting_run is not None and not answer.done():
+                    runs.remove(waiting_run)
+                    _resolve(answer, has_work=True)
+
+
+def _resolve(answer: asyncio.Future[bool], *, has_work: bool = False) -> None:
+    if not answer.done():
+        answer.set_result(has_work)

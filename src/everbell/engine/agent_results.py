@@ -1,0 +1,164 @@
+"""Stores the output and the results that agents report, within the limits of a node's own runs."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from everbell.config.schema import Settings
+from everbell.domain.errors import NotFoundError
+from everbell.domain.job import US
+from everbell.domain.run import NewRun, Outcome, Run, RunKey
+from everbell.engine.dependencies import NodeDependencies, job_defaults
+from everbell.engine.outcomes import settle_attempt
+from everbell.engine.run_loop import RunLoop
+from everbell.ports.agents import Report, Result
+from everbell.ports.clock import Clock
+from everbell.ports.store import Finish, OutputChunk
+
+NOTE_BYTES = 256
+"""Room above the limit of output, for the note about what was dropped."""
+PIECE_BYTES = 64
+"""About what the database needs for a piece of output, besides its data."""
+MAX_ATTEMPTS = 200
+"""An agent that keeps reporting its own shutdown gets no further attempts after this many."""
+
+
+class AgentResults:
+    """Stores reports about runs that the database shows as active on the reporting session.
+
+    ``on_released`` is called when other runs may be able to start.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        settings: Settings,
+        dependencies: NodeDependencies,
+        run_loop: RunLoop,
+        on_released: Callable[[], None],
+    ) -> None:
+        self._clock = clock
+        self._store = dependencies.store
+        self._observer = dependencies.observer
+        self._budget = dependencies.output_budget
+        self._catalog = run_loop.catalog
+        self._successors = run_loop.successors
+        self._defaults = job_defaults(settings)
+        self._max_bytes = settings.execution.output_bytes
+        self._on_released = on_released
+
+    def output_limit(self, project_id: int) -> int:
+        """Return how many bytes of output a run that starts now may keep."""
+        return self._max_bytes if self._budget is None else self._budget.limit(project_id)
+
+    async def store(
+        self, reports: Sequence[tuple[Run, Report]], sent_us: int
+    ) -> tuple[dict[RunKey, Run | None], set[RunKey]]:
+        """Store reports that were sent at ``sent_us``. Raises StoreError.
+
+        Returns the runs whose attempts have ended, each with its next attempt if it has one; and
+        the runs whose results must be sent again.
+        """
+        chunks = [chunk for run, report in reports for chunk in await self._new_output(run, report)]
+        if chunks:
+            await self._store.append_output(chunks)
+        results = [(run, report.result) for run, report in reports if report.result is not None]
+        returned = [run for run, it in results if it.state == "returned"]
+        finishes = [
+            await self._finish(run, it, sent_us) for run, it in results if it.state != "returned"
+        ]
+        now_us = self._clock.now_us()
+        busy = await self._return(returned, now_us) if returned else set()
+        ended: dict[RunKey, Run | None] = {it.key: None for it in returned if it.key not in busy}
+        answers = await self._store.finish(finishes, now_us) if finishes else []
+        for finish, answer in zip(finishes, answers, strict=True):
+            if answer.outcome == "busy":
+                busy.add(finish.run.key)
+            else:
+                again = answer.run
+                is_own = again and (again.state, again.node) == ("claimed", finish.run.node)
+                ended[finish.run.key] = again if is_own else None
+        if self._observer is not None:
+            stored = [it for it in zip(finishes, answers, strict=True) if it[1].outcome != "busy"]
+            self._observer.ended([it[0] for it in stored], [it[1] for it in stored])
+        if returned or any(finish.then for finish in finishes):
+            self._on_released()
+        return ended, busy
+
+    async def _return(self, runs: Sequence[Run], now_us: int) -> set[RunKey]:
+        """Put runs back into the queue, where cancelled ones end. Returns those that are locked."""
+        busy = set(await self._store.hand_back(runs, now_us))
+        for run in runs:
+            if run.cancel_requested and run.key not in busy:
+                with contextlib.suppress(NotFoundError):
+                    await self._store.request_cancel(run.key, now_us)
+        return busy
+
+    async def _new_output(self, run: Run, report: Report) -> list[OutputChunk]:
+        """Return the pieces that follow the stored output, up to the limit."""
+        if not report.output:
+            return []
+        last = await self._store.read_output(run.key, run.attempt, -1, 1)
+        end = last[-1].offset + len(last[-1].data) if last else 0
+        limit = NOTE_BYTES + (self._max_bytes if self.output_limit(run.project_id) else 0)
+        chunks, now_us = [], self._clock.now_us()
+        for piece in report.output:
+            if piece.offset >= end and piece.offset + len(piece.data) <= limit:
+                end = piece.offset + len(piece.data)
+                chunks.append(
+                    OutputChunk(
+                        key=run.key,
+                        attempt=run.attempt,
+                        offset=piece.offset,
+                        stream=piece.stream,
+                        at_us=now_us,
+                        data=piece.data,
+                    )
+                )
+        if self._budget is not None and chunks:
+            self._budget.count(run.project_id, sum(len(it.data) + PIECE_BYTES for it in chunks))
+        return chunks
+
+    async def _finish(self, run: Run, result: Result, sent_us: int) -> Finish:
+        """Decide what a result means for its run, as ``RunLoop`` does for a node's own."""
+        now_us = self._clock.now_us()
+        assert result.state != "returned"
+        first_us = min(run.started_us or run.claimed_us or now_us, now_us)
+        finished_us = min(max(sent_us - int(result.ago_s * US), first_us), now_us)
+        started_us = max(finished_us - int(result.took_s * US), first_us)
+        outcome = Outcome(
+            state=result.state,
+            code=result.code,
+            error=result.error.replace("\0", ""),
+            retryable=result.retryable,
+        )
+        stopped = result.reason if result.reason in {"cancelled", "node_stopped"} else ""
+        if run.cancel_requested or (stopped and run.attempt >= MAX_ATTEMPTS):
+            stopped = "cancelled"
+        job, _ = await self._catalog.read(run)
+        settlement = settle_attempt(run, outcome, job, self._defaults, now_us, stopped=stopped)
+        then: tuple[NewRun, ...] = ()
+        has_ended = settlement.next_due_us is None
+        if has_ended and job is not None and self._successors.may_follow(job, settlement.state):
+            started = replace(run, started_us=started_us)
+            then = await self._successors.find(
+                started, job, settlement, now_us, result.output_bytes
+            )
+        return Finish(
+            run=run,
+            state=settlement.state,
+            started_us=started_us,
+            finished_us=finished_us,
+            code=outcome.code,
+            error=outcome.error,
+            reason=result.reason,
+            output_bytes=result.output_bytes,
+            truncated=result.truncated or result.output_bytes > self._max_bytes,
+            next_due_us=settlement.next_due_us,
+            failures=settlement.failures,
+            park_after=settlement.park_after,
+            then=then,
+        )

@@ -1,0 +1,173 @@
+"""The sessions of agents: rows among the nodes, whose leases any node renews."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from everbell.config.schema import Settings
+from everbell.domain.agents import Agent, is_online
+from everbell.domain.errors import ConflictError, StoreUnavailable
+from everbell.domain.job import US
+from everbell.domain.records import AGENT_ROLES, LIVING, Node, name_scope
+from everbell.engine.heartbeat import Heartbeat
+from everbell.ports.agents import Sync
+from everbell.ports.store import Store
+
+KEPT = 10
+"""Ended sessions that are kept for each agent. It can start this many in a minute."""
+
+
+class AgentSessions:
+    """Admits the sessions of agents, and knows them from the latest list of nodes.
+
+    ``on_labels`` is called with the labels of the agents that take runs now.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        heartbeat: Heartbeat,
+        settings: Settings,
+        on_labels: Callable[[frozenset[str]], None],
+    ) -> None:
+        self._store = store
+        self._heartbeat = heartbeat
+        self._lease_us = int(settings.agents.lease * US)
+        self._needs_project_users = bool(settings.execution.project_uids)
+        self._on_labels = on_labels
+        self._sessions: dict[str, dict[str, Node]] = {}
+        self._extended_for_s: float | None = None
+
+    def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
+        """Remember the sessions among the nodes."""
+        now_us, self._sessions = self._heartbeat.clock.now_us(), {}
+        labels: set[str] = set()
+        for node in nodes:
+            if node.is_agent:
+                self._sessions.setdefault(node.name, {})[node.id] = node
+                # Not by its lease, which is extended after an outage even if the agent is off.
+                if node.state == "up" and node.heartbeat_us + self._lease_us >= now_us:
+                    labels.update(() if node.drained else node.labels)
+        self._on_labels(frozenset(labels))
+
+    async def renew(self, agent: Agent, message: Sync, address: str) -> Node | None:
+        """Renew the lease of a session, and return it; None = it has ended.
+
+        Raises StoreError, and ConflictError as ``Dispatch.sync``.
+        """
+        self._check_users(agent, message)
+        node_id = agent.session_id(message.instance, message.start)
+        if node_id not in self._sessions.get(agent.name, ()):
+            self.on_nodes_seen(await self._store.list_nodes())
+        others = dict(self._sessions.get(agent.name, ()))
+        known = others.pop(node_id, None)
+        now_us, from_us = self._heartbeat.lease_times_us()
+        node = Node(
+            id=node_id,
+            name=agent.name,
+            host=agent.name,
+            pid=0,
+            version=message.version,
+            started_us=known.started_us if known else now_us,
+            heartbeat_us=now_us,
+            lease_until_us=from_us + self._lease_us,
+            state="up",
+            workers=message.workers,
+            running=sum(report.result is None for report in message.runs),
+            queued=0,
+            rss_bytes=message.rss_bytes,
+            cpu_percent=0.0,
+            address=address,
+            roles=AGENT_ROLES,
+            labels=agent.node_labels,
+        )
+        await self._admit(node, list(others.values()), is_new=known is None)
+        drained = known.drained if known else ""
+        reply = await self._store.heartbeat(_with_state(node, drained, message))
+        if not reply.accepted:
+            return None
+        node = _with_state(node, reply.drained, message)
+        if reply.drained != drained:
+            await self._store.heartbeat(node)
+        self._sessions.setdefault(agent.name, {})[node_id] = node
+        return node
+
+    def _check_users(self, agent: Agent, message: Sync) -> None:
+        if self._needs_project_users and agent.project_id is None and not message.has_project_users:
+            raise ConflictError(
+                "the server keeps projects apart, but this agent runs all commands as one user",
+                hint="set execution.project_uids on the agent, or add it again with --project",
+            )
+
+    async def _admit(self, node: Node, others: list[Node], *, is_new: bool) -> None:
+        """End the earlier sessions of the same instance.
+
+        Raises ConflictError if it has a later one, or if another instance was first.
+        """
+        instance, _, start = node.id.rpartition("-")
+        now_us = node.heartbeat_us
+        earlier = []
+        for other in others:
+            other_instance, _, other_start = other.id.rpartition("-")
+            if other_instance == instance and int(other_start) < int(start):
+                earlier.append(other)
+                continue
+            was_first = is_new or (other.started_us, other.id) < (node.started_us, node.id)
+            if is_online(other, now_us) and (was_first or other_instance == instance):
+                raise ConflictError(
+                    f"another process is running as agent {node.name} (at {other.address or '?'})",
+                    hint="stop it, or wait for agents.lease if it has crashed;"
+                    " each machine needs its own `everbell agent add`",
+                )
+        if is_new:
+            await self._make_room(others, now_us)
+        for other in earlier:
+            if other.state in LIVING:
+                await self._store.leave(other.id, now_us)
+
+    async def _make_room(self, others: list[Node], now_us: int) -> None:
+        """Delete an agent's oldest sessions, so that it can't fill the list of nodes."""
+        if sum(0 <= now_us - it.started_us < 60 * US for it in others) >= KEPT:
+            message = f"agent {others[0].name} has started {KEPT} times within a minute"
+            raise StoreUnavailable(message)
+        for old in sorted(others, key=lambda it: it.started_us)[:-KEPT]:
+            if not is_online(old, now_us):
+                await self._store.remember(name_scope(old.id), old.name, b"", now_us)
+                await self._store.remove_node(old.id, now_us)
+
+    async def leave(self, node: Node) -> None:
+        """End a session that has no runs left."""
+        await self._store.leave(node.id, node.heartbeat_us)
+
+    async def extend_after_outage(self) -> bool:
+        """Give every agent a whole lease if this node has started, or lost track of the time.
+
+        The agents may have had no node to reach. Call it before checking leases. Returns whether
+        it used the database.
+        """
+        reliable_from_s = self._heartbeat.reliable_from_s
+        if reliable_from_s == self._extended_for_s:
+            return False
+        nodes = await self._store.list_nodes()
+        until_us = self._heartbeat.lease_times_us()[1] + self._lease_us
+        results = await asyncio.gather(
+            *(
+                self._store.heartbeat(replace(node, lease_until_us=until_us))
+                for node in nodes
+                if node.is_agent and node.state in LIVING and node.lease_until_us < until_us
+            ),
+            return_exceptions=True,
+        )
+        for result in results:
+            if isinstance(result, BaseException):
+                raise result
+        self._extended_for_s = reliable_from_s
+        return True
+
+
+def _with_state(node: Node, drained: str, message: Sync) -> Node:
+    is_draining = bool(drained) or message.is_leaving
+    return replace(node, state="draining" if is_draining else "up", drained=drained, reason=drained)

@@ -1,0 +1,237 @@
+"""A node's answer to the sync of an agent. It keeps no runs in memory, so any node can answer.
+
+1. Renew the lease of the agent's session.
+2. Store output and results of the runs that the session has in the database.
+3. Claim queued runs for its free workers.
+4. Send the runs that it doesn't have yet, or ask it to return those that must not start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from everbell.config.schema import Settings
+from everbell.domain.agents import Agent, agent_runs
+from everbell.domain.errors import RefusedError, StoreUnavailable
+from everbell.domain.formats import stored_form
+from everbell.domain.job import US, Job
+from everbell.domain.records import Node, Project
+from everbell.domain.run import ACTIVE, PLANNED, Run
+from everbell.domain.run_input import NOTHING, with_input
+from everbell.domain.run_rules import kill_scope
+from everbell.domain.settle import timeout_of, wants_check
+from everbell.domain.sharing import Capacity
+from everbell.engine.agent_hints import AgentHints, bound_runs, is_for
+from everbell.engine.agent_results import AgentResults
+from everbell.engine.agent_sessions import AgentSessions
+from everbell.engine.chains import receive
+from everbell.engine.dependencies import NodeDependencies, job_defaults
+from everbell.engine.node_clock import NodeClock
+from everbell.engine.run_loop import RunLoop
+from everbell.engine.secrets import Filled, SecretReader
+from everbell.ports.agents import FRESH_S, MAX_REPORTS, MAX_WAIT_S, Claim, Order, Orders, Stop, Sync
+from everbell.ports.store import RunFilter
+
+ORDERS_MAX = 32
+"""Maximum runs that one reply starts."""
+ORDER_BYTES = 1_048_576
+"""A reply gets no further runs once it is this long."""
+RETRY_POLL_S = 5.0
+"""How often an agent syncs while it only has retries that aren't due: they may be cancelled."""
+
+
+class Dispatcher:
+    """Implements ``ports.agents.Dispatch``. ``hints`` must be started as a service.
+
+    ``on_released`` is called when other runs may be able to start.
+    """
+
+    def __init__(
+        self,
+        clock: NodeClock,
+        *,
+        settings: Settings,
+        dependencies: NodeDependencies,
+        sessions: AgentSessions,
+        run_loop: RunLoop,
+        on_released: Callable[[], None],
+    ) -> None:
+        self._clock = clock
+        self._store = store = dependencies.store
+        self._observer = dependencies.observer
+        self._sessions = sessions
+        self._catalog = run_loop.catalog
+        self._results = AgentResults(clock, settings, dependencies, run_loop, on_released)
+        self._secrets = SecretReader(
+            store, (*dependencies.encryption_keys, dependencies.secret_key)
+        )
+        self._defaults = job_defaults(settings)
+        self._project_most = settings.engine.max_project_runs
+        self._wait_s = min(settings.agents.lease / 4, MAX_WAIT_S)
+        self._syncing: set[int] = set()
+        self.hints = AgentHints(clock, store, self._catalog)
+
+    async def wait(self, agent: Agent) -> bool:
+        """See Dispatch."""
+        return await self.hints.wait(agent, self._wait_s)
+
+    async def sync(self, agent: Agent, message: Sync, address: str = "") -> Orders:
+        """See Dispatch. An agent has one sync at a time here, so it can't occupy the database."""
+        if self._clock.problem:
+            raise StoreUnavailable(f"this node's clock can't be trusted: {self._clock.problem}")
+        if agent.id in self._syncing:
+            raise StoreUnavailable(f"an earlier request of agent {agent.name} is still in progress")
+        self._syncing.add(agent.id)
+        try:
+            return await self._sync(agent, message, address)
+        finally:
+            self._syncing.discard(agent.id)
+
+    async def _sync(self, agent: Agent, message: Sync, address: str) -> Orders:
+        # 1. The session.
+        sent_us = self._clock.now_us()
+        node = await self._sessions.renew(agent, message, address)
+        if node is None:
+            return Orders(is_over=True)
+        # 2. Its reports. A run that isn't in this list can't be touched.
+        where = RunFilter(states=ACTIVE, nodes=(node.id,))
+        own = {(it.id, it.token): it for it in await self._store.list_runs(where, MAX_REPORTS)}
+        reports = {report.key: report for report in message.runs}
+        valid = [(own[key], report) for key, report in reports.items() if key in own]
+        ended, busy = await self._results.store(valid, sent_us)
+        active = [it for run in own.values() if (it := ended.get(run.key, run)) is not None]
+        if message.is_leaving and not active:
+            await self._sessions.leave(node)
+            return Orders(is_over=True)
+        # 3. Runs that it doesn't have: their reply was lost, or they are retries.
+        now_us = self._clock.now_us()
+        unsent = [run for run in active if (run.id, run.token) not in reports]
+        stop = [run for run in active if run.cancel_requested]
+        if node.state != "up":
+            stop += [run for run in unsent if not run.cancel_requested]
+        unsent = [run for run in unsent if not run.cancel_requested and node.state == "up"]
+        due = [run for run in unsent if run.due_us <= now_us or run.state == "running"]
+        free = message.workers - node.running
+        due = sorted(due, key=lambda run: (run.due_us, run.key))[: max(free, 0)]
+        if node.state == "up" and len(active) < MAX_REPORTS - ORDERS_MAX:
+            started = [run for run, report in valid if report.result is None]
+            due += await self._claim(agent, node, free - len(due), [*started, *due])
+        # 4. The reply.
+        start, refused = await self._orders(agent, due)
+        again_s = 1.2 * self._wait_s  # usually, the end of a wait comes first
+        if waits := [(run.due_us - now_us) / US for run in unsent if run.due_us > now_us]:
+            again_s = min(again_s, RETRY_POLL_S, *waits)
+        has_more = len(start) + len(refused) < len(due) or len(start) >= ORDERS_MAX
+        return Orders(
+            start=tuple(start),
+            stop=await self._stops([*stop, *refused]),
+            stale=tuple(Claim(run=it[0], token=it[1]) for it in reports if it not in own),
+            busy=tuple(Claim(run=run.id, token=run.token) for run, _ in valid if run.key in busy),
+            again_s=0.0 if has_more else again_s,
+            is_drained=node.state != "up",
+            fresh_s=min(FRESH_S, 2 * self._wait_s),
+        )
+
+    async def _claim(self, agent: Agent, node: Node, free: int, held: Sequence[Run]) -> list[Run]:
+        """Claim queued runs for the free workers of an agent; projects share them as on a node."""
+        if free <= 0:
+            return []
+        catalog, now_us = self._catalog, self._clock.now_us()
+        waiting = await bound_runs(self._store, catalog, agent.labels, now_us)
+        keys = [it.key for it in waiting if is_for(agent, it, catalog)]
+        if not keys:
+            return []
+        is_shared = agent.project_id is None and catalog.has_several_projects
+        room = Capacity(free + len(held), 0, self._project_most, lambda: is_shared)
+        for run in held:
+            room.take((run.project_id, True))
+        runs = await self._store.take_queued(
+            node.id, now_us, min(free, ORDERS_MAX), keys, room=room, labels=agent.labels
+        )
+        if self._observer is not None:
+            self._observer.claimed(runs)
+        return runs
+
+    async def _orders(self, agent: Agent, due: Sequence[Run]) -> tuple[list[Order], list[Run]]:
+        """Return the runs that the agent may start now, and those that it must return."""
+        prepared: list[tuple[Run, Order]] = []
+        refused: list[Run] = []
+        size = 0
+        has_retries = any(run.attempt > 1 for run in due)
+        pauses = (
+            [it for it in await self._store.list_holds() if it.pause_retries] if has_retries else []
+        )
+        for run in due[:ORDERS_MAX]:
+            job, project = await self._catalog.read(run)
+            if (
+                job is None
+                or project is None
+                or run.cancel_requested
+                or not agent_runs(agent.node_labels, job.definition, job.project_id)
+                or (run.attempt > 1 and any(hold.covers(job) for hold in pauses))
+            ):
+                refused.append(run)
+                continue
+            prepared.append((run, await self._order(run, job, project)))
+            size += len(msgspec.json.encode(prepared[-1][1]))
+            if size >= ORDER_BYTES:
+                break
+        # Stored before they are sent, so a run that must not be repeated is lost with its agent.
+        # For first attempts, this also checks the holds again; a retry continues under a hold.
+        start: list[Order] = []
+        for begins in (True, False):
+            batch = [it for it in prepared if _begins(it[0]) is begins]
+            now_us = self._clock.now_us()
+            starts = [(run, run.started_us or now_us) for run, _ in batch]
+            answers = await self._store.mark_running(starts, now_us, begins=begins) if batch else []
+            for (run, order), answer in zip(batch, answers, strict=True):
+                if answer == "stored":
+                    start.append(order)
+                elif answer == "stale":
+                    refused.append(run)
+        return start, refused
+
+    async def _order(self, run: Run, job: Job, project: Project) -> Order:
+        """Return what an agent needs for an attempt; see ``AttemptRunner.perform``."""
+        order = Order(
+            run=run.id,
+            token=run.token,
+            attempt=run.attempt,
+            project_id=run.project_id,
+            job_uuid=job.uuid,
+            job_name=job.name,
+            project_uuid=project.uuid,
+            project_name=project.name,
+            timeout_s=timeout_of(job.definition, self._defaults),
+            output_bytes=self._results.output_limit(run.project_id),
+        )
+        filled = Filled(job.definition)
+        if self._catalog.has_secrets(job):
+            try:
+                filled = await self._secrets.fill(job.definition, project)
+            except RefusedError as error:
+                return msgspec.structs.replace(order, refusal=error.message)
+        received = NOTHING if run.trigger in PLANNED else await receive(self._store, run)
+        definition = with_input(filled.definition, received.input)
+        return msgspec.structs.replace(
+            order,
+            action=stored_form(definition.action),
+            check=stored_form(definition.check) if wants_check(definition, run) else None,
+            parent=msgspec.to_builtins(received.parent),
+            data=definition.data,
+            secrets=filled.values,
+        )
+
+    async def _stops(self, runs: Sequence[Run]) -> tuple[Stop, ...]:
+        scopes = [kill_scope(run.key) for run in runs if run.cancel_requested]
+        killed = {scope for scope, _, _ in await self._store.recall(scopes)} if scopes else set()
+        return tuple(
+            Stop(run=run.id, token=run.token, kill=kill_scope(run.key) in killed) for run in runs
+        )
+
+
+def _begins(run: Run) -> bool:
+    """Return whether holds and a disabled job prevent the start of a run."""
+    return run.attempt == 1 or run.state == "running"

@@ -1,0 +1,212 @@
+"""The messages between an agent and a node, and both ends of their connection.
+
+Any message may be lost, repeated or late, and any node can answer it. So a sync describes all runs
+that the agent has, and the node compares that with the database. A node never ends or returns a run
+only because a sync doesn't list it: the sync may be older than the run's start.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, Protocol
+
+import msgspec
+from msgspec import Meta
+
+from everbell.domain.agents import Agent
+
+MAX_WORKERS = 256
+MAX_REPORTS = 2000
+"""Maximum runs in a sync, and that a session may have in the database."""
+MAX_PIECES = 1000
+"""Maximum pieces of output in a sync."""
+MAX_SYNC_BYTES = 1_048_576
+"""Maximum length of a sync, which is also what nginx accepts by default."""
+MAX_ERROR = 2000
+MAX_WAIT_S = 15.0
+FRESH_S = 5.0
+"""Runs from a slower reply are returned: their jobs may have been held or changed since."""
+
+_Number = Annotated[int, Meta(ge=0, le=2**53)]
+_Seconds = Annotated[float, Meta(ge=0, le=1e9)]
+
+
+class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Base of the messages. Unknown fields are ignored, so either side can be upgraded first."""
+
+
+class Versioned(Message, frozen=True, kw_only=True):
+    """The part of a request that is the same in every version of the protocol."""
+
+    protocol: int
+
+
+class Join(Versioned, frozen=True, kw_only=True):
+    """Exchanges the secret of a token for the one that the request is sent with."""
+
+    token_secret: Annotated[str, Meta(max_length=200)]
+
+
+class Joined(Message, frozen=True, kw_only=True):
+    """The reply to ``Join``."""
+
+    name: str
+
+
+class Piece(Message, frozen=True, kw_only=True):
+    """Output of an attempt; ``offset`` is its position in bytes."""
+
+    offset: _Number
+    stream: Literal["out", "err"]
+    data: Annotated[bytes, Meta(min_length=1)]
+
+
+class Result(Message, frozen=True, kw_only=True):
+    """The end of an attempt, ``ago_s`` before the sync was sent. The agent's clock doesn't count.
+
+    ``returned``: the agent has not started it, and never will with this token.
+    """
+
+    state: Literal["succeeded", "failed", "timed_out", "cancelled", "skipped", "returned"]
+    code: Annotated[int, Meta(ge=0, le=255)] | None = None
+    error: Annotated[str, Meta(max_length=MAX_ERROR)] = ""
+    reason: Literal["", "cancelled", "node_stopped", "nothing_to_do", "refused"] = ""
+    retryable: bool = True
+    output_bytes: _Number = 0
+    truncated: bool = False
+    took_s: _Seconds = 0.0
+    ago_s: _Seconds = 0.0
+
+
+class Claim(Message, frozen=True, kw_only=True):
+    """An attempt: the id of its run, and its fencing token."""
+
+    run: Annotated[str, Meta(max_length=120)]
+    token: _Number
+
+    @property
+    def key(self) -> tuple[str, int]:
+        """Both fields, as the key of a dictionary."""
+        return self.run, self.token
+
+
+class Report(Claim, frozen=True, kw_only=True):
+    """An attempt that the agent has. ``result`` comes with the last of its output, or later."""
+
+    output: tuple[Piece, ...] = ()
+    result: Result | None = None
+
+
+class Boot(Message, frozen=True, kw_only=True):
+    """The start of the agent's machine."""
+
+    id: Annotated[str, Meta(pattern=r"\A[0-9a-f-]{8,36}\Z")]
+    ago_s: _Seconds
+
+
+class Sync(Versioned, frozen=True, kw_only=True):
+    """The state of an agent.
+
+    ``instance`` is the same for all processes in one directory of one machine. ``start`` is greater
+    for each of their sessions: a later one ends the earlier ones. ``has_project_users``: it runs
+    the commands of each project as a separate user. ``boot`` is sent until a sync has succeeded.
+    """
+
+    instance: Annotated[str, Meta(pattern=r"\A[0-9a-f]{8}\Z")]
+    start: _Number
+    version: Annotated[str, Meta(pattern=r"\A[0-9A-Za-z.+!-]{1,40}\Z")]
+    workers: Annotated[int, Meta(ge=1, le=MAX_WORKERS)]
+    runs: Annotated[tuple[Report, ...], Meta(max_length=MAX_REPORTS)] = ()
+    is_leaving: bool = False
+    has_project_users: bool = False
+    rss_bytes: _Number = 0
+    boot: Boot | None = None
+
+
+class Order(Claim, frozen=True, kw_only=True):
+    """An attempt to start, with its secrets filled in; see ``AttemptRequest``.
+
+    ``action``, ``check`` and ``parent`` are plain values, so that a field that an agent doesn't
+    know fails only this run. ``refusal``: the attempt fails with this error instead of starting.
+    """
+
+    attempt: int
+    project_id: int
+    job_uuid: str
+    job_name: str
+    project_uuid: str
+    project_name: str
+    timeout_s: float
+    output_bytes: int
+    action: dict[str, Any] = {}
+    check: dict[str, Any] | None = None
+    parent: dict[str, Any] | None = None
+    data: Any = None
+    secrets: tuple[str, ...] = ()
+    refusal: str = ""
+
+
+class Stop(Claim, frozen=True, kw_only=True):
+    """An attempt to cancel, or to return if it hasn't started. ``kill``: no time to clean up."""
+
+    kill: bool = False
+
+
+class Orders(Message, frozen=True, kw_only=True):
+    """The reply to a sync. Its output and results are stored, except the results in ``busy``.
+
+    ``is_over``: the session has ended, and other machines may have its runs. ``stale``: attempts
+    that aren't the agent's; nothing of them was stored. ``again_s``: the latest time for the next
+    sync. ``is_drained``: it gets no new runs. ``fresh_s``: for how long after sending the sync
+    it may start programs.
+    """
+
+    is_over: bool = False
+    start: tuple[Order, ...] = ()
+    stop: tuple[Stop, ...] = ()
+    stale: tuple[Claim, ...] = ()
+    busy: tuple[Claim, ...] = ()
+    again_s: float = MAX_WAIT_S
+    is_drained: bool = False
+    fresh_s: float = FRESH_S
+
+
+class Hint(Message, frozen=True, kw_only=True):
+    """The reply to a wait."""
+
+    has_work: bool = False
+
+
+class Dispatch(Protocol):
+    """The node's end. The caller has authenticated the agent.
+
+    - ``sync`` only reads and changes runs that this session has claimed, and claims only runs of
+      jobs that are bound to the agent. Raises StoreError, and ConflictError if another process uses
+      the credential, or the agent must not run jobs with its settings.
+    - ``wait`` returns True when runs may be waiting for the agent, and False after a part of its
+      lease. It is only a hint.
+    """
+
+    async def sync(self, agent: Agent, message: Sync, address: str = "") -> Orders:
+        """Renew the agent's lease, store what it reports, and return what it should do."""
+        ...
+
+    async def wait(self, agent: Agent) -> bool:
+        """Wait for work."""
+        ...
+
+
+class ServerLink(Protocol):
+    """The agent's end.
+
+    - Both methods raise StoreUnavailable for every failure that may pass, including a timeout. The
+      server may have processed the request anyway.
+    - They raise AuthenticationError if the agent was removed, and ConflictError as ``Dispatch``.
+    """
+
+    async def sync(self, message: Sync) -> Orders:
+        """See Dispatch."""
+        ...
+
+    async def wait(self) -> bool:
+        """See Dispatch."""
+        ...
