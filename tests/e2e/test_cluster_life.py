@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from pathlib import Path
 
@@ -67,6 +68,9 @@ class Machine(NodeProcess):
         url = f"http://127.0.0.1:{self.env['EVERBELL_CLUSTER_PORT']}/nodes"
         login = (CLUSTER_USER, require_secrets(self.directory).of_cluster("login").hex())
         until(lambda: len(requests.get(url, auth=login, timeout=60).json()) == number, 30, "voters")
+
+    def replication(self):
+        return json.loads(self.run("cluster status --json"))["data"]["replication"]
 
     def await_run(self) -> None:
         path = "/runs?state=succeeded&limit=1"
@@ -157,8 +161,12 @@ def _add_and_remove(three: list[Machine], new: Machine) -> None:
     new.launch("node", "join", *members, "--address", new.address, "--port", str(new.port))
     until(new.ready, 30, "ready")
     first.await_voters(4)
+    until(lambda: first.replication()["may_fail"] == 1, 30, "three of four are needed")
+    assert first.replication()["leader"] in {"node-1", "node-2", "node-3", new.address}
     new.await_jobs("a", "b", "c")
     assert new.stop() == 0
+    until(lambda: first.replication()["unreachable"] == [new.address], 30, "it is missing")
+    assert re.search(r"MAY FAIL +0\n", first.run("cluster status"))
     first.run(f"node remove {new.address}", again=(6, 7))
     first.await_voters(3)
 

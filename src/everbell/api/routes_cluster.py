@@ -162,7 +162,8 @@ async def show_cluster(call: Call) -> Response:
         services, await long_runs(services.store, now_us, project_ids=owners)
     )
     stalled = await views.stalls(services, await stalls(services.store, now_us, project_ids=owners))
-    return answer(views.cluster(survey, long, stalled))
+    copies = await nodes.replication(services, call.actor)
+    return answer(views.cluster(survey, long, stalled, copies))
 
 
 @Endpoint("POST /schedules/preview", "schedules_preview", "read", body=PreviewIn, answer=PreviewOut)

@@ -53,6 +53,10 @@ CLUSTER: list[Column] = [
     ("EPOCH", "epoch"),
     ("LOAD", "load"),
     ("RATIO", "load_ratio"),
+    ("MEMBERS", "replication.members"),
+    ("LEADER", "replication.leader"),
+    ("UNREACHABLE", "replication.unreachable"),
+    ("MAY FAIL", "replication.may_fail"),
 ]
 SHOWN = 10
 SECTIONS = ("nodes", "holds", "running", "waiting", "long_runs", "stalled", "failing", "parked")
@@ -139,7 +143,10 @@ def cluster() -> None:
 
 @cluster.command("status")
 def cluster_status() -> None:
-    """Show how many nodes are up and how evenly they are loaded."""
+    """Show how many nodes are up and how evenly they are loaded.
+
+    Without a database server, also show the leader and how many more machines may fail.
+    """
     print_record(connect(state(), reads=True).call("cluster_get"), CLUSTER)
 
 

@@ -13,6 +13,7 @@ from everbell.domain.job import Record
 from everbell.domain.machines import given_labels
 from everbell.domain.placement import SHARDS, places, ratio
 from everbell.domain.records import Node, name_scope
+from everbell.domain.replication import Replication
 from everbell.ports.observer import Change
 from everbell.ports.store import ShardAssignment
 from everbell.services.audit import audited_store
@@ -101,6 +102,15 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
         load=round(sum(loads.values()), 1),
         ratio=round(uneven, 3) if math.isfinite(uneven) else None,
     )
+
+
+async def replication(services: Services, actor: Actor) -> Replication | None:
+    """Return the machines that replicate the database, if it reports them.
+
+    An actor of one project gets none, because their names are those of machines.
+    """
+    actor.require("read")
+    return await services.store.replication() if actor.project_id is None else None
 
 
 def _outline(it: NodeStatus) -> NodeStatus:

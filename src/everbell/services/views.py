@@ -13,6 +13,7 @@ from everbell.domain.long_run import LongRun
 from everbell.domain.masking import masked
 from everbell.domain.pings import ping_token
 from everbell.domain.records import Credential, Hold, Project
+from everbell.domain.replication import Replication
 from everbell.domain.run import Attempt, Run
 from everbell.domain.run_input import NO_INPUT, RunInput
 from everbell.domain.schedule.explain import Slot
@@ -53,6 +54,7 @@ from everbell.shapes.records import (
     NodeOut,
     PreviewOut,
     ProjectOut,
+    ReplicationOut,
     RunInputOut,
     RunOut,
     SlotOut,
@@ -381,7 +383,10 @@ async def stalls(services: Services, found: Sequence[Stall]) -> tuple[StallOut, 
 
 
 def cluster(
-    it: ClusterStatus, long: tuple[LongRunOut, ...], stalled: tuple[StallOut, ...] = ()
+    it: ClusterStatus,
+    long: tuple[LongRunOut, ...],
+    stalled: tuple[StallOut, ...] = (),
+    copies: Replication | None = None,
 ) -> ClusterOut:
     """Show how the work is spread, which runs take long, and which jobs are stalled."""
     return show(
@@ -392,4 +397,5 @@ def cluster(
         load_ratio=it.ratio,
         long_runs=long,
         stalled=stalled,
+        replication=copies and show(ReplicationOut, copies, may_fail=copies.may_fail),
     )

@@ -302,13 +302,25 @@ class StallOut(Out, frozen=True, kw_only=True):
     hint: str
 
 
+class ReplicationOut(Out, frozen=True, kw_only=True):
+    """The machines that keep a copy of the database, by name. ``leader`` is empty if there is none.
+
+    ``may_fail``: how many more of them may fail before the cluster stops.
+    """
+
+    leader: str
+    members: tuple[str, ...]
+    unreachable: tuple[str, ...]
+    may_fail: int
+
+
 class ClusterOut(Out, frozen=True, kw_only=True):
     """How the work is spread. Jobs are assigned to nodes by shard; ``epoch`` counts assignments.
 
     ``dealt`` of the ``shards`` are assigned to a live node; any node takes the jobs of the
     others. ``load`` is the work in all shards, in seconds per hour. ``load_ratio`` compares the
     most and the least loaded scheduler, per capacity; 1 = even, null = unknown.
-    ``stalled`` lists up to 100 jobs.
+    ``stalled`` lists up to 100 jobs. ``replication`` is null unless the database is rqlite.
     """
 
     epoch: int
@@ -319,6 +331,7 @@ class ClusterOut(Out, frozen=True, kw_only=True):
     load_ratio: float | None
     long_runs: tuple[LongRunOut, ...]
     stalled: tuple[StallOut, ...]
+    replication: ReplicationOut | None = None
 
 
 @shows(AuditEntry)

@@ -22,6 +22,7 @@ from everbell.domain.errors import (
     StoreUnavailable,
     StoreUnknownOutcome,
 )
+from everbell.domain.replication import Replication
 from everbell.ports.clock import Clock, Entropy
 from everbell.stores.sqlite.errors import translated
 
@@ -79,6 +80,11 @@ class _Answer(msgspec.Struct):
 
 class _Leader(msgspec.Struct):
     addr: str
+
+
+class _Member(msgspec.Struct):
+    reachable: bool = False
+    leader: bool = False
 
 
 class _NotExecuted(Exception):
@@ -207,6 +213,16 @@ class Client:
                     found = msgspec.json.decode(await reply.read(), type=_Leader)
                     self._leader = found.addr or self._leader
         return self._leader
+
+    async def replication(self) -> Replication:
+        """Return the members that vote; each has a second to answer. Raises StoreUnavailable."""
+        async with self._call("GET", "/nodes?timeout=1s") as reply:
+            found = msgspec.json.decode(await reply.read(), type=dict[str, _Member])
+        return Replication(
+            leader=next((name for name, it in found.items() if it.leader), ""),
+            members=tuple(sorted(found)),
+            unreachable=tuple(sorted(name for name, it in found.items() if not it.reachable)),
+        )
 
     async def transact(
         self, statements: Sequence[Statement], *, stores: bool = True

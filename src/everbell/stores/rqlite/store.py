@@ -11,6 +11,7 @@ import apsw
 from everbell.domain.decision import Decision
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.records import Node
+from everbell.domain.replication import Replication
 from everbell.domain.run import Run, RunKey
 from everbell.domain.sharing import Capacity
 from everbell.ports.store import (
@@ -165,6 +166,13 @@ class RqliteStore(SqlStore):
         """See ClusterStore."""
         with translated(self._client.where):
             return await batches.heartbeat(self._client, node)
+
+    async def replication(self) -> Replication | None:
+        """See ClusterStore."""
+        try:
+            return await self._client.replication()
+        except StoreUnavailable:
+            return None  # the user in database.url may lack rqlite's permission "status"
 
     async def leave(self, node_id: str, now_us: int) -> None:
         """See ClusterStore."""

@@ -1,0 +1,19 @@
+"""The machines that keep copies of a replicated database."""
+
+from __future__ import annotations
+
+from everbell.domain.job import Record
+
+
+class Replication(Record, frozen=True):
+    """The voting ``members`` by name, as one of them sees them. ``leader`` "" = there is none."""
+
+    leader: str
+    members: tuple[str, ...]
+    unreachable: tuple[str, ...]
+
+    @property
+    def may_fail(self) -> int:
+        """How many more members may fail before no majority is left."""
+        majority = len(self.members) // 2 + 1
+        return max(0, len(self.members) - len(self.unreachable) - majority)
