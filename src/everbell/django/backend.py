@@ -35,7 +35,7 @@ from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.job import US, Record
 from everbell.domain.run import FINAL, Attempt, Run
 from everbell.domain.run_input import RunInput, decode_input, encode_input
-from everbell.ports.functions import Failure, context, instant
+from everbell.ports.functions import CAPTURES_LOGS, Failure, context, instant
 
 try:
     from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task_backends
@@ -254,15 +254,13 @@ def run_task(stored: dict[str, Any] | None = None, *, task: str, backend: str) -
 
 def _signal_failure(sender: type, result: TaskResult) -> None:
     """Send ``task_finished``. Django then logs the traceback, which the output gets anyway."""
-    from everbell.executors.python_capture import CAPTURE
-
-    # In a process of its own, a logger without handlers would write to the run's output.
+    # In a subprocess, a logger without handlers would write to the run's output.
     logging.getLogger("django_tasks").addHandler(_NO_HANDLER)
-    token = CAPTURE.set(None)
+    token = CAPTURES_LOGS.set(False)
     try:
         task_finished.send_robust(sender, task_result=result)
     finally:
-        CAPTURE.reset(token)
+        CAPTURES_LOGS.reset(token)
 
 
 def _without_arguments(path: str, backend: str) -> Call:

@@ -13,6 +13,7 @@ from typing import Any, TextIO
 
 from everbell.executors.output import BoundedSink
 from everbell.ports.executor import OutputSink
+from everbell.ports.functions import CAPTURES_LOGS
 
 CAPTURE: ContextVar[Capture | None] = ContextVar("everbell_capture", default=None)
 
@@ -155,7 +156,7 @@ class Hooks:
             record = before(*args, **kwargs)
             capture = CAPTURE.get()
             # Formatters call logging.makeLogRecord, which first creates an empty record.
-            if capture is not None and args[:1] != (None,):
+            if capture is not None and args[:1] != (None,) and CAPTURES_LOGS.get():
                 capture.write("err", _line(record))
             return record
 

@@ -102,6 +102,8 @@ class Functions:
         return len(self._known)
 
 
+CAPTURES_LOGS: ContextVar[bool] = ContextVar("everbell_captures_logs", default=True)
+"""While a function sets this to False, its log records are not copied to the run's output."""
 CURRENT: ContextVar[Callable[[], Context] | None] = ContextVar("everbell_run", default=None)
 """Returns the run that the current code belongs to. Threads don't inherit it automatically."""
 
