@@ -646,7 +646,7 @@ export interface DrainIn {
   reason?: string
 }
 
-/** How the work is spread. Jobs are assigned to nodes by shard; `epoch` counts assignments. `dealt` of the `shards` are assigned to a live node; any node takes the jobs of the others. `load` is the work in all shards, in seconds per hour. `load_ratio` compares the most and the least loaded scheduler, per capacity; 1 = even, null = unknown. `stalled` lists up to 100 jobs. */
+/** How the work is spread. Jobs are assigned to nodes by shard; `epoch` counts assignments. `dealt` of the `shards` are assigned to a live node; any node takes the jobs of the others. `load` is the work in all shards, in seconds per hour. `load_ratio` compares the most and the least loaded scheduler, per capacity; 1 = even, null = unknown. `stalled` lists up to 100 jobs. `replication` is null unless the database is rqlite. */
 export interface ClusterOut {
   epoch: number
   nodes_alive: number
@@ -656,6 +656,7 @@ export interface ClusterOut {
   load_ratio: number | null
   long_runs: Array<LongRunOut>
   stalled: Array<StallOut>
+  replication?: ReplicationOut | null
 }
 
 /** A run that takes over three times as long as the longest of the last ten successful runs. `usual_s` is their median; null = the job never succeeded. `blocked`: slots that were skipped or wait because the run has not ended. */
@@ -681,6 +682,14 @@ export interface StallOut {
   since: string
   cause: string
   hint: string
+}
+
+/** The machines that keep a copy of the database, by name. `leader` is empty if there is none. `may_fail`: how many more of them may fail before the cluster stops. */
+export interface ReplicationOut {
+  leader: string
+  members: Array<string>
+  unreachable: Array<string>
+  may_fail: number
 }
 
 /** A schedule to explain, with its next `n` slots after `after`, or now. With `nearby`, the response counts the jobs that start around the first of them. */

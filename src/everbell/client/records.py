@@ -657,7 +657,7 @@ class Cluster(Record, frozen=True, kw_only=True):
     ``dealt`` of the ``shards`` are assigned to a live node; any node takes the jobs of the
     others. ``load`` is the work in all shards, in seconds per hour. ``load_ratio`` compares the
     most and the least loaded scheduler, per capacity; 1 = even, null = unknown. ``stalled``
-    lists up to 100 jobs.
+    lists up to 100 jobs. ``replication`` is null unless the database is rqlite.
     """
 
     epoch: int = 0
@@ -668,6 +668,7 @@ class Cluster(Record, frozen=True, kw_only=True):
     load_ratio: float | None = None
     long_runs: tuple[LongRun, ...] = ()
     stalled: tuple[Stall, ...] = ()
+    replication: Replication | None = None
 
 
 class LongRun(Record, frozen=True, kw_only=True):
@@ -701,6 +702,19 @@ class Stall(Record, frozen=True, kw_only=True):
     since: datetime
     cause: str = ""
     hint: str = ""
+
+
+class Replication(Record, frozen=True, kw_only=True):
+    """The machines that keep a copy of the database, by name. ``leader`` is empty if there is
+    none.
+
+    ``may_fail``: how many more of them may fail before the cluster stops.
+    """
+
+    leader: str = ""
+    members: tuple[str, ...] = ()
+    unreachable: tuple[str, ...] = ()
+    may_fail: int = 0
 
 
 class Preview(Record, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ from typing import Protocol
 
 from everbell.domain.job import Record
 from everbell.domain.records import Node
+from everbell.domain.replication import Replication
 
 __all__ = [
     "UNSEEN_MAX_S",
@@ -129,6 +130,10 @@ class ClusterStore(Protocol):
 
     async def list_nodes(self) -> list[Node]:
         """Return all nodes."""
+        ...
+
+    async def replication(self) -> Replication | None:
+        """Return the machines that keep copies of the database; None = it doesn't report any."""
         ...
 
     async def prune_nodes(self, before_us: int) -> int:

@@ -156,3 +156,5 @@ class ClusterContract:
         if first.store_us is not None and second.store_us is not None:
             assert first.store_us < second.store_us
         assert isinstance(store.sees_deaths, bool)
+        copies = await store.replication()
+        assert copies is None or (copies.leader in copies.members and not copies.unreachable)

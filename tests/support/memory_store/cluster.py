@@ -22,6 +22,9 @@ class MemoryCluster:
     sees_deaths = False
     unseen_s = 0.0
 
+    async def replication(self) -> None:
+        """See ClusterStore."""
+
     async def heartbeat(self, node: Node) -> HeartbeatReply:
         """See ClusterStore."""
         data = self._data

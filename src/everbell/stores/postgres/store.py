@@ -201,6 +201,9 @@ class PostgresStore(Connected):
 
     # --- cluster ---
 
+    async def replication(self) -> None:
+        """See ClusterStore."""
+
     list_nodes = reads(cluster.list_nodes)
     prune_nodes = writes(cluster.prune_nodes)
     drain = writes(cluster.drain)

@@ -6,6 +6,7 @@ import copy
 from typing import Self
 
 from everbell.domain.audit import AuditEntry
+from everbell.domain.replication import Replication
 from everbell.stores.sqlite import (
     audit,
     claims,
@@ -93,6 +94,10 @@ class SqlStore(Connected):
     read_input = reads(output.read_input)
 
     # --- cluster ---
+
+    async def replication(self) -> Replication | None:
+        """See ClusterStore."""
+        return None
 
     list_nodes = reads(cluster.list_nodes)
     prune_nodes = writes(cluster.prune_nodes)
