@@ -48,12 +48,12 @@ def environment(directory, **more):
     return {**os.environ, "PYTHONPATH": path, **more}
 
 
-def python(directory, *words, stdin="", **more):
+def python(directory, *words, stdin="", code=0, **more):
     done = subprocess.run(
         [PYTHON, *words], input=stdin, cwd=directory, env=environment(directory, **more),
         capture_output=True, text=True, check=False,
     )  # fmt: skip
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == code, done.stdout + done.stderr
     return done.stdout
 
 
@@ -98,6 +98,8 @@ def test_jobs_run_through_the_command_line_and_the_api(new_node, request, collec
     line = ("--env", "NAME=${secret.NAME}", "--", "sh", "-c", "echo hello ${#NAME}")
     everbell("job", "create", "hello", "--every", "1h", "--timeout", "1m", *line)
     assert "hello 5" in everbell("job", "run", "hello", "--wait")
+    [run] = node.runs("&job=hello")
+    assert "hello 5" in node.call("GET", f"/api/v1/runs/{run['id']}/output?follow=1")[1]
     action = {"kind": "http", "url": f"{url}/healthz", "method": "GET"}
     node.make("/api/v1/jobs", {"name": "call", "action": action, "schedule": "@every 1s"})
     until(lambda: node.runs("&job=call&state=succeeded"), 20, "the callback succeeds")
@@ -135,3 +137,7 @@ def test_the_chat_library_resolves_an_incident(tmp_path):
 def test_sqlite_does_not_have_the_bug_that_loses_commits_in_wal_mode(tmp_path):
     number = python(tmp_path, "-c", "import apsw; print(apsw.SQLITE_VERSION_NUMBER)")
     assert int(number) >= 3_051_003
+
+
+def test_a_wrong_option_is_reported_as_such(tmp_path):
+    python(tmp_path, "-m", "everbell", "run", "list", "--state", "faild", code=2)

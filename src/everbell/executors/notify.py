@@ -153,7 +153,7 @@ class NotifyExecutor:
     async def _send_first(
         self, work: AttemptRequest, earlier: Sequence[Run], cancel: asyncio.Event, sink: OutputSink
     ) -> Outcome | None:
-        """Send earlier messages in place of their own runs; return the failure that stopped it."""
+        """Send earlier messages, which can't start now; return the failure that stopped it."""
         assert self._store is not None
         for run in earlier:
             if run.key.trigger_id == REST and run.attempt == 1:
