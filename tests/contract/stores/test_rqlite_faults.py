@@ -14,7 +14,7 @@ from aiohttp.test_utils import RawTestServer
 
 from everbell.config.addresses import rqlite_address
 from everbell.config.schema import Cluster
-from everbell.domain.errors import StoreUnknownOutcome
+from everbell.domain.errors import NoQuorum, StoreUnknownOutcome
 from everbell.stores.rqlite import Client, RqliteStore, client, disk, schema
 from everbell.stores.rqlite.client import Result
 from everbell.stores.rqlite.server import Server
@@ -193,3 +193,12 @@ async def test_old_nodes_continue_while_new_ones_update_the_tables(
         assert [it.outcome for it in await old.finish([end(run)], NOW)] == ["stored"]
         assert (await claimed(old, job)).token > run.token
         await old.close()
+
+
+async def test_a_missing_leader_is_recognized_as_rqlite_8_43_reports_it() -> None:
+    async def answer(_: web.Request) -> web.Response:
+        return web.Response(status=500, text="leader address: leader not found\n")
+
+    async with client_of(answer, 0) as opened:
+        with pytest.raises(NoQuorum):
+            await opened.transact([["DELETE FROM batches"]])

@@ -353,6 +353,8 @@ class Client:
             raise ConfigError(message, hint="check user and password in database.url")
         if status == 503:
             raise _NotExecuted(text.decode(errors="replace").strip())
+        if status == 500 and text.startswith(b"leader address: leader not found"):
+            raise _NotExecuted("leader not found")  # as rqlite 8.43 answers; others use 503
         if status != 200:
             raise _UnknownOutcome(f"HTTP {status} {text.decode(errors='replace')[:200]}")
         answer = msgspec.json.decode(text, type=_Answer)
