@@ -119,6 +119,19 @@ async def test_nodes_found_a_cluster_together_and_one_that_lost_its_disk_rejoins
     assert await first.sql("SELECT count(*) FROM t") == [(2,)]
 
 
+async def test_a_cluster_without_a_majority_reports_that_it_has_no_leader(
+    places: list[Place],
+) -> None:
+    first, *others = places
+    await asyncio.gather(*(place.server.start() for place in places))
+    await first.ready()
+    await asyncio.gather(*(place.server.stop() for place in others))
+    async with first.client() as client:
+        while (found := await client.replication()).leader:
+            await asyncio.sleep(0.05)
+    assert (found.may_fail, len(found.members), len(found.unreachable)) == (0, 3, 2)
+
+
 async def test_only_a_node_with_the_same_secret_can_join_later(
     places: list[Place], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
