@@ -84,6 +84,7 @@ def test_jobs_run_through_the_command_line_and_the_api(new_node, request, collec
         config += f'[redis]\naddr = "{redis.addr}"\n'
         config += "[telemetry]\ntraces = true\nmetrics = true\n"
         config += f'traces_endpoint = "http://127.0.0.1:{collector.server_port}/v1/traces"\n'
+        config += '[log]\nformat = "text"\n'
     node = new_node(config=config)
     home, url = node.directory, f"http://127.0.0.1:{node.port}"
     with (home / "node.log").open("ab") as log:
@@ -141,3 +142,8 @@ def test_sqlite_does_not_have_the_bug_that_loses_commits_in_wal_mode(tmp_path):
 
 def test_a_wrong_option_is_reported_as_such(tmp_path):
     python(tmp_path, "-m", "everbell", "run", "list", "--state", "faild", code=2)
+
+
+def test_the_shell_completes_a_command_of_a_group(tmp_path):
+    asked = {"_EVERBELL_COMPLETE": "bash_complete", "COMP_WORDS": "everbell job cre"}
+    assert "create" in python(tmp_path, "-m", "everbell", COMP_CWORD="2", **asked)
