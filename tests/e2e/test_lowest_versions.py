@@ -13,6 +13,7 @@ from threading import Thread
 
 import pytest
 
+from support.free_ports import free_port
 from support.nodes import STEADY_NODE, until
 from support.offline.loopback_only import python_path
 from support.pages import ROOT
@@ -104,6 +105,11 @@ def test_jobs_run_through_the_command_line_and_the_api(new_node, request, collec
     action = {"kind": "http", "url": f"{url}/healthz", "method": "GET"}
     node.make("/api/v1/jobs", {"name": "call", "action": action, "schedule": "@every 1s"})
     until(lambda: node.runs("&job=call&state=succeeded"), 20, "the callback succeeds")
+    closed = {"kind": "http", "url": f"http://127.0.0.1:{free_port()}/"}
+    once = {"schedule": "@every 1s", "repeat": False, "retry": {"max": 0}}
+    node.make("/api/v1/jobs", {"name": "closed", "action": closed, **once})
+    [failed] = until(lambda: node.runs("&job=closed&state=failed"), 20, "the callback fails")
+    assert "refused" in failed["error"]
     assert "hello" in everbell("job", "list")
     with urllib.request.urlopen(f"{url}/ui/") as page:
         assert b"<form" in page.read()

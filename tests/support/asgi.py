@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -59,13 +60,14 @@ class AsgiClient:
             parts = [json.dumps(body).encode()]
             every.setdefault("content-type", "application/json")
         scope = self._scope(method, target, {k: v for k, v in every.items() if v})
+        parts = parts or [b""]
         answer = Answer()
 
         async def receive() -> Message:
-            if parts:
-                part = parts.pop(0)
-                return {"type": "http.request", "body": part, "more_body": bool(parts)}
-            return {"type": "http.request", "body": b"", "more_body": False}
+            if not parts:  # as a server does, until the client disconnects
+                await asyncio.Event().wait()
+            part = parts.pop(0)
+            return {"type": "http.request", "body": part, "more_body": bool(parts)}
 
         async def send(message: Message) -> None:
             if message["type"] == "http.response.start":
