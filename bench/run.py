@@ -16,7 +16,8 @@ from typing import Any
 
 HERE = Path(__file__).parent
 BENCHES = ("cron", "store", "storm", "python", "peers", "http", "commands", "scale", "django")
-QUICK = frozenset({"storm", "python", "peers", "http", "commands", "scale", "django"})
+BENCHES += ("agents",)
+QUICK = frozenset(BENCHES) - {"cron", "store"}
 
 
 def measure(name: str, *, quick: bool) -> dict[str, Any]:
@@ -35,7 +36,7 @@ def table(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
     """Return rows of (what, ours, yardstick, ratio)."""
     rows = [*_cron(found["cron"]), *_storms(found), *_python(found), *_precision(found["storm"])]
     rows += [*_http(found["http"]), _commands(found["commands"])]
-    return [*rows, *_scale(found["scale"]), *_django(found["django"])]
+    return [*rows, *_scale(found["scale"]), *_django(found["django"]), *_agents(found["agents"])]
 
 
 def _cron(cron: dict[str, Any]) -> list[tuple[str, str, str, str]]:
@@ -150,6 +151,23 @@ def _django(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
             f"+{found[name]['overhead_ms']} ms",
         )
         for name, place in places.items()
+    ]
+
+
+def _agents(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
+    return [
+        (
+            f"node with {found['agents']} idle agents",
+            f"{found['cpu_percent']} % of a core",
+            f"without agents {found['alone_cpu_percent']} %",
+            "target: under 10 %",
+        ),
+        (
+            "lateness of commands on an agent at 10/s",
+            f"p99 {found['p99_ms']} ms, agent and launcher {found['rss_mb']} MB",
+            f"on the node {found['node_p99_ms']} ms",
+            "targets: under 1000 ms and 50 MB",
+        ),
     ]
 
 

@@ -33,7 +33,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # No test calls a public server, and each process would parse the certificates of all authorities.
 os.environ["SSL_CERT_FILE"] = os.devnull
 # Commands in an empty directory must not find the service of the machine that runs the tests.
-service.HOME = Path("/nonexistent/everbell")
+service.HOME = service.AGENT_HOME = Path("/nonexistent/everbell")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -364,3 +364,34 @@ def is_ready(node: NodeProcess) -> bool:
         return bool(node.call("GET", "/readyz")[0] == 200)
     except OSError:
         return False
+
+
+def test_an_agent_is_installed_with_one_command(machine: Machine, node: NodeProcess) -> None:
+    machine.run("systemctl", "start", "everbell")
+    assert "has no token" in as_root(machine, "service install --agent -y || true")
+    added = node.make(
+        "/agents", {"name": "web1", "project": node.make("/projects", {"name": "a"})["id"]}
+    )
+    install = f"EVERBELL_JOIN={added['token']} {PROGRAM} service install --agent -y 2>&1"
+    try:
+        assert "will join http://127.0.0.1" in machine.run("sh", "-c", install)
+        assert "nothing to change" in machine.run("sh", "-c", install)
+        as_root(machine, "job create -p a who --run-on host=web1 -- id -un")
+        assert "everbell-agent\n" in as_root(machine, "job run -p a who --wait")
+        as_root(machine, "job edit -p a who --user daemon")
+        assert "daemon\n" in as_root(machine, "job run -p a who --wait")
+        name = [
+            "su",
+            "nobody",
+            "-s",
+            "/bin/sh",
+            "-c",
+            "cd /var/lib/everbell-agent; cat agent-name .everbell-agent",
+        ]
+        assert machine.run(*name, check=False) == "web1\n", "the name is public, the secret is not"
+    finally:
+        as_root(machine, "agent remove web1 -y")
+    show = ("systemctl", "show", "everbell-agent", "-p", "ActiveState", "-p", "ExecMainStatus")
+    ended = {"ActiveState=failed", "ExecMainStatus=4"}
+    until(lambda: set(machine.run(*show).split()) == ended, 30, "a removed agent isn't restarted")
+    machine.run("systemctl", "stop", "everbell")

@@ -111,5 +111,8 @@ def note_if_no_node(api: Api) -> None:
     """Say so if the jobs that were just stored wait for a node. A --server is one itself."""
     from everbell.domain.records import LIVING
 
-    if api.is_local and not any(it["state"] in LIVING for it in api.call("nodes_list")["data"]):
+    nodes = api.call("nodes_list")["data"] if api.is_local else None
+    if nodes is not None and not any(
+        it["state"] in LIVING and "agent" not in it["roles"] for it in nodes
+    ):
         note("no node is running, so nothing starts yet; start one with `everbell start`")

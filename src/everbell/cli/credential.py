@@ -358,7 +358,7 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
     store = await open_checked(loaded, require_secrets(loaded.directory))
     try:
         now_us = SystemClock().now_us()
-        living = [it for it in await store.list_nodes() if it.state in LIVING]
+        living = [it for it in await store.list_nodes() if it.state in LIVING and not it.is_agent]
         if running := [node.name for node in living if node.lease_until_us > now_us]:
             message = f"node {running[0]} is running and can't read secrets with a new key"
             raise ConflictError(message, hint="stop all nodes first: `everbell stop`")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import os
+import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, get_args
@@ -31,6 +33,7 @@ from everbell.compat.crontab import (
 )
 from everbell.compat.crontab.model import Dialect
 from everbell.config.addresses import is_shared
+from everbell.config.agent_file import local_agent
 from everbell.config.fields import without_password
 from everbell.config.limited_files import CONFIGURATION
 from everbell.config.service import is_sandboxed
@@ -55,6 +58,7 @@ def import_() -> None:
 @click.option("--tz", help="Time zone of the schedules (default: this machine's).")
 @click.option("--prefix", help="Prefix for job names (default in /etc/cron.d: the file's name).")
 @click.option("--cwd", metavar="DIR", help="Working directory (default: the home directory).")
+@click.option("--run-on", metavar="LABEL", help="Machines that run the jobs (default: this one).")
 @click.option("--as-node", is_flag=True, help="Run all commands as the node's user.")
 @click.option("--misfire", type=field_type(Misfire, "policy"), help="See `job create`.")
 @click.option("--overlap", type=field_type(Definition, "overlap"))
@@ -89,6 +93,7 @@ def crontab(
     tz: str | None,
     prefix: str | None,
     cwd: str | None,
+    run_on: str | None,
     misfire: str | None,
     overlap: str | None,
     delivery: str | None,
@@ -108,7 +113,8 @@ def crontab(
     """Import a crontab: a user's (- = stdin), /etc/crontab, or a directory such as /etc/cron.d.
 
     Importing the same file again changes nothing. Jobs belong to this host, user and path, so an
-    import never changes the jobs of another crontab. In a cluster, they run on this machine.
+    import never changes the jobs of another crontab. In a cluster, and on the machine of an agent,
+    they run on this machine.
     """
     zone, now_us = tz or local_zone(), SystemClock().now_us()
     reader = functools.cache(CrontabReader())
@@ -122,7 +128,8 @@ def crontab(
         note("no job is removed, because it could belong to a line that can't be read")
         prune = False
     body: dict[str, Any] = {"plan": dry_run} | ({"project": project} if project else {})
-    owner = files.owner_of(file, state().host(), user)
+    host, is_elsewhere = _machine(run_on, watch=watch)
+    owner = files.owner_of(file, host, user)
     if watch:
         _watch(file, read, reader, owner, body, prune=prune)
         return None
@@ -130,7 +137,7 @@ def crontab(
         user=user,
         as_node=as_node,
         cwd=cwd,
-        homes=files.home_directories(read, user or files.user_of(file)),
+        homes={} if is_elsewhere else files.home_directories(read, user or files.user_of(file)),
         misfire=misfire,
         overlap=overlap,
         timeout_s=timeout,
@@ -143,9 +150,7 @@ def crontab(
         _check_empty(file, read, prune=prune)
     api = connect(state())
     nodes = api.call("nodes_list")["data"]
-    _bind(nodes, bodies, owner.host)
-    if not as_node:
-        _keep_user(nodes, bodies, owner.host, user or files.user_of(file))
+    _place(nodes, bodies, owner.host, run_on, "" if as_node else user or files.user_of(file))
     body |= {"jobs": bodies, "owner": str(owner), "prune": prune}
     stored = {one["name"]: one for one in _jobs(api, project or "default") if "copy_of" not in one}
     body["take_over"] = name_jobs(bodies, stored, owner, take_over=take_over)
@@ -430,11 +435,49 @@ def _show_jobs(
     click.echo(summary(answer["data"]))
 
 
+def _machine(run_on: str | None, *, watch: bool) -> tuple[str, bool]:
+    """Return the name of the machine whose crontab is imported, and whether it is another one."""
+    if run_on and watch:
+        raise UsageError(
+            "--watch and --run-on can't be combined", hint="with --watch, cron runs them"
+        )
+    own = state().host()
+    loaded = state().load(notes=False)
+    # A machine can have both. Then the crontab is the node's, unless the command names a server.
+    is_remote = state().server or os.environ.get("EVERBELL_SERVER")
+    here = (local_agent(Path(loaded.directory)) if is_remote and not watch else "") or own
+    if not run_on:
+        return here, False
+    # Crontabs for different machines have different owners, even if they had the same path.
+    host = re.sub(r"[^\w.-]", "-", run_on.removeprefix("host="))
+    if host != here:
+        note("the home directories of other machines are unknown; if the jobs need one, add --cwd")
+    return host, host != here
+
+
+def _place(
+    nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str, run_on: str | None, user: str
+) -> None:
+    """Bind the jobs of a crontab to their machines, and to its ``user``, if there is one."""
+    _bind(nodes, bodies, host)
+    for one in bodies if run_on else ():
+        one["run_on"] = run_on
+    own = [it for it in nodes if "agent" not in it["roles"] and it["host"] == host]
+    if user and (own or (host == state().host() and not any(it["host"] == host for it in nodes))):
+        _keep_user(own, bodies, host, user)
+    elif actions := [one["action"] for one in bodies if user and "user" not in one["action"]]:
+        for action in actions:
+            action["user"] = user
+        note(f"the jobs run as {user}; --user names another, --as-node the machine's default")
+
+
 def _bind(nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str) -> None:
     """Let the jobs run on this machine only, unless the cluster can't have another one.
 
     Host names change (containers get a new one at each start), so jobs are bound only if needed.
     """
+    # Agents never take jobs that aren't bound, so only the agent of this machine matters.
+    nodes = [it for it in nodes if "agent" not in it["roles"] or it["host"] == host]
     if nodes:
         alone = all(ALONE in node["labels"] and node["host"] == host for node in nodes)
     else:

@@ -158,7 +158,8 @@ def status() -> None:
         print_json({"data": data})
         return
     nodes, holds, running, waiting, long, stalled, failing, parked = data.values()
-    _show_nodes(nodes)
+    _show_nodes([one for one in nodes if "agent" not in one["roles"]])
+    _show_agents([one for one in nodes if "agent" in one["roles"]])
     _show_section(
         "running",
         [
@@ -242,6 +243,21 @@ def _show_nodes(nodes: list[dict[str, Any]]) -> None:
             click.echo(f"    {prefix}{plain(one['reason'])}")
     for name in sorted(dead):
         click.echo(f"  {name}  dead; if it won't return: everbell node remove {quote(name)}")
+
+
+def _show_agents(agents: list[dict[str, Any]]) -> None:
+    """Print how many agents are up, and those that take no runs."""
+    off = [one for one in agents if one["state"] in {"dead", "left"}]
+    if agents:
+        click.echo(f"agents   {len(agents) - len(off)} of {len(agents)} up")
+    lines = [f"{one['name']}  offline since {local_time(one['heartbeat_at'], None)}" for one in off]
+    lines += [
+        f"{one['name']}  starts no new runs: {plain(one['drained'] or 'draining')}"
+        for one in agents
+        if one not in off and (one["drained"] or one["state"] == "draining")
+    ]
+    for line in lines[:SHOWN] + ["`everbell agent list` shows all"] * (len(lines) > SHOWN):
+        click.echo(f"  {line}")
 
 
 def _show_section(

@@ -8,7 +8,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from importlib import metadata
 from pathlib import Path
@@ -16,19 +16,65 @@ from typing import NamedTuple
 
 import click
 
-from everbell.cli.base import LazyGroup
+from everbell.cli.agent import JOIN, allow_http_option
+from everbell.cli.base import LazyGroup, state
 from everbell.cli.messages import UsageError, confirm, note, say
-from everbell.config.service import CONFIG, HOME, SANDBOX, SECRETS, UNIT, USER
+from everbell.config.agent_file import FILE_NAME, read_agent_file
+from everbell.config.secrets import write_private
+from everbell.config.service import (
+    AGENT_HOME,
+    AGENT_USER,
+    CONFIG,
+    HOME,
+    SANDBOX,
+    SECRETS,
+    UNIT,
+    USER,
+)
+from everbell.domain.agents import Token
 from everbell.domain.errors import ConfigError
 
-NAME = UNIT.name
-ENABLED = UNIT.parent / "multi-user.target.wants" / NAME
 SYSTEMD = Path("/run/systemd/system")
 """Exists if systemd runs this machine (``sd_booted``)."""
 LINK = Path("/usr/local/bin/everbell")
 SHIPPED_PROGRAM = "/opt/everbell/bin/everbell"
 UNPRIVILEGED = 65534
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+
+AGENT_ENVIRONMENT = Path("/etc/everbell-agent.env")
+_NETWORK = ("SSL_CERT_FILE", "HTTPS_PROXY", "NO_PROXY", "https_proxy", "no_proxy")
+"""Variables that an agent needs to reach its server."""
+
+
+class Kind(NamedTuple):
+    """A service. ``changes`` turn the shipped unit, which is a node's, into its own."""
+
+    user: str
+    home: Path
+    mode: int
+    unit: Path
+    changes: tuple[tuple[str, str], ...] = ()
+
+
+NODE = Kind(USER, HOME, 0o750, UNIT)
+AGENT = Kind(
+    AGENT_USER,
+    AGENT_HOME,
+    0o751,  # `import crontab` reads the agent's name
+    UNIT.with_name("everbell-agent.service"),
+    (
+        ("Everbell cron server", "Everbell agent"),
+        ("service install` installs", "service install --agent` installs"),
+        ("systemctl edit everbell", "systemctl edit everbell-agent"),
+        ("=everbell\n", f"={AGENT_USER}\n"),
+        ("StateDirectoryMode=0750", "StateDirectoryMode=0751"),
+        (f"={HOME}\n", f"={AGENT_HOME}\nEnvironmentFile=-{AGENT_ENVIRONMENT}\n"),
+        (f"{SHIPPED_PROGRAM} start", f"{SHIPPED_PROGRAM} agent start"),
+        ("RestartSec=2", "RestartSec=10"),
+        ("ExitStatus=2", "ExitStatus=2 4"),  # 4: it was removed
+    ),
+)
 
 
 class Step(NamedTuple):
@@ -44,6 +90,8 @@ def service() -> None:
 
 
 @service.command("install")
+@click.option("--agent", is_flag=True, help=f"Install an agent; {JOIN} has its token.")
+@allow_http_option
 @click.option(
     "--sandbox/--no-sandbox",
     default=None,
@@ -51,18 +99,26 @@ def service() -> None:
 )
 @click.option("--dry-run", is_flag=True, help="Only show what is missing.")
 @click.option("--yes", "-y", is_flag=True, help="Don't ask.")
-def install(*, sandbox: bool | None, dry_run: bool, yes: bool) -> None:
+def install(
+    *, agent: bool, allow_http: bool, sandbox: bool | None, dry_run: bool, yes: bool
+) -> None:
     """Create the user, directory, configuration and unit of a service, and start it.
 
     It shows the steps first, and keeps everything that exists.
     """
+    if allow_http and not agent:
+        raise UsageError("--allow-http is only for agents", hint="add --agent")
     if os.geteuid() != 0:
+        hint = f"sudo {JOIN}=TOKEN {_program()} service install --agent"
         raise UsageError(
-            "only root can install a service", hint=f"sudo {_program()} service install"
+            "only root can install a service",
+            hint=hint if agent else f"sudo {_program()} service install",
         )
     program = _program()
     _check_usable(program)
-    steps = _missing(program, sandbox=sandbox)
+    kind = AGENT if agent else NODE
+    set_up = _join_steps(program, allow_http=allow_http) if agent else _init_steps(program)
+    steps = _missing(kind, program, set_up, sandbox=sandbox)
     for step in steps:
         say(f"will {step.text}")
     if not steps:
@@ -74,10 +130,13 @@ def install(*, sandbox: bool | None, dry_run: bool, yes: bool) -> None:
     for step in steps:
         step.do()
     if not SYSTEMD.is_dir():
-        note(f"systemd isn't running, so start the node yourself, as {USER} in {HOME}")
+        note(f"systemd isn't running, so start it yourself, as {kind.user} in {kind.home}")
+    if agent:
+        say(f"settings: {kind.home / CONFIG} · log: journalctl -u {kind.unit.stem}")
+        return
     say(f"settings: {HOME / CONFIG} · log: journalctl -u everbell · commands: sudo everbell status")
     say("this link signs in to the dashboard once; `sudo everbell open` prints another one")
-    click.echo(_as_service(program, "open").strip())
+    click.echo(_as_service(kind, program, "open").strip())
 
 
 def _program() -> Path:
@@ -99,82 +158,122 @@ def _check_usable(program: Path) -> None:
         raise ConfigError(message, hint=hint) from None
 
 
-def _missing(program: Path, *, sandbox: bool | None) -> list[Step]:
+def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | None) -> list[Step]:
     """Return the steps that are left, in order. ``sandbox``: None = as it is."""
-    restricted = _shipped_unit().replace(
+    restricted = _shipped_unit(kind).replace(
         SHIPPED_PROGRAM, f'"{program}"' if " " in str(program) else str(program)
     )
     unrestricted = restricted.partition(SANDBOX)[0] + "".join(restricted.partition("[Install]")[1:])
     unit = unrestricted if sandbox is False else restricted
-    found = UNIT.read_text() if UNIT.exists() else None
+    found = kind.unit.read_text() if kind.unit.exists() else None
     if found not in {None, restricted, unrestricted}:
-        note(f"keeping {UNIT}, which differs from this version's; remove it to get a new one")
+        note(f"keeping {kind.unit}, which differs from this version's; remove it to get a new one")
     is_switched = sandbox is not None and found in {restricted, unrestricted} - {unit}
-    useradd = ("useradd", "--system", "--user-group", "--home-dir", str(HOME), USER)
-    is_set_up = (HOME / CONFIG).exists() and (HOME / SECRETS).exists()
+    useradd = ("useradd", "--system", "--user-group", "--home-dir", str(kind.home), kind.user)
     is_booted = SYSTEMD.is_dir()
-    is_running = is_booted and _succeeds("systemctl", "is-active", "--quiet", NAME)
-    steps = (
-        (_has_user(), f"create the system user {USER}", partial(_run, *useradd)),
-        (HOME.exists(), f"create {HOME}, which belongs to {USER}", _create_home),
+    is_running = is_booted and _succeeds("systemctl", "is-active", "--quiet", kind.unit.name)
+    steps: tuple[tuple[bool, str, Callable[[], object]], ...] = (
+        (_has_user(kind), f"create the system user {kind.user}", partial(_run, *useradd)),
         (
-            is_set_up,
-            "write configuration, secrets and database there",
-            partial(_as_service, program, "init"),
+            kind.home.exists(),
+            f"create {kind.home}, which belongs to {kind.user}",
+            partial(_create_home, kind),
         ),
+        *((False, step.text, step.do) for step in set_up),
         (os.path.lexists(LINK), f"link {LINK} to {program}", partial(LINK.symlink_to, program)),
         (
             found is not None and not is_switched,
-            f"write {UNIT}, {'without' if sandbox is False else 'with'} a sandbox for jobs",
-            partial(_write_unit, unit),
+            f"write {kind.unit}, {'without' if sandbox is False else 'with'} a sandbox for jobs",
+            partial(_write_unit, kind, unit),
         ),
-        (not (is_switched and is_running), "restart it", partial(_systemctl, "restart")),
         (
-            ENABLED.exists() or not is_booted,
-            "start it at every boot",
-            partial(_systemctl, "enable"),
+            not ((is_switched or (set_up and kind is AGENT)) and is_running),
+            "restart it",
+            partial(_systemctl, kind, "restart"),
         ),
-        (is_running or not is_booted, "start it now", partial(_systemctl, "start")),
+        (
+            (kind.unit.parent / "multi-user.target.wants" / kind.unit.name).exists()
+            or not is_booted,
+            "start it at every boot",
+            partial(_systemctl, kind, "enable"),
+        ),
+        (is_running or not is_booted, "start it now", partial(_systemctl, kind, "start")),
     )
     return [Step(text, do) for is_done, text, do in steps if not is_done]
 
 
-def _shipped_unit() -> str:
+def _init_steps(program: Path) -> list[Step]:
+    if (HOME / CONFIG).exists() and (HOME / SECRETS).exists():
+        return []
+    text = "write configuration, secrets and database there"
+    return [Step(text, partial(_as_service, NODE, program, "init"))]
+
+
+def _join_steps(program: Path, *, allow_http: bool) -> list[Step]:
+    """Return the steps that give an agent its credential. Raises UserError without a token."""
+    token, saved = os.environ.get(JOIN, ""), read_agent_file(AGENT_HOME / FILE_NAME)
+    if not token and saved is None:
+        hint = "`everbell agent add NAME` on the server prints one; put it after sudo"
+        raise UsageError(f"{JOIN} has no token", hint=hint)
+    given = Token.parse(token) if token else None
+    if given is None or (saved is not None and saved.key == given.key):
+        return []
+    url = state().server or given.url
+    network = {name: os.environ[name] for name in _NETWORK if os.environ.get(name)}
+    if "SSL_CERT_FILE" in network:
+        network["SSL_CERT_FILE"] = str(Path(network["SSL_CERT_FILE"]).absolute())
+    words = ("agent", "start", "--join-only", "--server", url, *["--allow-http"] * allow_http)
+    join = partial(_as_service, AGENT, program, *words, env={**network, JOIN: token})
+    steps = [Step(f"join {url}", join)]
+    if network:
+        lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in network.items())
+        keep = partial(write_private, AGENT_ENVIRONMENT, lines.encode(), replace=True)
+        steps.append(Step(f"write {', '.join(network)} to {AGENT_ENVIRONMENT}", keep))
+    return steps
+
+
+def _shipped_unit(kind: Kind) -> str:
     """Return the unit of a checkout, or else the one that was installed with the package."""
-    checkout = Path(__file__).resolve().parents[3] / "deploy" / NAME
-    if checkout.exists():
-        return checkout.read_text()
-    return next(it for it in metadata.files("everbell") or () if it.name == NAME).read_text()
+    checkout = Path(__file__).resolve().parents[3] / "deploy" / UNIT.name
+    installed = (it for it in metadata.files("everbell") or () if it.name == UNIT.name)
+    text = checkout.read_text() if checkout.exists() else next(installed).read_text()
+    for old, new in kind.changes:
+        text = text.replace(old, new)
+    return text
 
 
-def _has_user() -> bool:
+def _has_user(kind: Kind) -> bool:
     try:
-        pwd.getpwnam(USER)
+        pwd.getpwnam(kind.user)
     except KeyError:
         return False
     return True
 
 
-def _create_home() -> None:
-    HOME.mkdir(mode=0o750, parents=True)
-    shutil.chown(HOME, USER, pwd.getpwnam(USER).pw_gid)
+def _create_home(kind: Kind) -> None:
+    kind.home.mkdir(mode=kind.mode, parents=True)
+    shutil.chown(kind.home, kind.user, pwd.getpwnam(kind.user).pw_gid)
 
 
-def _write_unit(text: str) -> None:
-    UNIT.parent.mkdir(parents=True, exist_ok=True)
-    UNIT.write_text(text)
-    UNIT.chmod(0o644)
+def _write_unit(kind: Kind, text: str) -> None:
+    kind.unit.parent.mkdir(parents=True, exist_ok=True)
+    kind.unit.write_text(text)
+    kind.unit.chmod(0o644)
 
 
-def _systemctl(verb: str) -> None:
+def _systemctl(kind: Kind, verb: str) -> None:
     _run("systemctl", "daemon-reload")
-    _run("systemctl", verb, NAME)
+    _run("systemctl", verb, kind.unit.name)
 
 
-def _as_service(program: Path, *words: str) -> str:
+def _as_service(
+    kind: Kind, program: Path, *words: str, env: Mapping[str, str] | None = None
+) -> str:
     """Run a command of Everbell as the service's user in its directory, and return its output."""
-    account = pwd.getpwnam(USER)
-    return _run(str(program), *words, user=account.pw_uid, group=account.pw_gid, cwd=HOME)
+    account = pwd.getpwnam(kind.user)
+    return _run(
+        str(program), *words, user=account.pw_uid, group=account.pw_gid, cwd=kind.home, env=env
+    )
 
 
 def _succeeds(*words: str) -> bool:
@@ -182,10 +281,14 @@ def _succeeds(*words: str) -> bool:
 
 
 def _run(
-    *words: str, user: int | None = None, group: int | None = None, cwd: Path = Path("/")
+    *words: str,
+    user: int | None = None,
+    group: int | None = None,
+    cwd: Path = Path("/"),
+    env: Mapping[str, str] | None = None,
 ) -> str:
     """Return a program's output. Raises ConfigError with its own message if it fails."""
-    hint = "fix that, then run this command again; `journalctl -u everbell` has the node's log"
+    hint = "fix that, then run this command again; `journalctl -u 'everbell*'` has the log"
     try:
         done = subprocess.run(
             words,
@@ -193,7 +296,7 @@ def _run(
             text=True,
             check=False,
             cwd=cwd,
-            env={"PATH": _PATH, "LANG": "C.UTF-8"},
+            env={"PATH": _PATH, "LANG": "C.UTF-8", **(env or {})},
             user=user,
             group=group,
             extra_groups=None if user is None else [],

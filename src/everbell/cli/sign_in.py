@@ -72,6 +72,7 @@ def _own_address(api: Api) -> str:
     at = state()
     server = at.load(notes=False).settings.server
     nodes = [it for it in api.call("nodes_list")["data"] if it["state"] in LIVING]
+    nodes = [it for it in nodes if "agent" not in it["roles"]]
     serving = [it for it in nodes if it["address"]]
     here = [it["address"] for it in serving if it["host"] == at.host()]
     configured = f"{server.scheme}://{server.host}:{server.port}"

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
 import msgspec
 
+from everbell.config import service
 from everbell.config.secrets import write_private
+from everbell.domain.agents import NAME
 from everbell.domain.errors import ConfigError
 
 FILE_NAME = ".everbell-agent"
@@ -44,3 +47,14 @@ def read_agent_file(path: Path) -> AgentFile | None:
 def write_agent_file(path: Path, content: AgentFile) -> None:
     """Replace the file; only its owner can read it. Raises OSError."""
     write_private(path, msgspec.json.format(msgspec.json.encode(content)) + b"\n", replace=True)
+
+
+def local_agent(directory: Path) -> str:
+    """Return the name of the agent in a directory, or of this machine's service; "" = none."""
+    for home in (directory, service.AGENT_HOME):
+        with contextlib.suppress(OSError, UnicodeDecodeError):
+            with (home / NAME_FILE).open(encoding="utf-8-sig") as file:
+                name = file.read(200).strip()
+            if NAME.match(name):
+                return name
+    return ""

@@ -10,6 +10,8 @@ from everbell.domain.errors import ConfigError
 
 USER = "everbell"
 HOME = Path("/var/lib/everbell")
+AGENT_USER = "everbell-agent"
+AGENT_HOME = Path("/var/lib/everbell-agent")
 CONFIG = "everbell.toml"
 SECRETS = ".everbell"
 UNIT = Path("/etc/systemd/system/everbell.service")

@@ -92,18 +92,18 @@ def unsupported_kind(definition: Definition) -> str:
     return next((kind.name for kind in kinds_in(definition) if not kind.runs_on_agents), "")
 
 
+def serves(node_labels: Collection[str], project_id: int | None) -> bool:
+    """Return whether an agent may run jobs of a project; None = of any project."""
+    is_limited = any(label.startswith(f"{PROJECT_LABEL}=") for label in node_labels)
+    return not (is_limited and project_id) or f"{PROJECT_LABEL}={project_id}" in node_labels
+
+
 def agent_runs(
     node_labels: Collection[str], definition: Definition, project_id: int | None
 ) -> bool:
-    """Return whether an agent runs a job. It never gets jobs that aren't bound to machines.
-
-    ``project_id`` None = the job's project is unknown, and may be the agent's.
-    """
-    is_limited = any(label.startswith(f"{PROJECT_LABEL}=") for label in node_labels)
-    if is_limited and project_id and f"{PROJECT_LABEL}={project_id}" not in node_labels:
-        return False
+    """Return whether an agent runs a job. It never gets jobs that aren't bound to machines."""
     is_bound = bool(definition.run_on) and matches(definition.run_on, node_labels)
-    return is_bound and not unsupported_kind(definition)
+    return is_bound and serves(node_labels, project_id) and not unsupported_kind(definition)
 
 
 def node_runs(node: Node, definition: Definition, project_id: int | None) -> bool:

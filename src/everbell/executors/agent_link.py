@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import select
+import socket
 import ssl
+import threading
+from base64 import b64encode
+from concurrent.futures import Future
 from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Generic, TypeVar
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-import aiohttp
 import msgspec
 
 from everbell.domain.agents import PROTOCOL, is_loopback
@@ -48,21 +55,18 @@ def check_url(url: str, *, allow_http: bool) -> None:
 
 
 class HttpLink:
-    """Implements ``ports.agents.ServerLink``. Create it in the event loop, and close it.
+    """Implements ``ports.agents.ServerLink``. Each request blocks a thread, not the event loop.
 
-    It uses ``SSL_CERT_FILE``, ``HTTPS_PROXY`` and ``NO_PROXY`` from the environment.
+    It uses ``SSL_CERT_FILE``, ``HTTPS_PROXY`` and ``NO_PROXY`` from the environment. The standard
+    library is enough for this, and aiohttp would add a fifth to an agent's memory.
     """
 
     def __init__(self, url: str, key: str, secret: str, user_agent: str) -> None:
         self._url = url.rstrip("/")
-        parts = urlsplit(url)
-        is_https = parts.scheme == "https"
-        is_direct = is_loopback(parts.hostname or "") or proxy_bypass(parts.hostname or "")
-        self._proxy = getproxies().get("https") if is_https and not is_direct else None
+        self._parts = urlsplit(self._url)
+        self._tls = ssl.create_default_context() if self._parts.scheme == "https" else None
         self._headers = {"x-api-key": key, "x-secret-key": secret, "user-agent": user_agent}
-        self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context() if is_https else True)
-        )
+        self._idle: list[HTTPConnection] = []
 
     async def join(self, token_secret: str) -> str:
         """Make this link's secret the agent's own, and return the agent's name."""
@@ -79,40 +83,80 @@ class HttpLink:
 
     async def aclose(self) -> None:
         """Close the connections."""
-        await self._session.close()
+        while self._idle:
+            self._idle.pop().close()
+
+    def _connection(self) -> HTTPConnection:
+        """Return a connection that the server hasn't closed, or a new one that isn't open yet."""
+        while self._idle:
+            known = self._idle.pop()
+            if known.sock is not None and not _has_data(known.sock):
+                return known
+            known.close()
+        host, timeout = self._parts.hostname or "", MAX_WAIT_S + TIMEOUT_S
+        if self._tls is None:
+            return HTTPConnection(host, self._parts.port or 80, timeout=timeout)
+        port, address = self._parts.port or 443, getproxies().get("https")
+        if not address or proxy_bypass(host):
+            return HTTPSConnection(host, port, timeout=timeout, context=self._tls)
+        proxy = urlsplit(address if "//" in address else f"//{address}")
+        login = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()
+        made = HTTPSConnection(
+            proxy.hostname or "", proxy.port or 80, timeout=timeout, context=self._tls
+        )
+        made.set_tunnel(
+            host, port, {"Proxy-Authorization": f"Basic {login}"} if proxy.username else {}
+        )
+        return made
+
+    async def _exchange(self, route: str, body: bytes | None, limit_s: float) -> tuple[int, bytes]:
+        """Return the status and the body of the response. Raises OSError, HTTPException."""
+        connection, result = self._connection(), Future[tuple[int, bytes]]()
+        path = f"{self._parts.path}/api/v1/agent/{route}"
+        headers = {**self._headers, "content-type": "application/json"}
+
+        def exchange() -> None:
+            try:
+                connection.request("GET" if body is None else "POST", path, body, headers)
+                with connection.getresponse() as response:
+                    result.set_result((response.status, response.read(MAX_REPLY_BYTES)))
+            except (OSError, HTTPException, ValueError) as error:
+                result.set_exception(error)
+
+        # Not a thread of a pool: a name lookup that hangs must not delay the agent's exit.
+        result.set_running_or_notify_cancel()
+        threading.Thread(target=exchange, daemon=True).start()
+        try:
+            async with asyncio.timeout(limit_s):
+                answer = await asyncio.wrap_future(result)
+        except BaseException:
+            with contextlib.suppress(OSError, AttributeError):  # it may not be connected
+                socket.socket.shutdown(connection.sock, socket.SHUT_RDWR)
+            result.add_done_callback(lambda _: connection.close())
+            raise
+        self._idle.append(connection)
+        return answer
 
     async def _send(self, route: str, message: Message | None, kind: type[T], limit_s: float) -> T:
-        body = bytearray()
         try:
-            async with self._session.request(
-                "GET" if message is None else "POST",
-                f"{self._url}/api/v1/agent/{route}",
-                data=None if message is None else msgspec.json.encode(message),
-                headers={**self._headers, "content-type": "application/json"},
-                proxy=self._proxy,
-                allow_redirects=False,
-                timeout=aiohttp.ClientTimeout(total=limit_s),
-            ) as response:
-                async for part in response.content.iter_any():
-                    body += part
-                    if len(body) > MAX_REPLY_BYTES:
-                        raise StoreUnavailable(f"the reply of {self._url} is too long")
-        except aiohttp.ClientConnectorCertificateError as error:
-            problem = f"the certificate of {self._url} is not trusted: {error.certificate_error}"
+            sent = None if message is None else msgspec.json.encode(message)
+            status, body = await self._exchange(route, sent, limit_s)
+        except ssl.SSLCertVerificationError as error:
+            problem = f"the certificate of {self._url} is not trusted: {error.verify_message}"
             hint = "for a private authority, set SSL_CERT_FILE to its certificate"
             raise StoreUnavailable(problem, hint=hint) from None
-        except (aiohttp.ClientError, OSError) as error:
-            raise StoreUnavailable(
-                f"can't reach {self._url}: {str(error) or 'timed out'}"
-            ) from None
-        if response.status != HTTPStatus.OK:
-            raise self._refusal(response.status, body)
+        except (OSError, HTTPException, ValueError) as error:
+            await self.aclose()  # the other connections are probably broken too
+            problem = getattr(error, "strerror", None) or str(error) or "timed out"
+            raise StoreUnavailable(f"can't reach {self._url}: {problem}") from None
+        if status != HTTPStatus.OK:
+            raise self._refusal(status, body)
         try:
             return msgspec.json.decode(body, type=_Envelope[kind]).data  # type: ignore[valid-type]
         except msgspec.MsgspecError as error:
             raise StoreUnavailable(f"{self._url} didn't answer like Everbell: {error}") from None
 
-    def _refusal(self, status: int, body: bytearray) -> Exception:
+    def _refusal(self, status: int, body: bytes) -> Exception:
         """Return the error for a response. Only Everbell itself can end the agent, not a proxy."""
         try:
             problem = msgspec.json.decode(body, type=_Problem)
@@ -127,3 +171,10 @@ class HttpLink:
         return StoreUnavailable(
             f"{self._url} answered {status} {problem.detail}".strip(), hint=hint
         )
+
+
+def _has_data(idle: socket.socket) -> bool:
+    """Return whether an idle connection can be read, which means that it was closed."""
+    poll = select.poll()
+    poll.register(idle, select.POLLIN)
+    return bool(poll.poll(0))

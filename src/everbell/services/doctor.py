@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from everbell.domain.agents import latest_sessions
 from everbell.domain.long_run import long_run_text
 from everbell.domain.records import Node
 from everbell.ports.store import JobFilter, Page, Store
@@ -71,6 +72,12 @@ def is_alive(node: Node, now_us: int) -> bool:
 
 def check_nodes(nodes: Sequence[Node], now_us: int) -> Iterable[Finding]:
     """Check that nodes are up, take runs, and agree on the time."""
+    agents, nodes = latest_sessions(nodes), [it for it in nodes if not it.is_agent]
+    if off := sorted(name for name, it in agents.items() if not is_alive(it, now_us)):
+        text = f"{len(off)} of {len(agents)} offline: {_some(off, len(off))}"
+        yield Finding(WARN, "agents", text, "start it there, or `everbell agent remove NAME`")
+    elif agents:
+        yield Finding(OK, "agents", f"{len(agents)} up")
     up = [one for one in nodes if is_alive(one, now_us)]
     names = ", ".join(f"{one.name} ({one.state})" for one in up)
     if up:

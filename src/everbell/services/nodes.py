@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
+from everbell.domain.agents import latest_sessions, serves
 from everbell.domain.cluster_warnings import notices
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Record
@@ -76,7 +77,7 @@ async def names(services: Services, actor: Actor, ids: Iterable[str]) -> dict[st
 async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
     """Return the state of the cluster; an actor of one project gets only the nodes' states."""
     actor.require("read")
-    nodes = await list_nodes(services)
+    nodes = _without_old_sessions(await list_nodes(services), actor)
     assignment = await services.store.get_assignment()
     loads = await services.store.shard_loads()
     now = services.clock.now_us()
@@ -98,7 +99,7 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
         epoch=assignment.epoch,
         assigned=sum(count for owner, count in shards.items() if owner in alive),
         shards=SHARDS,
-        alive=len(alive),
+        alive=sum(node.id in alive and not node.is_agent for node in nodes),
         load=round(sum(loads.values()), 1),
         ratio=round(uneven, 3) if math.isfinite(uneven) else None,
     )
@@ -111,6 +112,14 @@ async def replication(services: Services, actor: Actor) -> Replication | None:
     """
     actor.require("read")
     return await services.store.replication() if actor.project_id is None else None
+
+
+def _without_old_sessions(nodes: list[Node], actor: Actor) -> list[Node]:
+    """Return the nodes, and the latest session of each agent that may run the actor's jobs."""
+    agents = {
+        it.id for it in latest_sessions(nodes).values() if serves(it.labels, actor.project_id)
+    }
+    return [it for it in nodes if not it.is_agent or it.id in agents]
 
 
 def _outline(it: NodeStatus) -> NodeStatus:

@@ -1,13 +1,15 @@
-"""The nodes: how they share the work, and draining them."""
+"""The nodes and agents: how they share the work; draining, adding and removing them."""
 
 from __future__ import annotations
 
 from starlette.responses import Response
 
+from everbell.domain.agents import address_warning
 from everbell.domain.records import LIVING
-from everbell.services import nodes
+from everbell.services import agents, nodes, projects
 from everbell.web.job_actions import reason
-from everbell.web.render import page
+from everbell.web.lists import project_field, project_of, wanted
+from everbell.web.render import bare, page
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit
 
@@ -20,8 +22,15 @@ EVEN = 1.25
 async def list_nodes(visit: Visit) -> Response:
     """Show the live nodes, and those that are gone and haven't returned."""
     cluster = await nodes.survey(visit.services, visit.actor)
-    alive = [it for it in cluster.members if it.node.state in LIVING]
-    gone = {it.node.name: it for it in sorted(cluster.members, key=lambda it: it.node.heartbeat_us)}
+    members = [it for it in cluster.members if not it.node.is_agent]
+    alive = [it for it in members if it.node.state in LIVING]
+    gone = {it.node.name: it for it in sorted(members, key=lambda it: it.node.heartbeat_us)}
+    is_whole = visit.actor.project_id is None
+    found = await agents.list_all(visit.services, visit.actor) if is_whole else []
+    found.sort(key=lambda it: it.state == "up")  # those that need attention first
+    part = wanted(visit)
+    shown = found[part.offset : part.offset + part.limit]
+    owners = {it.credential.project_id for it in shown if it.credential.project_id}
     for it in alive:
         gone.pop(it.node.name, None)
     return await page(
@@ -30,6 +39,11 @@ async def list_nodes(visit: Visit) -> Response:
         cluster=cluster,
         alive=alive[:SHOWN],
         gone=list(gone.values())[-SHOWN // 4 :],
+        agents=shown,
+        part=part,
+        total=len(found),
+        offline=sum(it.state == "offline" for it in found),
+        owners=await projects.by_ids(visit.services, owners),
         is_even=(cluster.ratio or 1) <= EVEN,
     )
 
@@ -58,3 +72,37 @@ async def change_node(visit: Visit) -> Response:
         return visit.done(f"Node {name} resumed", "nodes")
     await nodes.remove(visit.services, visit.actor, name := visit.text("remove"))
     return visit.done(f"Node {name} removed", "nodes")
+
+
+@Route("GET POST", "nodes/add-agent")
+async def add_agent(visit: Visit) -> Response:
+    """Add an agent, and show the command that starts it once."""
+
+    async def add() -> Response:
+        name, labels = visit.text("name").strip(), visit.text("labels").replace(",", " ").split()
+        _, token = await agents.add(visit.services, visit.actor, name, labels, project_of(visit))
+        warning = address_warning(token.url)
+        return bare(visit, "new-agent.html", name=name, token=token.text, warning=warning)
+
+    fields = (
+        Field("name", "Name", hint="Such as the machine's host name. Jobs choose it as host=NAME."),
+        Field("labels", "Labels", hint="Such as role=web. It gets the secrets of matching jobs."),
+        await project_field(visit, everything="All projects"),
+    )
+    text = "An agent runs commands on another machine. It only connects to this server."
+    return await ask(visit, Sheet("Add an agent", text, "Add", visit.url("nodes"), fields), add)
+
+
+@Route("GET POST", "nodes/remove-agent")
+async def remove_agent(visit: Visit) -> Response:
+    """Remove the agent ``agent``, after a confirmation."""
+    name = visit.text("agent")
+
+    async def remove() -> Response:
+        await agents.remove(visit.services, visit.actor, name)
+        return visit.done(f"Agent {name} removed", "nodes")
+
+    text = "It kills the commands that it is running, and exits. Its jobs and their history stay."
+    fields = (Field("agent", "", "hidden", name),)
+    sheet = Sheet(f"Remove {name}?", text, "Remove", visit.url("nodes"), fields)
+    return await ask(visit, sheet, remove)

@@ -95,7 +95,7 @@ async def page(visit: Visit, template: str, status: int = 200, **values: Any) ->
     )
     frame = {
         "jobs": None if sizes is None else sizes["all"],
-        "nodes": sum(node.state in LIVING for node in members),
+        "nodes": sum(node.state in LIVING and not node.is_agent for node in members),
         "banners": banners or [],
     }
     return bare(visit, template, status, frame=frame, **values)

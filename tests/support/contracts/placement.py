@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import Job
 from everbell.domain.placement import SHARDS, shard_of
+from everbell.domain.records import AGENT_ROLES
 from everbell.domain.run import RunKey
 from everbell.ports.store import BOUND_MAX, BoundRun, Page, ShardAssignment, Share, Store
 from support.contracts.making import (
@@ -222,3 +223,10 @@ class PlacementContract:
         await store.add_credential(credential("b", kind="agent", scopes=(), expires_us=NOW - 1))
         assert await store.purge_credentials(NOW) == 1
         assert await store.list_credentials(Page(), "agent") == ([joined], 1)
+
+    async def test_an_agent_that_is_off_keeps_its_latest_session(self, store: Store) -> None:
+        for number in (1, 2):
+            await store.heartbeat(node(f"a{number}", roles=AGENT_ROLES))
+            await store.leave(f"a{number}", NOW + number)
+        assert await store.prune_nodes(NOW + SEC) == 1
+        assert [it.id for it in await store.list_nodes()] == ["a2"]

@@ -79,7 +79,7 @@ class MemoryCluster:
             for node in nodes.values()
             if node.state in _GONE
             and node.heartbeat_us < before_us
-            and (node is not last[node.host] or f"host={node.host}" not in bound)
+            and (node is not last[node.host] or not (node.is_agent or f"host={node.host}" in bound))
         ]
         for node_id in gone:
             del nodes[node_id]

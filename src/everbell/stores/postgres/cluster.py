@@ -129,7 +129,8 @@ async def prune_nodes(sql: Sql, before_us: int) -> int:
         "DELETE FROM nodes WHERE state IN ('dead', 'left') AND heartbeat_us < $1"
         " AND (EXISTS (SELECT 1 FROM nodes n WHERE n.host = nodes.host"
         " AND n.heartbeat_us > nodes.heartbeat_us)"
-        " OR NOT EXISTS (SELECT 1 FROM jobs WHERE run_on = 'host=' || nodes.host))",
+        " OR ('agent' <> ALL (roles)"
+        " AND NOT EXISTS (SELECT 1 FROM jobs WHERE run_on = 'host=' || nodes.host)))",
         before_us,
     )
     await sql.change(

@@ -37,7 +37,10 @@ _REFUSE = (
 _FREEZE = (
     'CREATE TRIGGER moved BEFORE INSERT OR UPDATE OR DELETE ON "{}" EXECUTE FUNCTION refuse_moved()'
 )
-_ALIVE = "SELECT name FROM nodes WHERE {} >= $1 AND state NOT IN ('dead', 'left') ORDER BY name"
+_ALIVE = (
+    "SELECT name FROM nodes WHERE {} >= $1 AND state NOT IN ('dead', 'left')"
+    " AND 'agent' <> ALL (roles) ORDER BY name"
+)
 _NUMBERS = (
     "SELECT name, value FROM counters"
     " UNION ALL SELECT 'audit', pg_sequence_last_value(pg_get_serial_sequence('audit', 'id'))"

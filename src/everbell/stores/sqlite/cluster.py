@@ -97,7 +97,8 @@ def prune_nodes(sql: apsw.Cursor, before_us: int, *, keeps_names: bool = False) 
         "DELETE FROM nodes WHERE state IN ('dead', 'left') AND heartbeat_us < ?"
         " AND (EXISTS (SELECT 1 FROM nodes n WHERE n.host = nodes.host"
         " AND n.heartbeat_us > nodes.heartbeat_us)"
-        " OR NOT EXISTS (SELECT 1 FROM jobs WHERE run_on = 'host=' || nodes.host))"
+        " OR (roles NOT LIKE '%agent%'"
+        " AND NOT EXISTS (SELECT 1 FROM jobs WHERE run_on = 'host=' || nodes.host)))"
         " AND (NOT ? OR EXISTS (SELECT 1 FROM nodes n WHERE n.name = nodes.name"
         " AND n.heartbeat_us > nodes.heartbeat_us))",
         (before_us, keeps_names),

@@ -25,7 +25,7 @@ def describe(sql: apsw.Cursor, where: str, now_us: int) -> Source:
     tables = {str(name) for (name,) in sql.execute(TABLES)}
     alive = sql.execute(
         "SELECT name FROM nodes WHERE lease_until_us >= ? AND state NOT IN ('dead', 'left')"
-        " ORDER BY name",
+        " AND roles NOT LIKE '%agent%' ORDER BY name",
         (now_us,),
     ).fetchall()
     active = f"SELECT count(*) FROM runs WHERE state IN {rows.ACTIVE_STATES}"

@@ -8,7 +8,11 @@ from msgspec.structs import replace
 
 from everbell.api.app import create_app
 from everbell.config.schema import Database, Notifications, Smtp
+from everbell.domain.agents import Token
+from everbell.domain.records import AGENT_ROLES
+from everbell.services import agents
 from everbell.web.app import routes
+from support.contracts.making import node
 from support.visitor import Visitor
 
 HOOK = "https://example.com/hook?token=swordfish"
@@ -213,3 +217,20 @@ async def test_a_crontab_needs_the_scope_exec(world, with_key):
     await person.press("Show the jobs", text="@daily /bin/true")
     assert "lacks the scope 'exec'" in (await person.press("Create 1 job")).text
     assert await data(world, "/jobs") == []
+
+
+async def test_an_agent_is_added_shown_as_offline_and_removed(world, admin):
+    await admin.open("nodes")
+    await admin.click("Add an agent")
+    page = await admin.press("Add", name="web1", labels="role=web nonsense")
+    assert (page.status, page.invalid) == (422, ["labels"])
+    page = await admin.press("Add", labels="role=web, zone=a")
+    token = Token.parse(re.search(r"EVERBELL_JOIN=(\S+) everbell agent start", page.text)[1])
+    assert "Not joined yet" in (await admin.open("nodes")).text
+    await agents.join(world.services, token.key, token.secret, "s" * 40, "")
+    await world.store.heartbeat(replace(node("a1"), name="web1", roles=AGENT_ROLES))
+    page = await admin.open("nodes")
+    assert ("1 offline" in page.text, "role=web zone=a" in page.text) == (True, True)
+    await admin.open("nodes/remove-agent?agent=web1")
+    assert "Agent web1 removed" in (await admin.press("Remove")).text
+    assert await data(world, "/agents") == await data(world, "/nodes") == []

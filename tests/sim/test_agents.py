@@ -1,0 +1,197 @@
+"""Agents in virtual time: random faults, and one story for each kind of failure."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.config.schema import Settings
+from everbell.domain.alerts import scope_of
+from everbell.domain.job import US, Misfire, NotifyAction, Retry
+from everbell.domain.run import Outcome
+from everbell.ports.store import RunFilter
+from everbell.services import alerts
+from everbell.services.context import Services
+from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
+from support.contracts.making import NOW, add_job, hold, new_run
+from support.effort import EFFORT
+from support.memory_store import MemoryStore
+from support.sim.agents import AgentLife, Fleet
+from support.sim.cluster import SECRET, Cluster
+from support.sim.scenario import draw, simulate
+
+
+@pytest.mark.parametrize("seed", [18, 23, *range(1, 2 * EFFORT + 1)])
+def test_all_promises_hold_with_agents(seed):
+    result = simulate(draw(seed, minutes=2, agents=2))
+    assert not result.violations, f"make sim SEED={seed} ARGS='--minutes 2 --agents 2'"
+    assert any(run.node.startswith("a") for run in result.history.rows)
+
+
+class Story:
+    """One node and one agent, whose commands take ``duration_s``."""
+
+    def __init__(self, loop):
+        self.store = MemoryStore()
+        self.cluster = Cluster(1, loop, self.store, settings=Settings(), base_us=NOW)
+        self.fleet = Fleet(self.cluster, 1, 4, set())
+        self.starts, self.kills, self.duration_s = [], [], 500
+        self.outcome = Outcome(state="succeeded", code=0)
+
+    async def begin(self):
+        self.node = self.cluster.boot(0)
+        self.start_agent()
+        await asyncio.sleep(5)
+
+    def start_agent(self):
+        [agent] = self.fleet.agents
+        self.agent = self.fleet.lives[agent] = AgentLife(self.fleet, agent)
+        self.agent.executor.run = self._command
+
+    async def _command(self, work, _cancel, sink):
+        self.starts.append(work.run.attempt)
+        try:
+            for _ in range(self.duration_s):
+                sink.write("out", b"x")
+                await asyncio.sleep(1)
+        except asyncio.CancelledError:
+            self.kills.append(work.run.attempt)
+            raise
+        return self.outcome
+
+    async def run_once(self, **fields):
+        job = await add_job(self.store, cursor=None, run_on="host=a0", **fields)
+        self.key = (await self.store.enqueue(new_run(job), NOW)).key
+        await asyncio.sleep(1)
+
+    async def after(self, seconds):
+        await asyncio.sleep(seconds)
+        return await self.store.get_run(self.key)
+
+
+def story(test):
+    def run():
+        loop = VirtualLoop(1)
+
+        async def tell():
+            it = Story(loop)
+            await it.begin()
+            try:
+                await test(it)
+            finally:
+                it.fleet.end_all()
+                await it.cluster.reap()
+            assert it.cluster.history.stopped == []
+
+        try:
+            loop.run_until_complete(tell())
+        finally:
+            loop.close()
+
+    return run
+
+
+@story
+async def test_a_command_outlasts_an_outage_of_the_database_and_of_all_nodes(it):
+    await it.run_once(delivery="at_most_once")
+    it.cluster.faults.outage = it.agent.link.is_cut = True
+    await asyncio.sleep(100)
+    it.cluster.faults.outage = False
+    await asyncio.sleep(50)  # the agent returns late, but within a lease
+    it.agent.link.is_cut = False
+    await asyncio.sleep(10)
+    it.cluster.crash(it.node, "power cut")
+    it.agent.link.is_cut = True
+    await asyncio.sleep(400)
+    it.cluster.boot(0)
+    await asyncio.sleep(50)
+    it.agent.link.is_cut = False
+    run = await it.after(10)
+    assert (run.state, it.starts, round((run.finished_us - run.started_us) / US)) == (
+        "succeeded",
+        [1],
+        500,
+    )
+    assert sum(len(one.data) for one in await it.store.read_output(it.key, 1, 0, 9999)) == 500
+
+
+@story
+async def test_after_its_lease_a_run_is_repeated_and_the_old_command_is_killed(it):
+    await it.run_once()
+    it.agent.link.is_cut = True
+    assert (await it.after(55)).state == "running"
+    assert ((await it.after(10)).state, it.kills) == ("queued", [])
+    it.agent.link.is_cut = False
+    assert ((await it.after(10)).attempt, it.kills, it.starts) == (2, [1], [1, 2])
+
+
+@story
+async def test_a_run_that_must_not_be_repeated_is_lost_as_soon_as_its_agent_restarts(it):
+    await it.run_once(delivery="at_most_once")
+    it.fleet.end_all()
+    it.start_agent()
+    assert ((await it.after(4)).state, it.starts) == ("lost", [1])
+
+
+@story
+async def test_a_run_from_a_slow_reply_is_returned_unstarted(it):
+    quick = it.agent.link.sync
+
+    async def slow(message):
+        orders = await quick(message)
+        if orders.start:
+            await it.store.add_hold(hold())
+            await asyncio.sleep(5.1)
+        return orders
+
+    it.agent.link.sync = slow
+    await it.run_once(delivery="at_most_once")
+    run = await it.after(10)
+    assert (run.state, run.attempt, run.started_us, it.starts) == ("queued", 1, None, [])
+
+
+@story
+async def test_a_result_that_the_database_has_lost_is_reported_again_without_a_second_start(it):
+    it.duration_s = 2
+    await it.run_once(delivery="at_most_once")
+    running = await it.after(0)
+    assert (await it.after(5)).state == "succeeded"
+    it.store._data.drop(running.key)
+    it.store._data.put(running)
+    assert ((await it.after(20)).state, it.starts) == ("succeeded", [1])
+
+
+@story
+async def test_a_retry_waits_for_its_time_and_for_a_hold_that_pauses_retries(it):
+    it.duration_s, it.outcome = 0, Outcome(state="failed", code=1)
+    await it.run_once(retry=Retry(max=5, delay_s=100.0))
+    first = await it.store.add_hold(hold())
+    await asyncio.sleep(98)
+    assert it.starts == [1]
+    await asyncio.sleep(2)
+    assert it.starts == [1, 2]
+    await it.store.release(first.id, "skip", NOW)
+    await it.store.add_hold(replace(first, pause_retries=True))
+    assert ((await it.after(200)).state, it.starts) == ("queued", [1, 2])
+
+
+@story
+async def test_an_agent_that_is_off_causes_an_alert_and_catches_up_by_the_misfire_policy(it):
+    it.duration_s = 0
+    it.cluster.loop.call_soon(it.agent.stop.set, context=it.agent.context)
+    await asyncio.sleep(2)
+    often = {"schedule": "*/5 * * * *", "misfire": Misfire(policy="latest")}
+    job = await add_job(it.store, cursor=NOW + 300 * US, run_on="host=a0", **often)
+    alert = await add_job(it.store, "ops", cursor=None, action=NotifyAction(to=("a@example.com",)))
+    services = Services(it.store, SimClock(NOW), SimEntropy(""), Settings(), SECRET)
+    watch = asyncio.create_task(alerts.watch(services, lambda: True, None))
+    await asyncio.sleep(1100)
+    watch.cancel()
+    assert await it.store.list_runs(RunFilter(job_id=job.id), 9) == []
+    message = (await it.store.list_runs(RunFilter(job_id=alert.id), 9))[-1]
+    events = b"".join(one[2] for one in await it.store.recall([scope_of(message.key)]))
+    assert b"missed" in events
+    it.start_agent()
+    await asyncio.sleep(5)
+    runs = await it.store.list_runs(RunFilter(job_id=job.id), 9)
+    assert [run.state for run in runs] == ["succeeded", "missed", "missed"]
