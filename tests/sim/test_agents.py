@@ -1,14 +1,15 @@
 """Agents in virtual time: random faults, and one story for each kind of failure."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
-from everbell.domain.alerts import scope_of
 from everbell.domain.job import US, Misfire, NotifyAction, Retry
 from everbell.domain.run import Outcome
+from everbell.executors.alert_reader import AlertReader
 from everbell.ports.store import RunFilter
 from everbell.services import alerts
 from everbell.services.context import Services
@@ -189,8 +190,9 @@ async def test_an_agent_that_is_off_causes_an_alert_and_catches_up_by_the_misfir
     watch.cancel()
     assert await it.store.list_runs(RunFilter(job_id=job.id), 9) == []
     message = (await it.store.list_runs(RunFilter(job_id=alert.id), 9))[-1]
-    events = b"".join(one[2] for one in await it.store.recall([scope_of(message.key)]))
-    assert b"missed" in events
+    work = Mock(run=message, project_name="p", action=alert.definition.action)
+    sent = await AlertReader(it.store, work).message(services.clock.now_us())
+    assert dict(sent.facts)["Why"].startswith("the agent with the label `host=a0` has been offline")
     it.start_agent()
     await asyncio.sleep(5)
     runs = await it.store.list_runs(RunFilter(job_id=job.id), 9)

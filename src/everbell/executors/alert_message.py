@@ -69,7 +69,8 @@ class Report(NamedTuple):
 
     ``since_us``: the planned time of the first failure in a row. ``mailed``: a longer end of the
     output, for mail; ``is_whole``: it is all of the stored output. ``has_input``: the run got its
-    own arguments or data, which a new run of the job would lack.
+    own arguments or data, which a new run of the job would lack. ``no_machine``: why no machine can
+    start the job.
     """
 
     event: AlertEvent
@@ -81,6 +82,7 @@ class Report(NamedTuple):
     mailed: str = ""
     is_whole: bool = False
     has_input: bool = False
+    no_machine: str = ""
 
 
 class Message(NamedTuple):
@@ -219,7 +221,7 @@ def one_event(report: Report, project: str, zone: ZoneInfo) -> Message:
 
 def _about(report: Report) -> list[tuple[str, str]]:
     """Return where a job ran, its description, and what it runs."""
-    facts = [("Machine", report.machine)]
+    facts = [("Why", report.no_machine) if report.no_machine else ("Machine", report.machine)]
     if report.definition is not None:
         facts.append(("About", " ".join(report.definition.description.split())[:DESCRIPTION_MAX]))
         facts += filter(None, [action_text(report.definition.action)])
@@ -298,6 +300,8 @@ def _data(report: Report) -> dict[str, Any]:
     more = {"failures": event.failures, "output": report.output, "machine": report.machine}
     if event.is_stall:
         more["stalled"] = True
+    if report.no_machine:
+        more["why"] = report.no_machine
     if run is not None:
         more |= {"state": run.state, "code": run.code, "error": run.error}
     return data | more

@@ -19,6 +19,8 @@ from everbell.domain.chain import FAILED
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Action, CommandAction, NotifyAction, PythonAction, ScriptAction
 from everbell.domain.message_order import earlier_messages
+from everbell.domain.no_machine import no_machine_texts
+from everbell.domain.records import Node
 from everbell.domain.run import UNFINISHED, Run, RunKey
 from everbell.executors.alert_message import LISTED, Message, Report, one_event, several_events
 from everbell.ports.alerts import close_period
@@ -43,6 +45,7 @@ class AlertReader:
         self._project = work.project_name
         self._zone = ZoneInfo("UTC")
         self._hosts: dict[str, str] = {}
+        self._nodes: list[Node] = []
         self.events: list[AlertEvent] = []
         """All events of the message, oldest first, once it was read."""
 
@@ -63,7 +66,8 @@ class AlertReader:
         for alert in await self._store.get_jobs([run.key.job_id]):
             with contextlib.suppress(KeyError):  # this node may lack the zone
                 self._zone = ZoneInfo(alert.definition.timezone)
-        self._hosts = {node.id: node.host for node in await self._store.list_nodes()}
+        self._nodes = await self._store.list_nodes()
+        self._hosts = {node.id: node.host for node in self._nodes}
         listed = self.events[:LISTED]
         assert isinstance(self._work.action, NotifyAction)
         mailed_bytes = MAILED_BYTES // len(listed) if "output" in self._work.action.on else 0
@@ -148,8 +152,12 @@ class AlertReader:
             return Report(event, machine=self._machine(run, None))
         definition = None if jobs[0].quarantined else jobs[0].definition
         machine = self._machine(run, definition.action if definition else None)
-        if run is None:
-            return Report(event, definition=definition, machine=machine)
+        is_waiting = event.is_stall or (event.on == "late" and not (run and run.started_us))
+        waiting = [definition] if definition and is_waiting else []
+        found = no_machine_texts(waiting, self._nodes, event.at_us, jobs[0].project_id)
+        no_machine = found.get(jobs[0].name, "")
+        if run is None or no_machine:
+            return Report(event, run, definition, machine=machine, no_machine=no_machine)
         most = max(mailed_bytes, TAIL_BYTES)
         chunks = await self._store.read_output(run.key, run.attempt, -most, most)
         lines = end_of_text(chunks, TAIL_BYTES).rstrip().split("\n")[-TAIL_LINES:]

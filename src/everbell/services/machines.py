@@ -13,7 +13,7 @@ from uuid import UUID, uuid5
 
 import msgspec
 
-from everbell.domain.agents import is_online, latest_sessions, node_runs, unsupported_kind
+from everbell.domain.agents import node_runs
 from everbell.domain.errors import (
     ConflictError,
     NotFoundError,
@@ -24,10 +24,10 @@ from everbell.domain.errors import (
 from everbell.domain.formats import older_nodes
 from everbell.domain.job import CommandAction, Definition, Job
 from everbell.domain.job_rules import schedule_problem
-from everbell.domain.machines import host_in, is_isolated, label_wanted, matches
+from everbell.domain.machines import host_in, is_isolated, label_wanted
+from everbell.domain.no_machine import no_machine_texts
 from everbell.domain.records import LIVING, Node
 from everbell.domain.stored import is_readable
-from everbell.domain.times import time_text
 from everbell.ports.lookup import all_jobs
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Store
@@ -148,33 +148,7 @@ async def without_machine(
     """
     bound = [job for job in jobs if job.run_on]
     nodes = await store.list_nodes() if bound else []
-    living = [it for it in nodes if is_online(it, now_us) and "worker" in it.roles]
-    agents = list(latest_sessions(nodes).values())
-    if not living and not (agents and any(is_online(it, now_us) for it in nodes)):
-        return {}
-    working = [it for it in living if not (it.is_agent and it.drained)]
-    return {
-        job.name: _no_machine_text(job, agents, now_us, project_id)
-        for job in bound
-        if not any(node_runs(it, job, project_id) for it in working)
-    }
-
-
-def _no_machine_text(job: Definition, agents: list[Node], now_us: int, project: int | None) -> str:
-    """Return why no machine runs a job. It names none: the keys of a project don't see them."""
-    label = f"the label `{label_wanted(job.run_on) or job.run_on}`"
-    matching = [it for it in agents if matches(job.run_on, it.labels)]
-    if not matching:
-        return f"no running node has {label}"
-    if kind := unsupported_kind(job):
-        return f"no running node has {label}, and agents can't run {kind} jobs"
-    if not (own := [it for it in matching if node_runs(it, job, project)]):
-        return f"the agents with {label} only run jobs of other projects"
-    who = "the agent" if len(own) == 1 else "every agent"
-    if any(is_online(it, now_us) for it in own):
-        return f"{who} with {label} is drained{'' if len(own) == 1 else ' or offline'}"
-    since = time_text(max(it.heartbeat_us for it in own))
-    return f"{who} with {label} has been offline since {since}"
+    return no_machine_texts(bound, nodes, now_us, project_id)
 
 
 async def other_user(store: Store) -> list[str]:
