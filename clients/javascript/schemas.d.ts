@@ -605,7 +605,7 @@ export interface ReleaseIn {
   missed: "each" | "once" | "skip"
 }
 
-/** A process of the cluster. `drained`: why an operator drained it; `reason`: why it currently takes no new runs. `load` is the work in its `shards`, in seconds per hour. `machine_cpu` (average percent), `cores` and memory describe its machine. `clock_offset_s`: the database's clock minus its own; null = unknown. `notes` are warnings, such as different time zone rules on other nodes. */
+/** A process of the cluster. `drained`: why an operator drained it; `reason`: why it currently takes no new runs. `load` is the work in its `shards`, in seconds per hour. `machine_cpu` (average percent), `cores` and memory describe its machine. `clock_offset_s`: the database's clock minus its own; null = unknown. `notes` are warnings, such as different time zone rules on other nodes. `processes`: how many were started together; workers, runs and memory are their sums. */
 export interface NodeOut {
   id: string
   name: string
@@ -614,6 +614,7 @@ export interface NodeOut {
   shards: number
   load: number
   notes: Array<string>
+  processes?: number
   host: string
   pid: number
   version: string

@@ -73,11 +73,16 @@ def assemble(
     outside: tuple[Store, RedisParts | None],
     address: str,
     program: Program | None,
+    *,
+    pid: int | None = None,
 ) -> tuple[NodeEngine, Starlette, Services]:
-    """Return a node that is not started yet, its API, and the services that both use."""
+    """Return a node that is not started yet, its API, and the services that both use.
+
+    ``pid``: the process to signal in order to stop the node, if that isn't this one.
+    """
     clock, entropy = SystemClock(), SystemEntropy()
     store, redis = outside
-    identity = _identity(settings, address)
+    identity = _identity(settings, address, pid or os.getpid())
     instruments = open_instruments(settings.telemetry, identity.name, __version__)
     lines = _transports(store, redis)
     requests = store.for_requests() if isinstance(store, SharedStore) else store
@@ -227,13 +232,13 @@ def not_ready_reason(engine: NodeEngine) -> str:
     return "; ".join(f"{part}: {state}" for part, state in states.items() if state != "ok")
 
 
-def _identity(settings: Settings, address: str) -> Identity:
+def _identity(settings: Settings, address: str, pid: int) -> Identity:
     host = settings.node.host or socket.gethostname()
     alone = () if is_shared(settings.database.url) else (ALONE,)
     return Identity(
-        name=settings.node.name or f"{host}:{address.rpartition(':')[2] or os.getpid()}",
+        name=settings.node.name or f"{host}:{address.rpartition(':')[2] or pid}",
         host=host,
-        pid=os.getpid(),
+        pid=pid,
         version=__version__,
         workers=settings.engine.max_workers,
         address=address,

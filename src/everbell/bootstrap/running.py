@@ -48,6 +48,7 @@ from everbell.services.machines import keep_copies
 from everbell.services.secrets import MISSING_KEY_HINT, missing_key
 from everbell.telemetry.clock import SystemClock
 from everbell.telemetry.instruments import watch_loop
+from everbell.telemetry.logs import set_up
 from everbell.telemetry.metrics import Metrics
 from everbell.telemetry.signals import catch_signals
 from everbell.telemetry.systemd import Supervisor
@@ -61,6 +62,7 @@ from everbell.bootstrap.assembly import Program, assemble, close_traces, not_rea
 from everbell.bootstrap.cluster import cluster_server
 from everbell.bootstrap.commands import answer_commands
 from everbell.bootstrap.monitor import call_monitor
+from everbell.bootstrap.processes import Member, supervise
 from everbell.bootstrap.storage import never_had_database, open_connections
 
 log = logging.getLogger(__name__)
@@ -111,57 +113,66 @@ def tune_garbage_collector() -> None:
     gc.set_threshold(10_000, 10, 10)
 
 
+class _Start(NamedTuple):
+    """What a process needs to run a node. ``member``: its place among several on one port."""
+
+    listeners: tuple[socket.socket, socket.socket | None]
+    ready: Callable[[str], None]
+    program: Program | None
+    member: Member | None
+
+
 def run_node(
     loaded: Loaded,
     secrets: Secrets,
     ready: Callable[[str], None],
     program: Program | None = None,
+    processes: int = 1,
 ) -> int:
-    """Run a node until a signal stops it; return the exit code.
+    """Run a node, or one in each of several processes, until a signal; return the exit code.
 
-    ``ready`` is called with the address when the node accepts requests.
+    ``ready`` is called once with the address, when a node accepts requests.
     """
     tune_garbage_collector()
     sys.setswitchinterval(SWITCH_S)
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_serve(loaded, secrets, ready, program))
+    settings, member = loaded.settings, None
+    with listen(settings.server) as listener, bus_listener(settings) as bus:
+        if processes > 1:
+            forked = supervise(processes, log_file=bool(settings.log.file))
+            if isinstance(forked, int):
+                return forked
+            member = forked
+            if file := member.number > 1 and Path(settings.log.file).name:
+                # Two processes can't rotate one file.
+                own = Path(settings.log.file).with_stem(f"{Path(file).stem}-{member.number}")
+                set_up(msgspec.structs.replace(settings.log, file=str(own)), loaded.directory)
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(
+                _serve(loaded, secrets, _Start((listener, bus), ready, program, member))
+            )
 
 
-async def _serve(
-    loaded: Loaded, secrets: Secrets, ready: Callable[[str], None], program: Program | None
-) -> int:
+async def _serve(loaded: Loaded, secrets: Secrets, start: _Start) -> int:
     stop = asyncio.Event()
     # From here on, a signal shuts the node down cleanly.
     catch_signals(stop, log_file=bool(loaded.settings.log.file))
     certificate = certificate_of(loaded.settings.server, loaded.directory)
-    with listen(loaded.settings.server) as listener, bus_listener(loaded.settings) as bus:
-        async with cluster_server(loaded, secrets, stop) as has_leader:
-            if not has_leader:
-                return 0
-            return await _serve_on(
-                (listener, bus),
-                stop,
-                loaded,
-                secrets,
-                certificate=certificate,
-                ready=ready,
-                program=program,
-            )
+    async with cluster_server(loaded, secrets, stop) as has_leader:
+        return await _serve_on(start, stop, loaded, secrets, certificate) if has_leader else 0
 
 
 async def _serve_on(
-    listeners: tuple[socket.socket, socket.socket | None],
+    start: _Start,
     stop: asyncio.Event,
     loaded: Loaded,
     secrets: Secrets,
-    *,
     certificate: Certificate | None,
-    ready: Callable[[str], None],
-    program: Program | None,
 ) -> int:
-    """Run the node. ``listeners`` are those of the API and of the bus."""
-    settings, supervisor = fit_descriptors(loaded.settings), Supervisor(os.environ)
-    listener, bus = listeners
+    """Run the node."""
+    (listener, bus), ready, program, member = start
+    settings = fit_descriptors(loaded.settings)
+    supervisor = member.reports if member else Supervisor(os.environ)
+    is_first = member is None or member.number == 1
     host, port = listener.getsockname()[:2]
     address = f"{settings.server.scheme}://{host}:{port}"
     if warning := unencrypted(settings.server):
@@ -170,22 +181,25 @@ async def _serve_on(
         await _prepare_commands(settings, outside[0])
         if problem := await missing_key(outside[0], secrets.keys_of_values):
             log.error("%s; %s", problem, MISSING_KEY_HINT)
-        engine, app, services = assemble(settings, secrets, outside, address, program)
+        engine, app, services = assemble(
+            settings, secrets, outside, address, program, pid=member and member.supervisor_pid
+        )
         if program is not None:
             await program.prepare(services)
         await engine.start()
         try:
-            if "worker" in settings.node.roles:
+            if is_first and "worker" in settings.node.roles:
                 await _start_boot_jobs(services, engine.labels, Path(loaded.directory))
 
             def up() -> None:
                 log.info("listening on %s", address)
                 supervisor.notify("READY=1", f"STATUS=listening on {address}")
-                ready(address)
+                if is_first and (member is None or member.is_first_start):
+                    ready(address)
 
             async with (
                 _watched(supervisor, engine, services),
-                answer_commands(app, settings, loaded.socket),
+                answer_commands(app, settings, loaded.socket if is_first else None),
                 serve_bus(bus, certificate, app, services),
             ):
                 server = Server(server_config(app, settings), up, certificate)

@@ -237,6 +237,7 @@ def _show_nodes(nodes: list[dict[str, Any]]) -> None:
     click.echo(f"nodes    {len(up)} of {len(up) + len(dead)} up{hint}")
     for one in up:
         load = f"{one['running']}/{one['workers']} running, {one['queued']} queued"
+        load += f", {one['processes']} processes" if one.get("processes", 1) > 1 else ""
         click.echo(f"  {one['name']}  {one['state']}  {load}  {one['address']}".rstrip())
         if one["reason"]:
             prefix = "" if one["state"] == "up" else "starts no new runs: "

@@ -32,6 +32,7 @@ from everbell.domain.machines import MAX_PORT
 
 if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program
+    from everbell.config.schema import Settings
     from everbell.config.secrets import Secrets
     from everbell.services.context import Services
 
@@ -54,6 +55,13 @@ def other_flags(function: Any) -> Any:
 @click.option(
     "--app", "target", metavar="MODULE:NAME", help="Also run the jobs of this Python program."
 )
+@click.option(
+    "--processes",
+    metavar="N",
+    type=click.IntRange(1, 64),
+    default=1,
+    help="Run N nodes on this port, to use N cores.",
+)
 @click.option("--init", "prepare", is_flag=True, help="Run `everbell init` first.")
 @click.option(
     "--database-only", is_flag=True, help="In a cluster: no jobs and no API, to migrate or restore."
@@ -71,6 +79,7 @@ def start(
     port: int | None,
     log_level: str | None,
     target: str | None,
+    processes: int,
     *,
     prepare: bool,
     database_only: bool,
@@ -96,11 +105,32 @@ def start(
         from everbell.cli.config import set_up as set_up_directory
 
         set_up_directory(at, Path(at.config).expanduser().parent if at.config else Path())
-    return serve(at.load(own=True), program, database_only=database_only, link=link)
+    loaded = at.load(own=True)
+    if processes > 1:
+        _refuse_unshared(loaded.settings)
+    return serve(loaded, program, database_only=database_only, link=link, processes=processes)
+
+
+def _refuse_unshared(settings: Settings) -> None:
+    """Raise UsageError for settings that several processes on one port can't share."""
+    own_ports = "start one node for each core instead, each with its own --port"
+    for is_set, why, hint in (
+        (settings.database.url == "memory:", "a database in memory", "set database.url"),
+        (settings.cluster.members, "cluster.members", "add machines to the cluster instead"),
+        # Each scrape would reach another process, so the counters would jump.
+        (settings.telemetry.metrics, "telemetry.metrics", own_ports),
+    ):
+        if is_set:
+            raise UsageError(f"--processes can't be used with {why}", hint=hint)
 
 
 def serve(
-    loaded: Loaded, program: Any = None, *, database_only: bool = False, link: bool | None = None
+    loaded: Loaded,
+    program: Any = None,
+    *,
+    database_only: bool = False,
+    link: bool | None = None,
+    processes: int = 1,
 ) -> int:
     """Run a node until it is stopped, and return the exit code.
 
@@ -126,11 +156,13 @@ def serve(
         return 0
     runs = program.program() if program is not None else None
     if not (sys.stderr.isatty() if link is None else link):
-        return run_node(loaded, secrets, partial(_show_ready, loaded), runs)
-    return _serve_with_link(loaded, secrets, runs)
+        return run_node(loaded, secrets, partial(_show_ready, loaded), runs, processes)
+    return _serve_with_link(loaded, secrets, runs, processes)
 
 
-def _serve_with_link(loaded: Loaded, secrets: Secrets, program: Program | None) -> int:
+def _serve_with_link(
+    loaded: Loaded, secrets: Secrets, program: Program | None, processes: int
+) -> int:
     """Run a node, and print a link that signs an administrator in when it is ready."""
     from everbell.bootstrap.assembly import Program
     from everbell.bootstrap.running import run_node
@@ -155,7 +187,7 @@ def _serve_with_link(loaded: Loaded, secrets: Secrets, program: Program | None) 
         _show_ready(loaded, address)
 
     extended = program._replace(prepare=prepare) if program else Program(None, prepare)
-    return run_node(loaded, secrets, ready, extended)
+    return run_node(loaded, secrets, ready, extended, processes)
 
 
 def _program(target: str) -> Any:

@@ -616,7 +616,8 @@ class Node(Record, frozen=True, kw_only=True):
     ``load`` is the work in its ``shards``, in seconds per hour. ``machine_cpu`` (average
     percent), ``cores`` and memory describe its machine. ``clock_offset_s``: the database's
     clock minus its own; null = unknown. ``notes`` are warnings, such as different time zone
-    rules on other nodes.
+    rules on other nodes. ``processes``: how many were started together; workers, runs and
+    memory are their sums.
     """
 
     id: str
@@ -626,6 +627,7 @@ class Node(Record, frozen=True, kw_only=True):
     shards: int = 0
     load: float = 0.0
     notes: tuple[str, ...] = ()
+    processes: int = 1
     host: str = ""
     pid: int = 0
     version: str = ""

@@ -37,13 +37,19 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
         if 0 < node.schema < other.schema:
             text = f"this node expects schema {node.schema}, node {other.name} expects"
             warnings.setdefault("schema", f"{text} {other.schema}: upgrade this one")
-        if other.name == node.name and _were_both_up(node, other):
+        is_namesake = other.name == node.name and group_of(other) != group_of(node)
+        if is_namesake and _were_both_up(node, other):
             text = f"another live process ({other.host}, pid {other.pid}) has the name"
             warnings.setdefault("name", f"{text} {node.name!r} too: give each its own node.name")
     for role, lacking in _WITHOUT_ROLE.items():
         if role not in roles:
             warnings["roles"] = f"no live node has the role {role}: {lacking}, see node.roles"
     return warnings
+
+
+def group_of(node: Node) -> tuple[object, ...]:
+    """Return what the nodes of one ``everbell start --processes`` have in common."""
+    return (node.name, node.host, node.pid, node.address) if node.address else (node.id,)
 
 
 def _were_both_up(one: Node, two: Node) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from msgspec.structs import replace
 
 from everbell.domain.agents import latest_sessions, serves
-from everbell.domain.cluster_warnings import notices
+from everbell.domain.cluster_warnings import group_of, notices
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Record
 from everbell.domain.machines import given_labels
@@ -21,15 +21,20 @@ from everbell.services.audit import audited_store
 from everbell.services.context import LOCAL, Actor, Services, missing
 
 _GONE = frozenset({"dead", "left"})
+_SUMS = ("workers", "running", "queued", "rss_bytes", "cpu_percent")
 
 
 class NodeStatus(Record, frozen=True):
-    """A node, the number of its shards, their load in seconds of work per hour, and warnings."""
+    """A node, the number of its shards, their load in seconds of work per hour, and warnings.
+
+    Several ``processes`` that were started together are one node, with the id of the oldest.
+    """
 
     node: Node
     shards: int = 0
     load: float = 0.0
     notes: tuple[str, ...] = ()
+    processes: int = 1
 
 
 class ClusterStatus(Record, frozen=True):
@@ -85,7 +90,7 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
     shards, weights = _owned(assignment, loads)
     able = [place for place in places(nodes, now) if place.capacity > 0]
     uneven = ratio(able, loads, assignment.owners) if assignment.owners and able else math.inf
-    members = tuple(
+    members = _by_machine(
         NodeStatus(
             node=node,
             shards=shards.get(node.id, 0) if node.id in alive else 0,
@@ -99,10 +104,35 @@ async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
         epoch=assignment.epoch,
         assigned=sum(count for owner, count in shards.items() if owner in alive),
         shards=SHARDS,
-        alive=sum(node.id in alive and not node.is_agent for node in nodes),
+        alive=sum(it.node.id in alive and not it.node.is_agent for it in members),
         load=round(sum(loads.values()), 1),
         ratio=round(uneven, 3) if math.isfinite(uneven) else None,
     )
+
+
+def _by_machine(members: Iterable[NodeStatus]) -> tuple[NodeStatus, ...]:
+    """Add up the live processes of each group, and leave out those that it has replaced."""
+    groups: dict[tuple[object, ...], list[NodeStatus]] = {}
+    for it in members:
+        groups.setdefault(group_of(it.node), []).append(it)
+    found = []
+    for group in groups.values():
+        live = [it for it in group if it.node.state not in _GONE]
+        if not live:
+            found.append(max(group, key=lambda it: it.node.heartbeat_us))
+            continue
+        first = min(live, key=lambda it: it.node.started_us)
+        sums = {name: sum(getattr(it.node, name) for it in live) for name in _SUMS}
+        found.append(
+            NodeStatus(
+                node=replace(first.node, **sums),
+                shards=sum(it.shards for it in live),
+                load=round(sum(it.load for it in live), 1),
+                notes=tuple(dict.fromkeys(note for it in live for note in it.notes)),
+                processes=len(live),
+            )
+        )
+    return tuple(found)
 
 
 async def replication(services: Services, actor: Actor) -> Replication | None:

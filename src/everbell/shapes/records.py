@@ -261,6 +261,7 @@ class NodeOut(Out, frozen=True, kw_only=True):
     ``load`` is the work in its ``shards``, in seconds per hour. ``machine_cpu`` (average percent),
     ``cores`` and memory describe its machine. ``clock_offset_s``: the database's clock minus its
     own; null = unknown. ``notes`` are warnings, such as different time zone rules on other nodes.
+    ``processes``: how many were started together; workers, runs and memory are their sums.
     """
 
     state: str
@@ -268,6 +269,7 @@ class NodeOut(Out, frozen=True, kw_only=True):
     shards: int
     load: float
     notes: tuple[str, ...]
+    processes: int = 1
 
 
 class LongRunOut(Out, frozen=True, kw_only=True):

@@ -30,11 +30,13 @@ def catch_signals(stop: asyncio.Event, *, log_file: bool) -> None:
     loop.add_signal_handler(signal.SIGINT, interrupt)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_DFL:
         return  # under nohup
-    if log_file and not _has_terminal():
-        loop.add_signal_handler(signal.SIGHUP, reopen_files)
-    else:
-        # The terminal was closed.
-        loop.add_signal_handler(signal.SIGHUP, stop.set)
+    on_hangup = stop.set if stops_on_hangup(log_file=log_file) else reopen_files
+    loop.add_signal_handler(signal.SIGHUP, on_hangup)
+
+
+def stops_on_hangup(*, log_file: bool) -> bool:
+    """Return whether SIGHUP means that the terminal was closed, not that the log was rotated."""
+    return not log_file or _has_terminal()
 
 
 def _has_terminal() -> bool:

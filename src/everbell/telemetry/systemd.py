@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import socket
@@ -51,3 +52,17 @@ class Supervisor:
             if well():
                 self.notify("WATCHDOG=1")
             await clock.sleep(self.watchdog_s / 2)
+
+
+class Parent(Supervisor):
+    """The process that started this node as one of several, and watches it as systemd would."""
+
+    def __init__(self, connection: socket.socket, watchdog_s: float) -> None:
+        super().__init__({})
+        self._connection = connection
+        self.watchdog_s = watchdog_s
+
+    def notify(self, *lines: str) -> None:
+        """Send assignments. If the parent is gone, this node is about to stop."""
+        with contextlib.suppress(OSError):
+            self._connection.send("\n".join(lines).encode(), socket.MSG_DONTWAIT)

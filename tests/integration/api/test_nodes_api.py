@@ -29,6 +29,7 @@ async def test_nodes_are_shown_with_what_they_own(cluster):
     assert (two["roles"], two["load"], two["clock_offset_s"]) == (["scheduler"], 10.0, None)
     assert (old["state"], old["shards"]) == ("dead", 0)
     assert (await cluster.local.get("/cluster")).data == {
+        "replication": None,
         "epoch": 1,
         "nodes_alive": 2,
         "shards": 1024,
