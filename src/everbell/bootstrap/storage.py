@@ -37,6 +37,7 @@ from everbell.services.upgrade import convert_first_jobs
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite import backup as sqlite_backup
 from everbell.stores.sqlite import checkup as sqlite_checkup
+from everbell.stores.sqlite import compact as sqlite_compact
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 
 if TYPE_CHECKING:
@@ -171,6 +172,7 @@ async def check_server(loaded: Loaded) -> Checkup:
 redis_parts = queues.opened
 database_copies, database_checkup = sqlite_backup, sqlite_checkup
 """Backup, restore and checks of SQLite files, for the command line."""
+compact_database = sqlite_compact.compact
 
 
 def database_file(loaded: Loaded) -> Path:

@@ -86,11 +86,17 @@ class Api:
 
     def pages(self, operation: str, query: Mapping[str, Any], limit: int) -> dict[str, Any]:
         """Return up to ``limit`` items of a list, collected page by page into one response."""
-        items: list[Any] = []
+        pages = list(self.each_page(operation, query, limit))
+        items = [item for page in pages for item in page["data"]]
+        return {**(pages[-1] if pages else {}), "data": items}
+
+    def each_page(
+        self, operation: str, query: Mapping[str, Any], limit: int
+    ) -> Generator[dict[str, Any]]:
+        """Yield the responses for up to ``limit`` items of a list."""
         following: Mapping[str, Any] | None = query
-        answer: dict[str, Any] = {}
-        while following is not None and len(items) < limit:
-            page_query = {**following, "limit": min(limit - len(items), 200)}
+        while following is not None and limit > 0:
+            page_query = {**following, "limit": min(limit, 200)}
             answer = self.call(operation, query=page_query)
             page = answer.get("page") or {}
             got = Page(
@@ -100,9 +106,9 @@ class Api:
                 total=page.get("total"),
                 next=page.get("next"),
             )
-            items += got.items
+            limit -= len(got.items)
             following = wire.following(page_query, got)
-        return {**answer, "data": items}
+            yield answer
 
     def output(self, run: str, attempt: int | None) -> bytes:
         """Return what an attempt of a run (the last one) has written so far."""

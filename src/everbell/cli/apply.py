@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
+import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -16,6 +18,7 @@ from everbell.cli.connection import connect, note_if_no_node
 from everbell.cli.job_file.body import JobFile, read_job_file
 from everbell.cli.messages import EXIT_PENDING, UsageError, confirm, note, plain_json, say
 from everbell.cli.output import count, local_time, print_json, print_yaml
+from everbell.cli.progress import progress
 from everbell.cli.values import count_option
 from everbell.client.errors import ApiError
 from everbell.domain.fields import FILE_FORMAT, PLAN_DAYS
@@ -58,7 +61,9 @@ def apply(
 
     Applying the same file again changes nothing.
     """
-    read = read_job_file(file)
+    # Typing into stdin isn't work.
+    with contextlib.nullcontext() if file == "-" else progress("reading the file"):
+        read = read_job_file(file)
     for text in read.warnings:
         say(f"warning: {text}")
     body = dict(read.body)
@@ -85,7 +90,10 @@ def apply(
 def send(api: Api, body: dict[str, Any], places: Places) -> dict[str, Any]:
     """Apply or plan. Errors name places in the file instead of JSON pointers. Raises ApiError."""
     try:
-        answer = api.call("jobs_apply", body=body)
+        with progress(
+            f"{'checking' if body.get('plan') else 'applying'} {len(body['jobs']):,} jobs"
+        ):
+            answer = api.call("jobs_apply", body=body)
     except ApiError as error:
         raise _with_places(error, places) from None
     if answer["data"]["applied"] and answer["data"]["added"]:
@@ -121,7 +129,7 @@ def confirm_removals(api: Api, body: dict[str, Any], places: Places, *, yes: boo
     Raises UsageError if ``yes`` is not set and stdin is not a terminal, Abort if the person does
     not agree.
     """
-    if yes:
+    if yes or not _may_remove(api, body):
         return
     steps = send(api, {**body, "plan": True}, places)["data"]["steps"]
     removed = [f"{one['project']}/{one['job']}" for one in steps if one["what"] == "remove"]
@@ -129,6 +137,17 @@ def confirm_removals(api: Api, body: dict[str, Any], places: Places, *, yes: boo
         say(f"- {name}")
     if removed:
         confirm(f"Remove {count(len(removed), 'job')} with all runs?", yes=False)
+
+
+def _may_remove(api: Api, body: dict[str, Any]) -> bool:
+    """Return False if no plan is needed to know that applying ``body`` removes nothing."""
+    owner = body.get("owner")
+    if not owner or body.get("prune") is False:
+        return False
+    try:
+        return bool(api.call("jobs_list", query={"owner": owner, "limit": 1})["data"])
+    except ApiError:  # an older server, or a key that can't read
+        return True
 
 
 # --- showing the changes -------------------------------------------------------------------------
@@ -202,20 +221,10 @@ def export(project: str | None, owner: str | None, form: str | None, *, crontab:
     """Write jobs to stdout, in a file that `everbell apply` reads."""
     if crontab and form:
         raise UsageError("--crontab and --format can't be combined")
-    from everbell.services.exports import without_defaults
-    from everbell.shapes.job import JobIn
-
-    shown = connect(state()).pages("jobs_list", {"project": project}, 1_000_000)["data"]
     head: dict[str, Any] = {"format_version": FILE_FORMAT, **({"owner": owner} if owner else {})}
     if project is not None:
         head["project"] = project
-    bodies = []
-    for job in shown:
-        if owner is None or job["owner"] == owner:
-            body = without_defaults(job, JobIn)
-            if project is None:
-                body = {"name": body.pop("name"), "project": job["project"], **body}
-            bodies.append(body)
+    bodies = _bodies(connect(state()), project, owner)
     if crontab:
         from everbell.compat.crontab import crontab_text
 
@@ -236,3 +245,21 @@ def export(project: str | None, owner: str | None, form: str | None, *, crontab:
             raise UsageError(str(error), hint="use --format yaml or json") from None
         click.echo(plain_json(text), nl=False)  # TOML has the escapes of JSON
     say(f"exported {count(len(bodies), 'job')}")
+
+
+def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, Any]]:
+    """Return the jobs as a file has them."""
+    from everbell.services.exports import without_defaults
+    from everbell.shapes.job import JobIn
+
+    bodies = []
+    with progress("exporting") as report:
+        for page in api.each_page("jobs_list", {"project": project}, sys.maxsize):
+            for job in page["data"]:
+                if owner is None or job["owner"] == owner:
+                    body = without_defaults(job, JobIn)
+                    if project is None:
+                        body = {"name": body.pop("name"), "project": job["project"], **body}
+                    bodies.append(body)
+            report(f"{len(bodies):,} jobs")
+    return bodies

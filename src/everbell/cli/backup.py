@@ -13,6 +13,7 @@ from everbell.cli.base import Command, state, yes_option
 from everbell.cli.config import open_api
 from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, count, local_time, print_record
+from everbell.cli.progress import progress
 from everbell.client.errors import Conflict
 from everbell.config.loader import Loaded
 from everbell.config.secrets import (
@@ -84,7 +85,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     if existing:
         raise ConflictError(f"{existing[0]} exists", hint="--force replaces it")
     now_us = SystemClock().now_us()
-    with database_copy(loaded, target.parent) as source:
+    with progress("copying and checking"), database_copy(loaded, target.parent) as source:
         content = database_copies.back_up(source, target, force=force, now_us=now_us)
     for copy, source in copies.items():
         write_private(copy, source.read_bytes(), replace=force)
@@ -134,7 +135,8 @@ def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bo
     backup, database = Path(file).expanduser().absolute(), restore_target(loaded)
     target = database.path
     now_us = SystemClock().now_us()
-    content = database_copies.examine(backup, now_us)
+    with progress("checking the backup"):
+        content = database_copies.examine(backup, now_us)
     secrets = _secrets_for(loaded, backup, content.secret_check, given=with_secrets)
     released = database.release()
     old = _free_name(target, now_us)
@@ -145,10 +147,12 @@ def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bo
     if dry_run:
         return
     confirm(f"Replace {database.name} with {file}?", yes=yes)
-    staged = database_copies.stage(backup, target, released)
+    with progress("copying the backup"):
+        staged = database_copies.stage(backup, target, released)
     try:
         _open_once(loaded, secrets, staged, held=held)
-        database.replace(staged, old)
+        with progress("replacing the database"):
+            database.replace(staged, old)
     finally:
         database_copies.remove_staged_files(target)
     if with_secrets:

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from everbell.ports.checkup import Checkup
 
 _COLORS = {OK: "green", WARN: "yellow", BAD: "red"}
+MANY_SPARE_BYTES = 50_000_000
 MANY_WAL_BYTES = 512 * 1024 * 1024
 
 
@@ -244,6 +245,9 @@ def _file(path: Path, found: Checkup) -> Iterable[Finding]:
     else:
         checked = "intact" if found.integrity else "too large for an integrity check"
         yield Finding(OK, "database", f"{path}, {size}, {checked}")
+    if found.spare_bytes > max(found.size_bytes / 3, MANY_SPARE_BYTES):
+        text = f"the file could be about {found.spare_bytes / 1e6:.0f} MB smaller"
+        yield Finding(WARN, "size", text, "stop the nodes, and run `everbell compact`")
     if stat.S_IMODE(path.stat().st_mode) & 0o077:
         text = f"other users can read {path}, with the data and output of all jobs"
         yield Finding(WARN, "database", text, f"chmod 600 {path}*")

@@ -21,6 +21,7 @@ from everbell.cli.output import (
     print_wrapped,
     short_time,
 )
+from everbell.cli.progress import progress
 from everbell.cli.values import DURATION, TIME, count_option, time_in
 from everbell.domain.fields import BACKFILL_RUNS
 
@@ -128,14 +129,18 @@ def verify(
     states: Counter[str] = Counter()
     findings: list[dict[str, Any]] = []
     first, cursor = None, None
-    while True:
-        part = api.call("verify", query={**query, "cursor": cursor})["data"]
-        states.update(part["states"])
-        total.update({name: part[name] for name in ("jobs", "slots", "unexplained", "explained")})
-        findings += part["findings"][: FINDINGS_MAX - len(findings)]
-        first, cursor = first or part["from"], part["next"]
-        if cursor is None:
-            break
+    with progress("verifying") as report:
+        while True:
+            part = api.call("verify", query={**query, "cursor": cursor})["data"]
+            states.update(part["states"])
+            total.update(
+                {name: part[name] for name in ("jobs", "slots", "unexplained", "explained")}
+            )
+            findings += part["findings"][: FINDINGS_MAX - len(findings)]
+            first, cursor = first or part["from"], part["next"]
+            report(f"{total['slots']:,} slots of {total['jobs']:,} jobs")
+            if cursor is None:
+                break
     # The jobs of a backup don't run, so they would all seem stalled.
     stalled = part.get("stalled", []) if database is None else []
     if state().form == "json":

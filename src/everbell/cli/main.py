@@ -94,6 +94,7 @@ COMMANDS = {
     "config": ("everbell.cli.config:config", "Write, check and show the configuration."),
     "doctor": ("everbell.cli.doctor:doctor", "Find problems, and how to fix them."),
     "backup": ("everbell.cli.backup:backup", "Back up the database while nodes are running."),
+    "compact": ("everbell.cli.compact:compact", "Make the database file smaller."),
     "restore": ("everbell.cli.backup:restore", "Replace the database with a backup."),
     "migrate": ("everbell.cli.migrate:migrate", "Move everything to another database."),
     "completion": ("everbell.cli.main:completion", "Print a shell completion script."),

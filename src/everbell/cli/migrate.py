@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import sys
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import click
@@ -13,6 +14,7 @@ import click
 from everbell.cli.base import Command, state
 from everbell.cli.messages import EXIT_CONFLICT, EXIT_OK, UsageError, note, say
 from everbell.cli.output import Column, count, print_record
+from everbell.cli.progress import progress
 from everbell.config.addresses import rqlite_address
 from everbell.config.loader import Loaded, without_password
 from everbell.config.secrets import load_secrets, secrets_path
@@ -86,7 +88,8 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     clock, new_id = SystemClock(), SystemEntropy().token_bytes(16).hex()
     async with open_sides(loaded, source_url, target_url) as (source, target):
         begun_s = clock.monotonic()
-        done = await move(source, target, clock, new_id, _show_progress)
+        with progress("moving") as report:
+            done = await move(source, target, clock, new_id, partial(_report_rows, report))
         seconds = clock.monotonic() - begun_s
     found, tables = done.source, done.copied.tables
     counts = {name: digest.rows for name, digest in tables.items()}
@@ -114,9 +117,8 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     return EXIT_OK
 
 
-def _show_progress(name: str, rows: int, total: int) -> None:
-    if sys.stderr.isatty():
-        click.echo(f"\r{name:<12} {rows:,} of {total:,} rows", err=True, nl=rows >= total)
+def _report_rows(report: Callable[[str], None], name: str, rows: int, total: int) -> None:
+    report(f"{name}, {rows:,} of {total:,} rows")
 
 
 async def _plan(loaded: Loaded, source_url: str, target_url: str) -> int:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
@@ -141,6 +142,7 @@ def _statuses(text: str) -> range | None:
     return range(int(low), int(high or low) + 1) or None
 
 
+@lru_cache(maxsize=16)  # several rules read the URL of one job
 def read_url(url: str) -> URL:
     """Parse the URL of a callback strictly, without DNS.
 
@@ -182,6 +184,7 @@ def read_url(url: str) -> URL:
     return target
 
 
+@lru_cache(maxsize=256)
 def _check_host(host: str, authority: str, written: str) -> None:
     """Raise ValidationError if ``host`` is ambiguous; ``written`` is the host before encoding."""
     if "%" in written or "%" in host:

@@ -44,8 +44,8 @@ _FORMAT_0: dict[type[Record], str] = {
 }
 """The fields of format 0, with their choices. Never add to it: whatever isn't here is new.
 
-These fields are always stored, because their defaults differ between releases. Those with ``?`` are
-unknown to the first release, and are left out at their default, like new ones.
+While such a node is alive, they are all stored, because their defaults differ between releases.
+Those with ``?`` are unknown to the first release, and are left out at their default, like new ones.
 """
 
 _NEW_HEADERS = ("content-type", "host", "user-agent")
@@ -86,10 +86,7 @@ def _fields(kind: type[Record]) -> tuple[_Field, ...]:
 
 
 def stored_form(value: Any) -> Any:
-    """Return a definition, or a part of it, without the new fields that have their default.
-
-    So the default of a new field must never change.
-    """
+    """Return a definition, or a part of it, for nodes of format 0: without unused new fields."""
     if isinstance(value, tuple):
         return value and [stored_form(item) for item in value]
     if not isinstance(value, Record):

@@ -3,21 +3,62 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
+from functools import cache
+from typing import Any, TypeVar
 
 import msgspec
+from msgspec.structs import astuple
 
 from everbell.domain.formats import stored_form
-from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.job import CommandAction, Definition, Job, Record
 
 T = TypeVar("T")
 _decode = msgspec.json.Decoder(Definition).decode
 _encode = msgspec.json.Encoder().encode
 
 
-def encode(definition: Definition) -> str:
-    """Return the stored form of a definition, which older nodes read if it uses nothing new."""
-    return _encode(stored_form(definition)).decode()
+CURRENT = ""
+"""The stored text of a version that has the job's current definition."""
+
+
+def encode(definition: Definition, *, for_older: bool = False) -> str:
+    """Return the stored form of a definition: only the fields that differ from their defaults.
+
+    So a default in ``domain.job`` must never change. ``for_older``: a node of format 0 is alive,
+    which needs all fields that it knows, because its defaults may differ.
+    """
+    return _encode(stored_form(definition) if for_older else _short(definition)).decode()
+
+
+def _short(record: Record) -> dict[str, Any]:
+    tag, keys, defaults = _layout(type(record))
+    form = dict(tag)
+    for key, value, default in zip(keys, astuple(record), defaults, strict=True):
+        if value is default or value == default:
+            continue
+        if isinstance(value, Record):
+            form[key] = _short(value)
+        elif isinstance(value, tuple):
+            form[key] = [_short(it) if isinstance(it, Record) else it for it in value]
+        else:
+            form[key] = value
+    return form
+
+
+@cache
+def _layout(kind: type[Record]) -> tuple[dict[str, Any], tuple[str, ...], tuple[Any, ...]]:
+    """Return the tag of a record, and the keys and defaults of its fields."""
+    config, fields = kind.__struct_config__, msgspec.structs.fields(kind)
+    defaults = (
+        it.default_factory() if callable(it.default_factory) else it.default for it in fields
+    )
+    tag = {config.tag_field: config.tag} if config.tag_field else {}
+    return tag, kind.__struct_encode_fields__, tuple(defaults)
+
+
+def encode_outline(text: str | None, name: str, *, for_older: bool = False) -> str:
+    """Return the stored form of the ``outline`` of a stored definition."""
+    return encode(outline(decode(text, name)[0]), for_older=for_older)
 
 
 def outline(definition: Definition) -> Definition:

@@ -21,6 +21,7 @@ class Checkup(Record, frozen=True):
 
     For a file: ``integrity`` ("ok", the problem, or "" if it is too large to check) and sizes. For
     a server: its name in ``server``, and ``clock_offset_s``, its clock minus this machine's.
+    ``spare_bytes``: about how much smaller the file could be.
     ``locked_by``: processes that have the file open while it can't be written; None = it can be.
     ``orphans``: active runs without a live node. ``never``: enabled jobs that never ran and whose
     schedule has no more slots. ``overdue``: jobs that should have been decided a minute ago,
@@ -34,6 +35,7 @@ class Checkup(Record, frozen=True):
     newest: int
     size_bytes: int = 0
     wal_bytes: int = 0
+    spare_bytes: int = 0
     integrity: str = ""
     server: str = ""
     clock_offset_s: float = 0.0

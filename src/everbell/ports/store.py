@@ -144,6 +144,7 @@ class RunFilter(Record, frozen=True):
 
     project_ids: tuple[int, ...] | None = None
     job_id: int | None = None
+    job_ids: tuple[int, ...] = ()
     states: tuple[State, ...] = ()
     triggers: tuple[Trigger, ...] = ()
     from_us: int | None = None

@@ -99,7 +99,7 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
     try:
         new = [step for step in steps if step.what == "add"]
         drafts = [step.draft for step in new if step.draft is not None]
-        await jobs.create(services, actor, drafts, [step.uuid for step in new])
+        await jobs.create(services, actor, drafts, [step.uuid for step in new], are_checked=True)
         done = len(new)
         renames: list[tuple[Job, str]] = []
         for step in steps[done:]:

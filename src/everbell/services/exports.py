@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -16,8 +17,8 @@ def without_defaults(shown: Mapping[str, Any], kind: type[msgspec.Struct]) -> di
 
     Project and owner are left out, because a file sets them once for all of its jobs.
     """
-    names = {field.encode_name for field in msgspec.structs.fields(kind)}
-    given = {name: value for name, value in shown.items() if name in names - _SET_BY_FILE}
+    names = _defaults(kind).keys() - _SET_BY_FILE
+    given = {name: value for name, value in shown.items() if name in names}
     body = _without_defaults(msgspec.convert(given, kind))
     if body["action"]["kind"] == "external":
         body["overlap"] = given["overlap"]  # another default than for the other kinds
@@ -28,12 +29,14 @@ def _without_defaults(value: msgspec.Struct) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     if value.__struct_config__.tag_field is not None:
         fields[str(value.__struct_config__.tag_field)] = value.__struct_config__.tag
-    for field in msgspec.structs.fields(value):
-        own = getattr(value, field.name)
-        if not field.required and own == _default(field):
-            continue
-        fields[field.encode_name] = _plain(own)
-    return fields
+    pairs = zip(_defaults(type(value)).items(), msgspec.structs.astuple(value), strict=True)
+    return fields | {name: _plain(own) for (name, default), own in pairs if own != default}
+
+
+@cache
+def _defaults(kind: type[msgspec.Struct]) -> dict[str, Any]:
+    """Return the default of each field by its public name; NODEFAULT for a required one."""
+    return {field.encode_name: _default(field) for field in msgspec.structs.fields(kind)}
 
 
 def _default(field: msgspec.structs.FieldInfo) -> Any:

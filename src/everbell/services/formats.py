@@ -34,6 +34,8 @@ async def refuse_new_parts(
 
     ``changes`` are the wanted definitions, each with the stored one, or None for a new job.
     """
+    if not older_nodes(await services.store.list_nodes(), services.clock.now_us()):
+        return
     for wanted, stored in changes:
         used = () if stored is None else set(new_parts(stored))
         if part := next((it for it in new_parts(wanted) if it not in used), ""):

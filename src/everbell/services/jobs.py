@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -72,13 +73,18 @@ class _Request(NamedTuple):
 
 
 async def create(
-    services: Services, actor: Actor, drafts: Sequence[Draft], uuids: Sequence[str] = ()
+    services: Services,
+    actor: Actor,
+    drafts: Sequence[Draft],
+    uuids: Sequence[str] = (),
+    *,
+    are_checked: bool = False,
 ) -> list[Job]:
     """Store all jobs or none.
 
-    ``uuids`` are set if the caller must be able to find the jobs again after a failure. Raises
-    LimitError, ForbiddenError, ScheduleError, ValidationError, NotFoundError (project),
-    ConflictError (name).
+    ``uuids`` are set if the caller must be able to find the jobs again after a failure.
+    ``are_checked``: ``check_together`` has accepted the drafts. Raises LimitError, ForbiddenError,
+    ScheduleError, ValidationError, NotFoundError (project), ConflictError (name).
     """
     actor.require("write")
     limit = services.settings.api.max_batch
@@ -88,7 +94,8 @@ async def create(
         )
     actor.require_for("write", *(draft.definition for draft in drafts))
     uuids = uuids or [uuid7(services.clock, services.entropy) for _ in drafts]
-    drafts, firsts, now_us = await services.offload.run(_checked, services, drafts, uuids)
+    check = partial(_checked, only_schedules=are_checked)
+    drafts, firsts, now_us = await services.offload.run(check, services, drafts, uuids)
     known: dict[int | str | None, Project] = {}
     new = []
     for draft, uuid, first in zip(drafts, uuids, firsts, strict=True):
@@ -123,12 +130,13 @@ async def create(
 
 
 def _checked(
-    services: Services, drafts: Sequence[Draft], uuids: Sequence[str]
+    services: Services, drafts: Sequence[Draft], uuids: Sequence[str], *, only_schedules: bool
 ) -> tuple[list[Draft], list[int | None], int]:
     """Return the drafts to store, each one's first slot, and now (us). Raises as ``_check``."""
     now_us = services.clock.now_us()
     settled = [_settled(draft) for draft in drafts]
-    return settled, _check(services, settled, uuids, now_us), now_us
+    firsts = _check(services, settled, uuids, now_us, only_schedules=only_schedules)
+    return settled, firsts, now_us
 
 
 async def get(
@@ -368,6 +376,8 @@ def _check(
     uuids: Sequence[str],
     now_us: int,
     stored: Job | None = None,
+    *,
+    only_schedules: bool = False,
 ) -> list[int | None]:
     """Return each draft's first slot after now. Raises every problem at once."""
     problems: list[FieldProblem] = []
@@ -376,7 +386,8 @@ def _check(
     for draft, uuid in zip(drafts, uuids, strict=True):
         check_budget(f"job {draft.definition.name!r:.80}")
         known = None if stored is None else stored.definition
-        problems += [draft.at(one) for one in job_problems(services, draft.definition, known)]
+        if not only_schedules:
+            problems += [draft.at(one) for one in job_problems(services, draft.definition, known)]
         first: int | None = None
         if stored is not None and not reschedules(stored.definition, draft.definition):
             first = _first_slot(stored, now_us) if draft.enabled else None

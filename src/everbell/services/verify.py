@@ -24,6 +24,8 @@ LATE_US = 60 * US
 PAGE_SLOTS = 500
 """Slots that are checked without a pause; few, so that the node starts runs on time."""
 PAGE_ROWS = 500
+FEW_FROM = 10
+"""From this many jobs on, one query for all of them is tried first."""
 REQUEST_WORK = 50_000
 """Slots and runs after which a request ends; the next request continues from its cursor."""
 REQUEST_JOBS = 500
@@ -102,9 +104,12 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
     states, resumed = Counter[str](), Counter[str]()
     findings: list[JobFinding] = []
     cursor, queue, more = request.cursor, list[Job](), True
+    few: dict[int, list[Run]] = {}
     while work_left > 0 and jobs < REQUEST_JOBS:
         # 1. Take the next job, or the one at which the last request stopped.
-        queue = queue or await _next_jobs(services, actor, request, cursor)
+        if not queue:
+            queue = await _next_jobs(services, actor, request, cursor)
+            few = await _few_runs(services, queue)
         if not queue:
             more = False
             break
@@ -118,12 +123,12 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         # 2. Compare its slots with its runs, and repeat that if the job has changed meanwhile.
         times = (first_us, to_us, history_us)
         check = _JobCheck(services, cluster, job, times, work_left)
-        await check.run(look_ahead_us)
+        await check.run(look_ahead_us, few.get(job.id))
         if not all(one.why for one in check.findings):
             current = await services.store.get_jobs([job.id])
             if not current:
                 check.findings.clear()
-            elif (current[0].version, current[0].next_slot_us) != (job.version, job.next_slot_us):
+            elif few or _position(current[0]) != _position(job):
                 check = _JobCheck(services, cluster, current[0], times, check.work_left)
                 await check.run(look_ahead_us)
         # 3. Add up the results, and remember where to continue.
@@ -153,6 +158,21 @@ async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Ve
         cursor=cursor if more else None,
         resumed=dict(resumed),
     )
+
+
+def _position(job: Job) -> tuple[int, int | None]:
+    return job.version, job.next_slot_us
+
+
+async def _few_runs(services: Services, jobs: Sequence[Job]) -> dict[int, list[Run]]:
+    """Return all runs of each job, newest first, with one query; nothing if there are many."""
+    found: dict[int, list[Run]] = {job.id: [] for job in jobs}
+    if len(jobs) < FEW_FROM:
+        return {}
+    runs = await services.store.list_runs(RunFilter(job_ids=tuple(found)), PAGE_ROWS)
+    for run in runs:
+        found[run.key.job_id].append(run)
+    return found if len(runs) < PAGE_ROWS else {}
 
 
 async def _next_jobs(
@@ -214,6 +234,7 @@ class _JobCheck:
         self._clock = services.clock
         self._first_us, self._to_us, self._history_us = times
         self._first_slot_us: int | None = None
+        self._known: Sequence[Run] | None = None
         self._no_node = cluster.no_node
         self.work_left = work_left
         self.ended_us = self._to_us
@@ -222,9 +243,15 @@ class _JobCheck:
         self.resumed: Counter[str] = Counter()
         self.findings: list[Finding] = []
 
-    async def run(self, look_ahead_us: int) -> None:
-        """Check up to the last slot, or until no work is left."""
-        versions = await self._store.job_versions(self._job.id)
+    async def run(self, look_ahead_us: int, known: Sequence[Run] | None = None) -> None:
+        """Check up to the last slot, or until no work is left.
+
+        ``known``: all runs of the job, newest first; None = read them.
+        """
+        self._known, job = known, self._job
+        versions = [_first_version(job)]
+        if known is None or job.version > 1:
+            versions = await self._store.job_versions(job.id)
         at_us = self._first_us
         if not versions or at_us >= self._to_us:
             return
@@ -240,7 +267,7 @@ class _JobCheck:
             open_us=self._job.next_slot_us if self._job.enabled else None,
         )
         where = RunFilter(job_id=self._job.id, to_us=at_us, triggers=("schedule", "catch_up"))
-        for run in reversed(await self._store.list_runs(where, BEFORE_MAX)):
+        for run in reversed(await self._list(where, BEFORE_MAX)):
             if run.until_us and run.until_us > at_us:
                 account.resume(run)
         while at_us < self._to_us:
@@ -263,11 +290,19 @@ class _JobCheck:
         found: list[Run] = []
         before: RunKey | None = None
         while True:
-            page = await self._store.list_runs(where, PAGE_ROWS, before)
+            page = await self._list(where, PAGE_ROWS, before)
             found += [run for run in page if not run.key.trigger_id or run.state not in FINAL]
             if len(page) < PAGE_ROWS:
                 return found[::-1]
             before = page[-1].key
+
+    async def _list(self, where: RunFilter, limit: int, before: RunKey | None = None) -> list[Run]:
+        """Return runs as the store does. The known ones are fewer than a page."""
+        if self._known is None:
+            return await self._store.list_runs(where, limit, before)
+        first_us, last_us = where.from_us or 0, where.to_us or 0
+        runs = (run for run in self._known if first_us <= run.key.slot_us <= last_us)
+        return [run for run in runs if not where.triggers or run.trigger in where.triggers][:limit]
 
     def _compare(
         self, account: Account, slots: Slots, runs: Sequence[Run], planned: Sequence[Run]
@@ -315,6 +350,17 @@ class _JobCheck:
             detail=f"{run.state} for {(now_us - since) // US} s",
             why=why,
         )
+
+
+def _first_version(job: Job) -> JobVersion:
+    """Return the only version of a job that was never changed."""
+    return JobVersion(
+        job_id=job.id,
+        version=1,
+        since_us=job.created_us,
+        enabled=job.enabled,
+        definition=job.definition,
+    )
 
 
 def _unreadable(account: Account, versions: Sequence[JobVersion]) -> Iterable[Finding]:

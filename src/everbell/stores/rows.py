@@ -18,7 +18,7 @@ from everbell.domain.job import Job, JobVersion
 from everbell.domain.marks import LATE_US, RunCount
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
-from everbell.domain.stored import decode
+from everbell.domain.stored import CURRENT, decode, outline
 from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
 
 MAX_ID = 2**63 - 1
@@ -56,6 +56,22 @@ SECRETS = "project_id, name, hosts, key_id, created_us, updated_us"
 AUDIT = (
     "at_us, who, credential_id, address, request_id, what, kind, target, project_id, before, after"
 )
+HAS_OLDER_NODE = (
+    "SELECT EXISTS (SELECT 1 FROM nodes WHERE state NOT IN ('dead', 'left')"
+    " AND CAST(labels AS text) NOT LIKE '%everbell.format=%')"
+)
+"""Whether a node of format 0 may be alive. None can start on these tables."""
+VERSIONS = (
+    "SELECT v.job_id, v.version, since_us, v.enabled,"
+    f" CASE v.definition WHEN '{CURRENT}' THEN d.definition ELSE v.definition END, name"
+    " FROM job_versions v JOIN jobs ON jobs.id = v.job_id"
+    " LEFT JOIN definitions d ON d.job_id = v.job_id WHERE v.job_id = {job} ORDER BY v.version"
+)
+KEEP_VERSIONS = (
+    "UPDATE job_versions SET definition = {text}"
+    f" WHERE job_id = {{job}} AND definition = '{CURRENT}'"
+)
+"""Gives versions their own definition, before the job's is replaced."""
 IN_SCOPE = (
     "(scope = 'all' OR (scope = 'project' AND target_id = jobs.project_id)"
     " OR (scope = 'job' AND target_id IN (jobs.id, jobs.copy_of)))"
@@ -178,14 +194,14 @@ def job(row: Any) -> Job:
 
 
 def version(row: Any) -> JobVersion:
-    """Build a version from job_id, version, since_us, enabled, definition, name."""
+    """Build a version from a row of VERSIONS."""
     definition, _ = decode(row[4], row[5])
     return JobVersion(
         job_id=row[0],
         version=row[1],
         since_us=row[2],
         enabled=bool(row[3]),
-        definition=definition,
+        definition=outline(definition),
     )
 
 

@@ -90,6 +90,7 @@ class FiltersContract:
         await store.enqueue(new_run(alert), NOW)
         assert await store.list_runs(RunFilter(parent="7-1"), 9) == [follower]
         assert await store.list_runs(RunFilter(without_alerts=True), 9) == [follower]
+        assert await store.list_runs(RunFilter(job_ids=(job.id, 99)), 9) == [follower]
         where = RunFilter(without_alerts=True, states=("queued",))
         assert await store.list_runs(where, 9) == [follower]
 

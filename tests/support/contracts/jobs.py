@@ -162,6 +162,13 @@ class JobsContract:
         assert len(lost) == 19
         assert (await store.get_job(job.id)).version == 2
 
+    async def test_the_first_version_outlasts_a_change(self, store: Store) -> None:
+        job = await add_job(store, schedule="@daily", data="password")
+        [first] = await store.job_versions(job.id)
+        assert (first.definition.schedule, first.definition.data) == ("@daily", None)
+        await store.change_job(replace(job, definition=definition(schedule="@hourly")), 1, NOW + 1)
+        assert (await store.job_versions(job.id))[0] == first
+
     async def test_a_change_records_a_version(self, store: Store) -> None:
         job = await add_job(store)
         new = replace(job, definition=definition(schedule="@daily"), enabled=False)

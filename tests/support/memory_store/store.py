@@ -181,6 +181,7 @@ def _matches(run: Run, where: RunFilter) -> bool:
     return (
         (where.project_ids is None or run.project_id in where.project_ids)
         and (where.job_id is None or run.key.job_id == where.job_id)
+        and (not where.job_ids or run.key.job_id in where.job_ids)
         and (not where.states or run.state in where.states)
         and (not where.triggers or run.trigger in where.triggers)
         and (where.from_us is None or run.key.slot_us >= where.from_us)

@@ -42,7 +42,7 @@ async def join(services, name, number):
 
 def test_new_fields_are_stored_only_if_they_are_used(newer):
     plain = changed(then=(Then(job="b"),))
-    stored = json.loads(encode(plain))
+    stored = json.loads(encode(plain, for_older=True))
     assert not {"tags", "run_on"} & stored.keys()
     assert stored["then"] == [{"job": "b", "on": "success"}]
     assert stored["misfire"]["window_s"] == 604_800, "old defaults differ between releases"

@@ -122,7 +122,7 @@ async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
         early=await _names(sql, _EARLY, now + AHEAD_US),
         holds=await _names(sql, _HOLDS, 1),
         without_exec=await _names(sql, _WITHOUT_EXEC, now),
-        interpreters=tuple(str(row[0]) for row in await sql.rows(_INTERPRETERS)),
+        interpreters=tuple(row[0] or "" for row in await sql.rows(_INTERPRETERS)),
     )
 
 

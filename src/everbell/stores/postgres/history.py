@@ -64,6 +64,7 @@ def _condition(where: RunFilter, before: RunKey | None = None) -> tuple[str, lis
         add("project_id = ANY ({}::bigint[])", where.project_ids)
     for term, value in (
         ("job_id = {}", where.job_id),
+        ("job_id = ANY ({}::bigint[])", where.job_ids or None),
         ("slot_us >= {}", where.from_us),
         ("slot_us <= {}", where.to_us),
         ("parent = {}", where.parent),

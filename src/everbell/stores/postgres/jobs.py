@@ -20,7 +20,7 @@ from everbell.domain.errors import (
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.run import Run, RunKey
 from everbell.domain.sharing import needs_worker
-from everbell.domain.stored import encode, fitting, outline, placeholder
+from everbell.domain.stored import CURRENT, encode, encode_outline, fitting, outline, placeholder
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.postgres import arrays, limits, locks, queue, run_tables
@@ -121,6 +121,7 @@ async def _insert(sql: Sql, jobs: Sequence[NewJob], ids: Sequence[int], now_us: 
         for job_id, job in zip(ids, jobs, strict=True)
     )
     await sql.change(_ADD, *arrays.columns(values, 8), now_us)
+    older = await sql.value(rows.HAS_OLDER_NODE)
     texts = (
         (
             job_id,
@@ -128,7 +129,7 @@ async def _insert(sql: Sql, jobs: Sequence[NewJob], ids: Sequence[int], now_us: 
             job.uuid,
             job.definition.name,
             job.definition.name.casefold(),
-            encode(job.definition),
+            encode(job.definition, for_older=older),
         )
         for job_id, job in zip(ids, jobs, strict=True)
     )
@@ -136,7 +137,8 @@ async def _insert(sql: Sql, jobs: Sequence[NewJob], ids: Sequence[int], now_us: 
         await sql.change(_DEFINE, *arrays.columns(texts, 6))
     except asyncpg.UniqueViolationError as error:
         raise job_name_taken(jobs[0].definition.name) from error
-    await sql.change(_VERSIONS, ids, [encode(outline(job.definition)) for job in jobs])
+    firsts = [encode(outline(it.definition), for_older=True) if older else CURRENT for it in jobs]
+    await sql.change(_VERSIONS, ids, firsts)
 
 
 async def get_job(sql: Sql, key: int | str) -> Job:
@@ -157,12 +159,13 @@ async def get_jobs(sql: Sql, ids: Sequence[int]) -> list[Job]:
 # can't contain \u0000.
 _TAGGED = (
     "CASE WHEN strpos(definition, to_json({0}::text)::text) > 0"
-    " THEN replace(definition, '\\u0000', '\\u0020')::jsonb -> 'tags' ? {0} ELSE false END"
+    " THEN coalesce(replace(definition, '\\u0000', '\\u0020')::jsonb -> 'tags' ? {0}, false)"
+    " ELSE false END"
 )
 # As above, only definitions that contain the text somewhere are parsed.
 _WITH_FIELD = (
-    "CASE WHEN strpos(definition, to_json({0}::text)::text) > 0"
-    " THEN replace(definition, '\\u0000', '\\u0020')::jsonb %s = {0} ELSE false END"
+    "CASE WHEN {0}::text = '' OR strpos(definition, to_json({0}::text)::text) > 0"
+    " THEN coalesce(replace(definition, '\\u0000', '\\u0020')::jsonb %s, '') = {0} ELSE false END"
 )
 
 
@@ -247,11 +250,15 @@ async def change_job(
     _check_version(job.id, version, expected_version)
     if undecided is not None:
         await _mark_undecided(sql, job, (version, old_cursor, now_us), undecided)
-    text = encode(job.definition)
+    older = await sql.value(rows.HAS_OLDER_NODE)
+    text = encode(job.definition, for_older=older)
     if text != stored and job.definition == placeholder(name):
         raise unreadable_definition()
     ranged_us = reach(undecided.marks) if undecided is not None else 0
+    earlier = encode_outline(stored, name, for_older=older)
+    await sql.change(rows.KEEP_VERSIONS.format(job="$1", text="$2"), job.id, earlier)
     await _store_change(sql, job, text, now_us, ranged_us)
+    await sql.change(_VERSIONS, [job.id], [encode_outline(text, name, for_older=older)])
     await queue.skip_of_disabled(sql, [job.id], now_us)
     if text != stored:
         await limits.name_limits(sql, [(job.id, job.project_id, job.definition.limits)])
@@ -315,7 +322,6 @@ async def _store_change(sql: Sql, job: Job, text: str, now_us: int, ranged_us: i
         )
     except asyncpg.UniqueViolationError as error:
         raise job_name_taken(definition.name) from error
-    await sql.change(_VERSIONS, [job.id], [encode(outline(definition))])
 
 
 async def delete_job(sql: Sql, job_id: int, expected_version: int | None = None) -> None:
@@ -340,9 +346,5 @@ async def has_several_projects(sql: Sql) -> bool:
 
 async def job_versions(sql: Sql, job_id: int) -> list[JobVersion]:
     """See DefinitionStore.job_versions."""
-    found = await sql.rows(
-        "SELECT v.job_id, version, since_us, enabled, v.definition, name FROM job_versions v"
-        " JOIN definitions d ON d.job_id = v.job_id WHERE v.job_id = $1 ORDER BY v.version",
-        job_id,
-    )
+    found = await sql.rows(rows.VERSIONS.format(job="$1"), job_id)
     return [rows.version(row) for row in found]

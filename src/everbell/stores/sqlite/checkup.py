@@ -16,6 +16,7 @@ from everbell.domain.rewind import AHEAD_US
 from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.stores import rows
 from everbell.stores.sqlite import cluster, moved
+from everbell.stores.sqlite.compact import spare_bytes
 from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrations
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.rewind import NEVER_RAN
@@ -41,6 +42,7 @@ def check_up(path: Path, now_us: int) -> Checkup:
         return replace(
             examine(db.cursor(), now_us),
             size_bytes=size,
+            spare_bytes=spare_bytes(db),
             wal_bytes=wal.stat().st_size if wal.exists() else 0,
             integrity=integrity,
             locked_by=_lockers(db, path),
@@ -68,7 +70,7 @@ def examine(sql: apsw.Cursor, now_us: int) -> Checkup:
         early=_names(sql, _EARLY, now_us + AHEAD_US),
         holds=_names(sql, _HOLDS, 1),
         without_exec=_names(sql, _WITHOUT_EXEC, now_us),
-        interpreters=tuple(str(row[0]) for row in sql.execute(_INTERPRETERS)),
+        interpreters=tuple(row[0] or "" for row in sql.execute(_INTERPRETERS)),
     )
 
 

@@ -33,8 +33,12 @@ def _condition(where: RunFilter, before: RunKey | None = None) -> tuple[str, lis
     """Return a filter as SQL, with its parameters."""
     terms: list[str] = ["1", *rows.run_terms(where)]
     values: list[Any] = []
-    words = (("state", where.states), ("cause", where.triggers), ("node", where.nodes))
-    for column, wanted in words:
+    for column, wanted in (
+        ("state", where.states),
+        ("cause", where.triggers),
+        ("node", where.nodes),
+        ("job_id", where.job_ids),
+    ):
         if wanted:
             terms.append(f"{column} IN ({rows.question_marks(len(wanted))})")
             values.extend(wanted)

@@ -21,7 +21,7 @@ from everbell.domain.errors import (
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.domain.sharing import needs_worker
-from everbell.domain.stored import encode, fitting, outline, placeholder
+from everbell.domain.stored import CURRENT, encode, encode_outline, fitting, placeholder
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.sqlite import limits, marks
@@ -47,7 +47,9 @@ def add_jobs(
     if unknown := owners - {row[0] for row in known}:
         raise NotFoundError(f"no project {min(unknown)}", hint="create the project first")
     last_id = sql.execute("SELECT max(seq) FROM sqlite_sequence WHERE name = 'jobs'").get or 0
-    added = [_add_job(sql, job, now_us, job_id) for job_id, job in enumerate(jobs, last_id + 1)]
+    older = bool(sql.execute(rows.HAS_OLDER_NODE).get)
+    numbered = enumerate(jobs, last_id + 1)
+    added = [_add_job(sql, job, now_us, job_id, older=older) for job_id, job in numbered]
     sql.execute(f"UPDATE jobs SET held = {rows.HELD} WHERE id > ? AND {rows.HELD} > 0", (last_id,))
     for owner in owners if most is not None else ():
         count = sql.execute("SELECT count(*) FROM jobs WHERE project_id = ?", (owner,)).get
@@ -56,8 +58,8 @@ def add_jobs(
     return added
 
 
-def _add_job(sql: apsw.Cursor, job: NewJob, now_us: int, job_id: int) -> Job:
-    text = encode(job.definition)
+def _add_job(sql: apsw.Cursor, job: NewJob, now_us: int, job_id: int, *, older: bool) -> Job:
+    text = encode(job.definition, for_older=older)
     name = job.definition.name
     try:
         sql.execute(
@@ -85,7 +87,12 @@ def _add_job(sql: apsw.Cursor, job: NewJob, now_us: int, job_id: int) -> Job:
     sql.execute("INSERT INTO definitions VALUES (?, ?)", (job_id, text))
     sql.execute(
         "INSERT INTO job_versions VALUES (?, 1, ?, ?, ?)",
-        (job_id, now_us, job.enabled, encode(outline(job.definition))),
+        (
+            job_id,
+            now_us,
+            job.enabled,
+            encode_outline(text, name, for_older=True) if older else CURRENT,
+        ),
     )
     if job.definition.limits:
         limits.name_limits(sql, job_id, job.project_id, job.definition.limits)
@@ -118,7 +125,7 @@ _TAGGED = (
 )
 _WITH_FIELD = (
     "id IN (SELECT job_id FROM definitions"
-    " WHERE CASE WHEN json_valid(definition) THEN definition ->> '$.{}' END = ?)"
+    " WHERE CASE WHEN json_valid(definition) THEN coalesce(definition ->> '$.{}', '') END = ?)"
 )
 
 
@@ -188,18 +195,21 @@ def change_job(
             marks.store(sql.execute, (job.id, job.project_id, version), mark, now_us)
         if undecided.instead is not None:
             marks.queue(sql.execute, (job.id, job.project_id, version), undecided.instead)
-    text = encode(job.definition)
+    older = bool(sql.execute(rows.HAS_OLDER_NODE).get)
+    text = encode(job.definition, for_older=older)
     if text != stored and job.definition == placeholder(name):
         raise unreadable_definition()
-    _store_change(sql, job, text, now_us)
+    earlier = encode_outline(stored, name, for_older=older)
+    sql.execute(rows.KEEP_VERSIONS.format(job="?1", text="?2"), (job.id, earlier))
+    _store_change(sql, job, (text, encode_outline(text, name, for_older=older)), now_us)
     marks.skip_of_disabled(sql, job.id, now_us)
     if text != stored:
         limits.name_limits(sql, job.id, job.project_id, job.definition.limits)
     return get_job(sql, job.id)
 
 
-def _store_change(sql: apsw.Cursor, job: Job, text: str, now_us: int) -> None:
-    definition = job.definition
+def _store_change(sql: apsw.Cursor, job: Job, texts: tuple[str, str], now_us: int) -> None:
+    definition, (text, outlined) = job.definition, texts
     try:
         sql.execute(
             "UPDATE jobs SET version = version + 1, name = ?, folded_name = ?, enabled = ?,"
@@ -225,7 +235,7 @@ def _store_change(sql: apsw.Cursor, job: Job, text: str, now_us: int) -> None:
     sql.execute("REPLACE INTO definitions VALUES (?, ?)", (job.id, text))
     sql.execute(
         "INSERT INTO job_versions SELECT id, version, ?, enabled, ? FROM jobs WHERE id = ?",
-        (now_us, encode(outline(definition)), job.id),
+        (now_us, outlined, job.id),
     )
 
 
@@ -250,11 +260,7 @@ def has_several_projects(sql: apsw.Cursor) -> bool:
 
 def job_versions(sql: apsw.Cursor, job_id: int) -> list[JobVersion]:
     """See DefinitionStore.job_versions."""
-    found = sql.execute(
-        "SELECT v.job_id, v.version, since_us, v.enabled, definition, name FROM job_versions v"
-        " JOIN jobs ON id = job_id WHERE v.job_id = ? ORDER BY v.version",
-        (job_id,),
-    ).fetchall()
+    found = sql.execute(rows.VERSIONS.format(job="?"), (job_id,)).fetchall()
     return [rows.version(row) for row in found]
 
 

@@ -1,0 +1,54 @@
+"""Shows on a terminal that a long command is still working, and how far it is."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import shutil
+import sys
+import threading
+from collections.abc import Callable, Iterator
+
+AFTER_S = 2.0
+"""Commands that take less show nothing."""
+EVERY_S = 0.25
+CLEAR = "\r\x1b[K"
+
+
+@contextlib.contextmanager
+def progress(activity: str) -> Iterator[Callable[[str], None]]:
+    """Show a line such as ``exporting: 4,000 jobs (3 s)`` on stderr, and remove it at the end.
+
+    Yields a function that sets the part after the colon. The block must print nothing.
+    """
+    shown, ended = activity, threading.Event()
+
+    def report(done: str) -> None:
+        nonlocal shown
+        shown = f"{activity}: {done}"
+
+    def show() -> None:
+        if ended.wait(AFTER_S):
+            return
+        for tick in itertools.count():
+            line = f"{shown} ({AFTER_S + tick * EVERY_S:.0f} s)"
+            _write(CLEAR + line[: shutil.get_terminal_size().columns - 1])
+            if ended.wait(EVERY_S):
+                _write(CLEAR)
+                return
+
+    thread = threading.Thread(target=show, daemon=True)
+    if sys.stderr.isatty():
+        thread.start()
+    try:
+        yield report
+    finally:
+        ended.set()
+        if thread.ident is not None:
+            thread.join()
+
+
+def _write(text: str) -> None:
+    with contextlib.suppress(OSError):  # the terminal was closed
+        sys.stderr.write(text)
+        sys.stderr.flush()

@@ -1,0 +1,72 @@
+"""Makes a database file smaller: jobs in their short stored form, and no free pages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import apsw
+
+from everbell.domain.errors import ConflictError
+from everbell.domain.stored import CURRENT, decode, encode
+from everbell.stores.sqlite.connection import connect
+from everbell.stores.sqlite.errors import translated
+
+BATCH = 5000
+SAMPLE = 200
+_JOBS = (
+    "SELECT id, d.definition, v.definition FROM jobs JOIN definitions d ON d.job_id = id"
+    " JOIN job_versions v ON v.job_id = id AND v.version = jobs.version"
+    " WHERE id > ? ORDER BY id LIMIT ?"
+)
+_CURRENT_VERSION = (
+    "UPDATE job_versions SET definition = ?2"
+    " WHERE job_id = ?1 AND version = (SELECT version FROM jobs WHERE id = ?1)"
+)
+
+
+def _jobs_after(db: apsw.Connection, job_id: int, limit: int) -> list[Any]:
+    """Return the id, stored definition and stored current version of the next jobs."""
+    return db.execute(_JOBS, (job_id, limit)).fetchall()
+
+
+def _short(text: str) -> str | None:
+    """Return the short form of a stored definition; None if it is unreadable, and must stay."""
+    definition, unreadable = decode(text, "")
+    return None if unreadable else encode(definition)
+
+
+def spare_bytes(db: apsw.Connection) -> int:
+    """Estimate how much smaller ``compact`` would make a database, from its oldest jobs."""
+    sample = _jobs_after(db, 0, SAMPLE)
+    spare = [len(text) + len(version) - len(_short(text) or text) for _, text, version in sample]
+    jobs = db.execute("SELECT count(*) FROM jobs").get
+    free = db.pragma("freelist_count") * db.pragma("page_size")
+    return int(free + jobs * sum(spare) // max(len(spare), 1))
+
+
+def compact(path: Path, report: Callable[[int], None]) -> None:
+    """Rewrite a database of this version; ``report`` gets the number of jobs that are done.
+
+    Each step is a transaction, so an interruption loses nothing. Raises ConflictError if another
+    process has the file open, and StoreError.
+    """
+    with translated(str(path)), closing(connect(str(path), apsw.SQLITE_OPEN_READWRITE)) as db:
+        try:
+            # No node can start until the end; an older one couldn't read the short form.
+            db.pragma("locking_mode", "EXCLUSIVE")
+            db.execute("BEGIN EXCLUSIVE; COMMIT")
+        except apsw.BusyError:
+            message = f"{path} is in use: a node runs, or another program has it open"
+            raise ConflictError(message, hint="stop every node, then try again") from None
+        done = last_id = 0
+        while found := _jobs_after(db, last_id, BATCH):
+            shorter = [(job_id, short) for job_id, text, _ in found if (short := _short(text))]
+            with db:
+                db.executemany("UPDATE definitions SET definition = ?2 WHERE job_id = ?1", shorter)
+                db.executemany(_CURRENT_VERSION, [(job_id, CURRENT) for job_id, _ in shorter])
+            done, last_id = done + len(found), found[-1][0]
+            report(done)
+        db.execute("VACUUM")

@@ -1,0 +1,120 @@
+"""Jobs are stored without their defaults, unless a node of an older release is alive."""
+
+import json
+from contextlib import closing
+from typing import get_args
+
+import apsw
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from everbell.domain import job
+from everbell.domain.errors import ConflictError
+from everbell.domain.formats import FORMAT
+from everbell.domain.stored import decode, encode
+from everbell.stores.sqlite import SqliteStore
+from everbell.stores.sqlite.compact import compact, spare_bytes
+from support.contracts.making import NOW, add_job, add_jobs, definition, new_job, node
+
+_PROCESS = {"cwd": None, "env": {}, "user": None, "umask": None, "keep_background": False}
+# What an omitted field means in every database. Add new fields; never change a value.
+DEFAULTS = {
+    job.Definition: {
+        "description": "", "schedule": None, "override": None, "exclude": (), "timezone": "UTC",
+        "start_us": None, "end_us": None, "anchor_us": None, "repeat": True, "jitter_s": 0,
+        "dst": job.Dst(), "week_start": "monday", "misfire": job.Misfire(), "overlap": "skip",
+        "max_running": 1, "retry": None, "timeout_s": None, "on_failure": job.OnFailure(),
+        "delivery": "at_least_once", "data": None, "check": None, "then": (), "limits": (),
+        "tags": (), "owner": "", "run_on": "",
+    },
+    job.HttpAction: {
+        "method": "POST", "headers": {}, "success": ("2xx",), "batch": False,
+        "format": "everbell", "body": None,
+    },
+    job.CommandAction: _PROCESS,
+    job.ScriptAction: {"interpreter": "", "args": (), **_PROCESS},
+    job.PythonAction: {"args": (), "kwargs": {}, "mode": "auto", "app": "", "retired": ""},
+    job.QueueAction: {"data": None, "max_length": None},
+    job.ExternalAction: {"grace_s": 3600, "url_number": 1},
+    job.NotifyAction: {
+        "on": ("failure", "recovered", "parked", "missed", "late", "long"), "after": 1,
+        "jobs": (), "tags": (), "per_hour": 30, "quiet": "",
+    },
+    job.Misfire: {"policy": "latest", "window_s": 604_800, "max_catch_up": 100},
+    job.Retry: {
+        "max": 0, "delay_s": 1, "multiplier": 1, "cap_s": 3600, "jitter": 0,
+        "on": ("failed", "timed_out"),
+    },
+    job.Dst: {"gap": "run_after", "overlap": "first"},
+    job.OnFailure: {"park_after": 0},
+    job.Then: {"on": "success", "delay_s": 0},
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("kind", list(dict.fromkeys([*DEFAULTS, *get_args(job.Action)])))
+def test_no_default_has_changed(kind):
+    found = {
+        it.name: it.default_factory() if callable(it.default_factory) else it.default
+        for it in msgspec.structs.fields(kind)
+        if not it.required
+    }
+    assert found == DEFAULTS[kind]
+
+
+@pytest.mark.parametrize("data", [0, False, "", [], {}, {"kind": None}, [[1], {"a": []}]])
+def test_empty_values_are_kept(data):
+    action = job.PythonAction(function="a:b", args=(data,), kwargs={"x": data})
+    given = definition(action=action, data=data, retry=job.Retry(), start_us=0, repeat=False)
+    assert repr(decode(encode(given), "")) == repr((given, ""))
+
+
+def texts(path):
+    with closing(apsw.Connection(str(path))) as db:
+        tables = ("definitions", "job_versions")
+        return [[row[0] for row in db.execute(f"SELECT definition FROM {it}")] for it in tables]
+
+
+@pytest.mark.parametrize("number", [0, FORMAT])
+async def test_an_older_node_gets_all_fields(tmp_path, number):
+    store = await SqliteStore.open(tmp_path / "e.db")
+    await store.heartbeat(node(format=number))
+    await add_job(store, schedule="@daily")
+    await store.close()
+    [stored], [version] = texts(tmp_path / "e.db")
+    if number:
+        action = {"kind": "command", "argv": ["true"]}
+        assert json.loads(stored) == {"name": "job", "action": action, "schedule": "@daily"}
+        assert version == ""
+    else:
+        assert json.loads(stored)["misfire"]["window_s"] == 604_800
+        assert json.loads(version)["schedule"] == "@daily"
+
+
+async def test_compacting_shrinks_older_jobs_and_keeps_everything(tmp_path):
+    path = tmp_path / "e.db"
+    store = await SqliteStore.open(path)
+    await store.heartbeat(node(format=0))
+    jobs = await add_jobs(store, *(new_job(f"j{n}", schedule="@daily") for n in range(1000)))
+    await store.change_job(replace(jobs[0], definition=definition(schedule="@hourly")), 1, NOW)
+    with pytest.raises(ConflictError, match="in use"):
+        compact(path, print)
+
+    async def content():
+        found = await store.get_jobs([it.id for it in jobs])
+        return found, [await store.job_versions(it.id) for it in jobs[:3]]
+
+    with closing(apsw.Connection(str(path))) as db:
+        db.execute("UPDATE definitions SET definition = '{\"newer\": 1}' WHERE job_id = 3")
+        spare = spare_bytes(db)
+    before = await content()
+    await store.close()
+    size, done = path.stat().st_size, []
+    compact(path, done.append)
+    assert done == [1000]
+    assert path.stat().st_size < size / 3
+    assert 0.7 < spare / (size - path.stat().st_size) < 1.3
+    assert texts(path)[0][2] == '{"newer": 1}'
+    store = await SqliteStore.open(path)
+    assert await content() == before
+    await store.close()
