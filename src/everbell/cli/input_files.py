@@ -1,4 +1,4 @@
-"""The files that commands read: jobs, crontabs, scripts, data and secrets."""
+"""The files that commands read: jobs, crontabs, calendars, scripts, data and secrets."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from everbell.config.limited_files import KIB, MIB, FileKind
 JOBS = FileKind("a file of jobs", 32 * MIB, UsageError)
 PART_OF_JOB = FileKind("a script or data", 8 * MIB, UsageError)
 CRONTAB = FileKind("a crontab", 4 * MIB, UsageError)
+CALENDAR = FileKind("a calendar", 8 * MIB, UsageError)
 SECRET = FileKind(
     "a secret and its line end", 64 * KIB + 2, UsageError, "keep larger files on the nodes"
 )

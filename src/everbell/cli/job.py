@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+from pathlib import Path
 from shlex import join, quote
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +18,7 @@ from everbell.cli.base import (
     yes_option,
 )
 from everbell.cli.connection import connect, get_job
+from everbell.cli.holidays import CalendarFiles
 from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
@@ -321,6 +323,9 @@ def import_(file: str, project: str | None) -> None:
     listed = jobs if isinstance(jobs, list) else [jobs]
     if not all(isinstance(one, dict) for one in listed):
         raise UsageError("jobs must be JSON objects", hint='[{"name": ..., "schedule": ...}, ...]')
+    calendars = CalendarFiles(Path(file).parent)
+    for one in listed:
+        calendars.fill(one)
     if project:
         listed = [{"project": project, **one} for one in listed]
     answer = connect(state()).call("jobs_create", body=listed)

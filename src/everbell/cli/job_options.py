@@ -14,6 +14,7 @@ import click
 
 from everbell.cli.base import Command, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, note_if_no_node
+from everbell.cli.holidays import CalendarFiles
 from everbell.cli.input_files import PART_OF_JOB, read_text
 from everbell.cli.job import show_changed
 from everbell.cli.messages import UsageError, note, say
@@ -47,7 +48,9 @@ RULES = (
         "--exclude",
         metavar="WHEN",
         multiple=True,
-        help="Excluded times: 2026-12-25, --12-24..--01-06, sat,sun 22:00-06:00. Repeatable.",
+        callback=lambda _context, _option, given: tuple(CalendarFiles().expand(given)),
+        help="Excluded times: 2026-12-25, --12-24..--01-06, sat,sun 22:00-06:00, or the events of"
+        " a calendar: @holidays.ics. Repeatable.",
     ),
     click.option(
         "--dst-gap",

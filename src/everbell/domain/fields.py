@@ -81,9 +81,10 @@ SCHEDULE = Rule(
 )
 TIMEZONE = Rule("IANA name", {"minLength": 1, "maxLength": 100, "format": "everbell-timezone"})
 EXCLUSION = Rule(schema={"format": "everbell-exclusion"})
+MAX_EXCLUSIONS = 1000
 EXCLUSIONS = Rule(
     "Times without runs: 2026-12-25, --12-25, --12-24..--01-06, sat,sun 22:00-06:00",
-    {"maxItems": 200},
+    {"maxItems": MAX_EXCLUSIONS},
 )
 
 FILE_FORMAT = 1

@@ -51,6 +51,7 @@ Those with ``?`` are unknown to the first release, and are left out at their def
 _NEW_HEADERS = ("content-type", "host", "user-agent")
 """Nodes of format 0 refuse to run a job that sets one of these."""
 
+_FORMAT_0_EXCLUSIONS = 200
 _ALWAYS = object()
 
 
@@ -107,6 +108,8 @@ def new_parts(definition: Definition) -> Iterator[str]:
     for text in (definition.schedule, definition.override):
         if text and is_phrase(text):
             yield f"the schedule `{text:.80}` (in words instead of cron)"
+    if len(definition.exclude) > _FORMAT_0_EXCLUSIONS:
+        yield f"more than {_FORMAT_0_EXCLUSIONS} exclusions"
     if has_escapes(definition):
         yield "the escape `${secret.!`"
     for action in (definition.action, definition.check):

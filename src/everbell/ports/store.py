@@ -106,6 +106,7 @@ class JobFilter(Record, frozen=True):
     ``running``: with a run in that state. ``held``: under a hold. ``last_state``: that of the run
     with the newest slot. ``kind``: of the action. ``limit``: the name of a shared limit.
     ``with_followers``: with ``then``; jobs whose data has such a key may match too.
+    ``with_exclusions``: the same for ``exclude``.
     ``order``: ``next`` = by cursor, those without one last; ``attention`` = parked jobs, then those
     with the most failures in a row, then by name.
     """
@@ -125,6 +126,7 @@ class JobFilter(Record, frozen=True):
     without_alerts: bool = False
     without_copies: bool = False
     with_followers: bool = False
+    with_exclusions: bool = False
     running: bool = False
     held: bool = False
     last_state: State | None = None

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from datetime import date
 from typing import NamedTuple
 
 from everbell.domain.agents import latest_sessions
+from everbell.domain.holidays import day_of, running_out
 from everbell.domain.long_run import long_run_text
 from everbell.domain.records import Node
+from everbell.ports.lookup import all_jobs
 from everbell.ports.store import JobFilter, Page, Store
 from everbell.services import holds, status
 from everbell.services.alerts import unsent
@@ -99,7 +103,7 @@ def check_nodes(nodes: Sequence[Node], now_us: int) -> Iterable[Finding]:
 
 
 async def check_work(store: Store, now_us: int) -> list[Finding]:
-    """Find jobs that can't start, runs that take long, broken references, and failing alerts."""
+    """Find jobs that can't start, runs that take long, broken references, holidays and alerts."""
     found = []
     if changed := await other_user(store):
         text = f"{len(changed)} imported jobs don't run as the user of their crontab"
@@ -123,9 +127,26 @@ async def check_work(store: Store, now_us: int) -> list[Finding]:
     for job, name in (await broken_references(store))[:10]:
         text = f"`{job.name}` refers to job `{name}`, which doesn't exist"
         found.append(Finding(WARN, "jobs", text, f"create that job, or edit `{job.name}`"))
+    found += await _holidays(store, now_us)
     # No alert reports that an alert can't send its messages.
     hint = "check notifications.smtp and the alert's addresses; messages are retried"
     failing = await unsent(store)
     return found + [
         Finding(WARN, "alerts", f"`{it}` can't send: {why}", hint) for it, why in failing
+    ]
+
+
+async def _holidays(store: Store, now_us: int) -> list[Finding]:
+    """Find jobs whose excluded dates end soon, or have ended."""
+    today, names = day_of(now_us), defaultdict[date, list[str]](list)
+    where = JobFilter(with_exclusions=True, enabled=True, without_copies=True)
+    async for job in all_jobs(store, where):
+        if last := running_out(job.definition, today):
+            names[last].append(job.name)
+    hint = "`everbell job edit NAME --exclude @FILE` with a newer calendar, or remove the dates"
+    return [
+        Finding(
+            WARN, "holidays", f"no date after {last} is excluded for {_some(some, len(some))}", hint
+        )
+        for last, some in sorted(names.items())[:10]
     ]

@@ -143,6 +143,7 @@ def indexed_terms(where: JobFilter) -> list[str]:
     """Return the conditions that have a partial index, which a parameter would make unusable."""
     running = f"SELECT job_id FROM runs WHERE state IN {ACTIVE_STATES} AND state || '' = 'running'"
     chained = """SELECT job_id FROM definitions WHERE definition LIKE '%"then":[{%'"""
+    excluding = """SELECT job_id FROM definitions WHERE definition LIKE '%"exclude":["%'"""
     terms = {
         "failures > 0": where.failing,
         NOTIFIES: where.notifies,
@@ -150,6 +151,7 @@ def indexed_terms(where: JobFilter) -> list[str]:
         "run_on <> ''": where.bound,
         "copy_of = 0": where.without_copies,
         f"jobs.id IN ({chained})": where.with_followers,
+        f"jobs.id IN ({excluding})": where.with_exclusions,
         f"jobs.id IN ({running})": where.running,
         f"NOT ({MAY_START})": where.held,
     }

@@ -26,7 +26,8 @@ async def test_excluded_times_have_no_slots(world):
     ("fields", "pointer", "hint"),
     [
         ({"exclude": ["--12-25", "--02-30"]}, "/exclude/1", "--MM-DD"),
-        ({"exclude": ["--01-01"] * 201}, "/exclude/200", "200"),
+        ({"exclude": ["--01-01"] * 1001}, "/exclude/1000", "1000"),
+        ({"exclude": ["@holidays.ics"]}, "/exclude/0", "command line"),
         ({"exclude": "sat"}, "/exclude", ""),
         ({"exclude": ["08:00-10:00"]}, "/exclude", "shorten"),
         ({"schedule": None, "exclude": ["x"]}, "/exclude/0", "--12-25"),

@@ -39,6 +39,11 @@ class FiltersContract:
         assert await names(store, run_on="host=web1") == "c"
         assert await names(store, without_alerts=True, without_copies=True) == "ab"
 
+    async def test_jobs_with_exclusions_are_found(self, store):
+        await add_job(store, "a", description='"exclude":["')
+        await add_job(store, "b", exclude=("--12-25",))
+        assert await names(store, with_exclusions=True) == "b"
+
     async def test_jobs_are_filtered_and_sorted_by_their_state(self, store):
         b = await add_job(store, "B")
         c = await add_job(store, "c", cursor=NOW - SEC)

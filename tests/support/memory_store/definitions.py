@@ -411,6 +411,7 @@ def _matches(job: Job, where: JobFilter) -> bool:
         and (not where.failing or job.failures > 0)
         and (where.tag is None or where.tag in job.definition.tags)
         and (where.without_tag is None or where.without_tag not in job.definition.tags)
+        and (not where.with_exclusions or bool(job.definition.exclude))
         and (not where.with_followers or bool(job.definition.then))
         and (not where.bound or bool(job.definition.run_on))
         and (not where.copy_of or job.copy_of == where.copy_of)

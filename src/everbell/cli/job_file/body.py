@@ -9,6 +9,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple, get_args
 
+from everbell.cli.holidays import CalendarFiles
 from everbell.cli.job_file.lines import Keys, Lines
 from everbell.cli.job_file.syntax import Fraction, parse
 from everbell.cli.messages import UsageError
@@ -67,7 +68,9 @@ def read_job_file(file: str) -> JobFile:
         defaults = {"timezone": "UTC", **defaults}  # what an export omits, on every server
     tree["jobs"] = [_with_defaults(_in_full(job), defaults) for job in tree["jobs"]]
     read = read._replace(body=_json_value(tree))
+    calendars = CalendarFiles(Path(file).parent)
     for index, job in enumerate(read.body["jobs"]):
+        calendars.fill(job)
         if field := _not_text(job):
             message = f"{read.place(index, field)}: {'.'.join(field)} must be text or a number"
             raise UsageError(message, hint='put it in quotes; an empty value is ""')

@@ -15,12 +15,11 @@ from datetime import UTC, date, datetime, timedelta
 from typing import NoReturn
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.fields import WEEKDAYS
+from everbell.domain.fields import MAX_EXCLUSIONS, WEEKDAYS
 from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, SECOND_US, to_us
 from everbell.domain.schedule.fields import WEEKDAY
 from everbell.domain.schedule.zones import Zone
 
-MAX_ENTRIES = 200
 MAX_ENTRY = 100
 WEEK_S = 7 * DAY_S
 # Any leap year. Days of the year are counted as in this year, to include 29 February.
@@ -58,13 +57,13 @@ class Calendar:
         Raises:
             ExclusionError: an entry is invalid, or everything is excluded.
         """
-        if len(entries) > MAX_ENTRIES:
+        if len(entries) > MAX_EXCLUSIONS:
             raise ExclusionError(
                 f"{len(entries)} exclusions are too many",
-                text=entries[MAX_ENTRIES][:MAX_ENTRY],
+                text=entries[MAX_EXCLUSIONS][:MAX_ENTRY],
                 position=0,
-                hint=f"at most {MAX_ENTRIES}; use ranges such as --12-24..--12-31",
-                index=MAX_ENTRIES,
+                hint=f"at most {MAX_EXCLUSIONS}; use ranges such as --12-24..--12-31",
+                index=MAX_EXCLUSIONS,
             )
         self.entries = tuple(entries)
         self._zone = zone
@@ -139,6 +138,9 @@ class _Entry:
             self.fail(0, "the exclusion is empty, above 100 characters or not plain text", _HINT)
         body = text.strip()
         at = len(text) - len(text.lstrip())
+        if body.startswith("@"):
+            hint = "only the command line reads calendars: everbell job edit NAME --exclude @FILE"
+            self.fail(at, "a file can't be read here", hint)
         first, dots, last = body.partition("..")
         if dots:
             self._range(first.strip(), last.strip(), at, at + body.index("..") + 2)

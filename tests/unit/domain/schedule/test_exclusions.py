@@ -111,8 +111,8 @@ def test_refused_with_position_and_hint(entry, position, hint):
 
 
 def test_too_many_entries_are_refused():
-    with pytest.raises(ExclusionError, match="201 exclusions"):
-        parse_schedule("@daily", exclude=["--12-25"] * 201)
+    with pytest.raises(ExclusionError, match="1001 exclusions"):
+        parse_schedule("@daily", exclude=["--12-25"] * 1001)
 
 
 EVERY_FIVE = [

@@ -1,0 +1,61 @@
+"""``@FILE`` among the exclusions of a job: the dates of a calendar file."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from everbell.cli.input_files import CALENDAR, reading
+from everbell.cli.messages import UsageError, note, say
+from everbell.domain.fields import MAX_EXCLUSIONS
+from everbell.domain.holidays import day_of
+from everbell.telemetry.clock import SystemClock
+
+
+class CalendarFiles:
+    """Reads each calendar of one command once. Paths are relative to ``directory``."""
+
+    def __init__(self, directory: Path = Path()) -> None:
+        self._directory = directory
+        self._read = cache(self._entries)
+
+    def expand(self, exclude: Sequence[Any]) -> list[Any]:
+        """Return exclusions with the dates of each ``@FILE`` in its place. Raises UsageError."""
+        files = [it for it in exclude if isinstance(it, str) and it.startswith("@")]
+        own = [it for it in exclude if it not in files]
+        dates = {entry for file in files for entry in self._read(file[1:])}
+        found = own + [entry for entry in sorted(dates) if entry not in own]
+        if files and len(found) > MAX_EXCLUSIONS:
+            message = f"{len(found)} exclusions are too many: a job holds {MAX_EXCLUSIONS}"
+            raise UsageError(message, hint="export fewer years, or use fewer calendars")
+        return found
+
+    def fill(self, job: Any) -> None:
+        """Expand the exclusions of a job from a file, in place. Raises UsageError."""
+        if isinstance(job, dict) and isinstance(job.get("exclude"), list):
+            job["exclude"] = self.expand(job["exclude"])
+
+    def _entries(self, name: str) -> list[str]:
+        from everbell.compat.calendars import CalendarError, read_holidays
+        from everbell.compat.crontab.files import decoded
+
+        if "://" in name:
+            raise UsageError("a calendar is read from a file, not a URL", hint="download it first")
+        file = name if name == "-" else str(self._directory / Path(name).expanduser())
+        with reading(file):
+            text = decoded(CALENDAR.read_bytes(file))
+        today = day_of(SystemClock().now_us())
+        try:
+            found = read_holidays(text, today)
+        except CalendarError as error:
+            hint = "export the calendar as an .ics file; unpack a .zip file first"
+            raise UsageError(f"{name} {error}", hint=hint) from None
+        for text in found.notes:
+            note(f"{name}: {text}")
+        if found.last_day < today:
+            say(f"warning: {name}: all its dates have passed; the last was {found.last_day}")
+        else:
+            note(f"{name}: its dates are excluded until {found.last_day}")
+        return found.entries

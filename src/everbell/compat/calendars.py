@@ -1,0 +1,159 @@
+"""Turns the events of an iCalendar file, such as holidays, into the exclusions of a job."""
+
+from __future__ import annotations
+
+import re
+import warnings
+from datetime import date, datetime, time, timedelta
+from typing import Any, NamedTuple
+
+import icalendar
+import recurring_ical_events
+
+from everbell.domain.fields import MAX_EXCLUSIONS
+
+YEARS_AHEAD = 10
+MAX_EVENTS = 10_000
+_DAY = timedelta(days=1)
+_TIMING = ("DTSTART", "DTEND", "DURATION", "RRULE", "RDATE", "EXDATE", "RECURRENCE-ID")
+_HOW_TO_HIDE = re.compile(r"\n.*Google.*[>›]")
+"""Google's holiday calendars mark working days such as Halloween only with a line that says how to
+hide them in Google Calendar, in the language of the calendar."""
+
+
+class CalendarError(ValueError):
+    """Why a calendar can't be used."""
+
+
+class Holidays(NamedTuple):
+    """Exclusions in order, the last day that they touch, and notes about events left out."""
+
+    entries: list[str]
+    last_day: date
+    notes: list[str]
+
+
+def read_holidays(text: str, today: date) -> Holidays:
+    """Return the exclusions from the start of last year to at most ``YEARS_AHEAD`` years ahead.
+
+    Only whole years count, so the result stays the same throughout a year. Raises CalendarError.
+    """
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # about guessed time zones, in terms of the library
+        try:
+            calendars = _parse(text)
+            notes = _drop_working_days(calendars)
+            return _expand([recurring_ical_events.of(it) for it in calendars], today, notes)
+        except CalendarError:
+            raise
+        # The libraries report damaged values with all of these.
+        except (ValueError, TypeError, LookupError, AttributeError, OverflowError) as error:
+            raise CalendarError(f"is not a valid calendar: {str(error)[:200]}") from None
+
+
+def _parse(text: str) -> list[Any]:
+    """Return the calendars of a file. The library skips what it can't read, so check for that."""
+    text = re.sub(r"\r\n?", "\n", text).strip()
+    text = "\n".join(line.rstrip() for line in re.sub(r"\n[ \t]", "", text).split("\n"))
+    if not text.upper().startswith("BEGIN:VCALENDAR"):
+        raise CalendarError("is not an iCalendar file: it doesn't begin with BEGIN:VCALENDAR")
+    if not text.upper().endswith("END:VCALENDAR"):
+        raise CalendarError("is incomplete: it doesn't end with END:VCALENDAR")
+    count = text.upper().count("\nBEGIN:VEVENT")
+    if count > MAX_EVENTS:
+        raise CalendarError(f"has more than {MAX_EVENTS} events, the limit for a calendar")
+    raw = text.encode(errors="replace")  # the library takes some strings for paths
+    calendars: list[Any] = icalendar.Calendar.from_ical(raw, multiple=True)
+    events = [event for calendar in calendars for event in calendar.walk("VEVENT")]
+    if len(events) != count or not calendars:
+        raise CalendarError("is damaged: its BEGIN and END lines don't match")
+    for number, event in enumerate(events):
+        if problem := _problem(event):
+            raise CalendarError(f"has an event that can't be used: {_name(event)} {problem}")
+        # Events with the same UID replace each other, and some programs write only one UID.
+        if "RECURRENCE-ID" not in event and "RRULE" not in event:
+            event["UID"] = f"{event.get('UID')} {number}"
+    return calendars
+
+
+def _problem(event: Any) -> str:
+    for name, message in event.errors:
+        if name in _TIMING or not name:
+            return f"has an invalid {name or 'line'} ({str(message)[:120]})"
+    if "DTSTART" not in event:
+        return "has no DTSTART"
+    start = event["DTSTART"]
+    zone = start.params.get("TZID")
+    if zone and isinstance(start.dt, datetime) and start.dt.tzinfo is None:
+        return f"has the unknown time zone {zone[:60]!r}"
+    rules = event.get("RRULE", [])
+    for rule in rules if isinstance(rules, list) else [rules]:
+        has_times = any(len(rule.get(f"BY{it}", ())) > 1 for it in ("HOUR", "MINUTE", "SECOND"))
+        if has_times or {"HOURLY", "MINUTELY", "SECONDLY"}.intersection(rule.get("FREQ", ())):
+            return "repeats more often than daily"
+        if min(rule.get("INTERVAL", [1])) < 1:
+            return "has an INTERVAL below 1"
+    return ""
+
+
+def _name(event: Any) -> str:
+    return repr(str(event.get("SUMMARY") or event.get("UID") or "")[:60])
+
+
+def _drop_working_days(calendars: list[Any]) -> list[str]:
+    """Cancel the observances of Google's holiday calendars, and return a note about them."""
+    found = [
+        event
+        for calendar in calendars
+        if "Google" in str(calendar.get("PRODID"))
+        for event in calendar.walk("VEVENT")
+        if _HOW_TO_HIDE.search(str(event.get("DESCRIPTION", "")))
+    ]
+    for event in found:
+        event["STATUS"] = "CANCELLED"
+    return [f"observances such as {_name(found[0])} are not excluded"] if found else []
+
+
+def _expand(queries: list[Any], today: date, notes: list[str]) -> Holidays:
+    last_days: dict[str, date] = {}
+    moments: list[str] = []
+    for year in range(today.year - 1, today.year + YEARS_AHEAD + 1):
+        more: dict[str, date] = {}
+        for event in (event for query in queries for event in query.at(year)):
+            if str(event.get("STATUS", "")).upper() == "CANCELLED":
+                continue
+            if found := _exclusion(event):
+                more[found[0]] = found[1]
+            else:
+                moments.append(_name(event))
+        if len(last_days | more) > MAX_EXCLUSIONS:
+            if year <= today.year + 1:
+                problem = f"has more than {MAX_EXCLUSIONS} dates until the end of next year"
+                raise CalendarError(f"{problem}, the limit for a job")
+            notes.append(f"dates from {year} on are left out: a job holds {MAX_EXCLUSIONS}")
+            break
+        last_days |= more
+    if moments:
+        notes.append(f"events without a duration, such as {moments[0]}, exclude nothing")
+    if not last_days:
+        raise CalendarError(f"has no events from {today.year - 1} to {today.year + YEARS_AHEAD}")
+    return Holidays(sorted(last_days), max(last_days.values()), notes)
+
+
+def _exclusion(event: Any) -> tuple[str, date] | None:
+    """Return the entry for one occurrence and its last day; None if it has no duration."""
+    start, end = event["DTSTART"].dt, event["DTEND"].dt
+    is_all_day = str(event.get("X-MICROSOFT-CDO-ALLDAYEVENT", "")).upper() == "TRUE"
+    if isinstance(start, datetime) and not is_all_day:
+        return (f"{start.isoformat()}..{end.isoformat()}", end.date()) if start < end else None
+    # The end is the day after the last one.
+    first = _day(start)
+    last = max(first, _day(end) - _DAY)
+    return (f"{first}" if first == last else f"{first}..{last}"), last
+
+
+def _day(at: date) -> date:
+    """Return the day that begins at a time. Outlook may write a local midnight in UTC."""
+    if not isinstance(at, datetime):
+        return at
+    return at.date() + _DAY if at.time() >= time(11) else at.date()

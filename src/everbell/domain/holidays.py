@@ -1,0 +1,31 @@
+"""Recognizes a list of holidays among the exclusions of a job, and when it runs out. Pure."""
+
+from __future__ import annotations
+
+import re
+from datetime import date, timedelta
+
+from everbell.domain.fields import DAY_S
+from everbell.domain.job import US, Definition
+
+NOTICE = timedelta(days=60)
+LEAST_DATES = 3
+LEAST_SPAN = timedelta(days=90)
+"""Fewer dates, or dates that are closer together, are an exception that needs no renewal."""
+_DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+
+
+def day_of(at_us: int) -> date:
+    """Return the day in UTC."""
+    return date(1970, 1, 1) + timedelta(days=at_us // US // DAY_S)
+
+
+def running_out(definition: Definition, today: date) -> date | None:
+    """Return the last of a job's holidays if it is near or past, and the job runs after it."""
+    ends = sorted(found[-1] for entry in definition.exclude if (found := _DATE.findall(entry)))
+    if len(ends) < LEAST_DATES or not (definition.schedule or definition.override):
+        return None
+    first, last = date.fromisoformat(ends[0]), date.fromisoformat(ends[-1])
+    if definition.end_us is not None and day_of(definition.end_us) <= max(last, today):
+        return None
+    return last if last - first >= LEAST_SPAN and last - today <= NOTICE else None
