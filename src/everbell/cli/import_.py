@@ -4,25 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import json
-import os
-import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, get_args
 
 import click
 
+from everbell.cli import importing
 from everbell.cli.api import Api
-from everbell.cli.apply import POINTER, confirm_removals, send, summary
+from everbell.cli.apply import POINTER, confirm_removals, send
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect
 from everbell.cli.imported_jobs import add_alerts, keep_additions, name_jobs, report_other_jobs
 from everbell.cli.input_files import CrontabReader, read_text
-from everbell.cli.messages import EXIT_USAGE, UsageError, caret_lines, note, plain_json, say
-from everbell.cli.output import count, print_answer, print_json
+from everbell.cli.messages import EXIT_USAGE, UsageError, caret_lines, note, say
+from everbell.cli.output import count, print_json
 from everbell.cli.values import DURATION, field_type, local_zone
-from everbell.client.errors import Conflict, Invalid, NotFound
+from everbell.client.errors import Conflict, Invalid
 from everbell.compat.crontab import (
     Choices,
     Crontab,
@@ -32,20 +30,17 @@ from everbell.compat.crontab import (
     job_bodies,
 )
 from everbell.compat.crontab.model import Dialect
-from everbell.config.addresses import is_shared
-from everbell.config.agent_file import local_agent
 from everbell.config.fields import without_password
 from everbell.config.limited_files import CONFIGURATION
-from everbell.config.service import is_sandboxed
 from everbell.domain.job import Definition, Misfire
-from everbell.domain.machines import ALONE, commands_user, is_isolated
 from everbell.telemetry.clock import SystemClock
 
 BATCH_SIZE = 500
 """How many Scheduler0 jobs are sent in one request."""
+LAZY = {"systemd": ("everbell.cli.import_systemd:systemd", "Import timers with their services.")}
 
 
-@click.group("import", cls=LazyGroup)
+@click.group("import", cls=LazyGroup, lazy=LAZY)
 def import_() -> None:
     """Import jobs from other schedulers."""
 
@@ -128,7 +123,7 @@ def crontab(
         note("no job is removed, because it could belong to a line that can't be read")
         prune = False
     body: dict[str, Any] = {"plan": dry_run} | ({"project": project} if project else {})
-    host, is_elsewhere = _machine(run_on, watch=watch)
+    host, is_elsewhere = importing.machine(run_on, watch=watch)
     owner = files.owner_of(file, host, user)
     if watch:
         _watch(file, read, reader, owner, body, prune=prune)
@@ -150,9 +145,15 @@ def crontab(
         _check_empty(file, read, prune=prune)
     api = connect(state())
     nodes = api.call("nodes_list")["data"]
-    _place(nodes, bodies, owner.host, run_on, "" if as_node else user or files.user_of(file))
+    importing.place(
+        nodes, bodies, owner.host, run_on, "" if as_node else user or files.user_of(file), "crontab"
+    )
     body |= {"jobs": bodies, "owner": str(owner), "prune": prune}
-    stored = {one["name"]: one for one in _jobs(api, project or "default") if "copy_of" not in one}
+    stored = {
+        one["name"]: one
+        for one in importing.stored_jobs(api, project or "default")
+        if "copy_of" not in one
+    }
     body["take_over"] = name_jobs(bodies, stored, owner, take_over=take_over)
     keep_additions(bodies, stored, has_delivery=delivery is not None)
     report_other_jobs(bodies, stored, owner, prune=prune)
@@ -212,7 +213,7 @@ def _show_import(
         data = {**answer["data"], "findings": findings, "jobs": bodies, "skipped": skipped}
         print_json({**answer, "data": data})
         return
-    _show_jobs(answer, bodies, fields=True)
+    importing.show_jobs(answer, bodies, fields=True)
     if answer["data"]["applied"] and answer["data"]["added"]:
         say("next: remove the imported lines from the crontab (`crontab -e`), or they run twice")
         if file:
@@ -237,14 +238,14 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
     if not tasks:
         raise UsageError("keiji has no tasks", hint="`keiji task --get` lists them")
     api = connect(state())
-    names = {job["uuid"]: job["name"] for job in _jobs(api, project or "default")}
+    names = {job["uuid"]: job["name"] for job in importing.stored_jobs(api, project or "default")}
     try:
         bodies, uuids = importer.job_bodies(
             tasks, tz or settings.get("TIME_ZONE", importer.TIMEZONE), names
         )
     except ValueError as error:
         raise UsageError(str(error)) from None
-    _bind(api.call("nodes_list")["data"], bodies, state().host())
+    importing.bind(api.call("nodes_list")["data"], bodies, state().host())
     body = {"jobs": bodies, "owner": f"keiji:{state().host()}", "prune": False, "plan": dry_run}
     body |= {"uuids": uuids} | ({"project": project} if project else {})
     answer = send(api, body, [f"task `{task['name']}`" for task in tasks])
@@ -254,7 +255,7 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
     for task in tasks:
         if task["is_error"]:
             note(f"`{task['name']}` failed in keiji, so its job is disabled")
-    _show_jobs(answer, bodies)
+    importing.show_jobs(answer, bodies)
     if answer["data"]["applied"] and answer["data"]["added"]:
         say("next: stop keiji's scheduler, or they run twice; `bus.enabled` replaces its bus")
 
@@ -280,14 +281,14 @@ def scheduler0(directory: str, tz: str | None, *, dry_run: bool) -> None:
         raise UsageError(message, hint="read the jobs with its API, and create them here with ours")
     api = connect(state())
     names = _make_projects(api, projects, dry_run=dry_run)
-    stored = {job["uuid"]: job["name"] for job in _jobs(api, None)}
+    stored = {job["uuid"]: job["name"] for job in importing.stored_jobs(api, None)}
     bodies, uuids = importer.job_bodies(rows, tz or local_zone(), names, stored, note)
     total = _apply_valid(api, bodies, uuids, dry_run=dry_run)
     keys = 0 if dry_run else sum(_add_key(api, *one) for one in importer.api_keys(credentials))
     if state().form != "table":
         print_json({"data": {**total, "jobs": bodies, "api_keys": keys}, "success": True})
         return
-    _show_jobs({"data": total}, bodies)
+    importing.show_jobs({"data": total}, bodies)
     if keys:
         say(f"{count(keys, 'API key')} added, with the scopes read, run and write")
     if total["applied"] and total["added"]:
@@ -404,121 +405,6 @@ def _check_empty(file: str, read: Sequence[Crontab], *, prune: bool) -> None:
         message = f"{'stdin' if file == '-' else file} is empty: did the command before it fail?"
         hint = "to remove all jobs of this crontab, import one that contains only a comment"
         raise UsageError(message, hint=hint)
-
-
-def _show_jobs(
-    answer: dict[str, Any], bodies: Sequence[dict[str, Any]], *, fields: bool = False
-) -> None:
-    """Print one line for each job that was added, changed or removed, and a summary."""
-    for text in answer.get("notes") or ():
-        note(text)
-    schedules = {
-        body["name"]: body["schedule"] or " ".join(body.get("tags", ())) for body in bodies
-    }
-    rows = [
-        {
-            "change": step["what"],
-            "job": step["job"],
-            "schedule": schedules.get(step["job"], ""),
-            "next": step["next_run"],
-            "timezone": step["timezone"],
-        }
-        for step in answer["data"]["steps"]
-    ]
-    if rows:
-        columns = [("CHANGE", "change"), ("JOB", "job"), ("SCHEDULE", "schedule"), ("NEXT", "next")]
-        print_answer({"data": rows}, columns)
-    for step in answer["data"]["steps"] if fields else ():
-        for one in step["fields"]:
-            before, after = (plain_json(json.dumps(one[key]))[:200] for key in ("before", "after"))
-            click.echo(f"{step['job']}: {one['field']}: {before} -> {after}")
-    click.echo(summary(answer["data"]))
-
-
-def _machine(run_on: str | None, *, watch: bool) -> tuple[str, bool]:
-    """Return the name of the machine whose crontab is imported, and whether it is another one."""
-    if run_on and watch:
-        raise UsageError(
-            "--watch and --run-on can't be combined", hint="with --watch, cron runs them"
-        )
-    own = state().host()
-    loaded = state().load(notes=False)
-    # A machine can have both. Then the crontab is the node's, unless the command names a server.
-    is_remote = state().server or os.environ.get("EVERBELL_SERVER")
-    here = (local_agent(Path(loaded.directory)) if is_remote and not watch else "") or own
-    if not run_on:
-        return here, False
-    # Crontabs for different machines have different owners, even if they had the same path.
-    host = re.sub(r"[^\w.-]", "-", run_on.removeprefix("host="))
-    if host != here:
-        note("the home directories of other machines are unknown; if the jobs need one, add --cwd")
-    return host, host != here
-
-
-def _place(
-    nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str, run_on: str | None, user: str
-) -> None:
-    """Bind the jobs of a crontab to their machines, and to its ``user``, if there is one."""
-    _bind(nodes, bodies, host)
-    for one in bodies if run_on else ():
-        one["run_on"] = run_on
-    own = [it for it in nodes if "agent" not in it["roles"] and it["host"] == host]
-    if user and (own or (host == state().host() and not any(it["host"] == host for it in nodes))):
-        _keep_user(own, bodies, host, user)
-    elif actions := [one["action"] for one in bodies if user and "user" not in one["action"]]:
-        for action in actions:
-            action["user"] = user
-        note(f"the jobs run as {user}; --user names another, --as-node the machine's default")
-
-
-def _bind(nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str) -> None:
-    """Let the jobs run on this machine only, unless the cluster can't have another one.
-
-    Host names change (containers get a new one at each start), so jobs are bound only if needed.
-    """
-    # Agents never take jobs that aren't bound, so only the agent of this machine matters.
-    nodes = [it for it in nodes if "agent" not in it["roles"] or it["host"] == host]
-    if nodes:
-        alone = all(ALONE in node["labels"] and node["host"] == host for node in nodes)
-    else:
-        alone = not is_shared(state().load(notes=False).settings.database.url)
-    for one in () if alone else bodies:
-        one["run_on"] = f"host={host}"
-
-
-def _keep_user(
-    nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str, user: str
-) -> None:
-    """Let commands run as the crontab's user, with the same rights as under cron.
-
-    Jobs without a user run as the node's user, or as the settings say. If that is the same user,
-    nothing has to be stored.
-    """
-    labels = next((node["labels"] for node in nodes if node["host"] == host), ())
-    if not commands_user(labels):  # no node here yet
-        from everbell.bootstrap.storage import user_labels
-
-        labels = user_labels(state().load(notes=False).settings)
-    node_user = commands_user(labels)
-    if is_sandboxed(state().load(notes=False).directory):
-        note(
-            "the service's sandbox keeps jobs from sudo, mail, /etc and other users' files; for"
-            " cron's rights: everbell service install --no-sandbox"
-        )
-    actions = [one["action"] for one in bodies if "user" not in one["action"]]
-    if not actions or (node_user == user and not is_isolated(labels)):
-        return
-    for action in actions:
-        action["user"] = user
-    other = "a separate user for each project" if node_user == "per-project" else node_user
-    note(f"the jobs run as {user}, like the crontab; with --as-node, they run as {other}")
-
-
-def _jobs(api: Api, project: str | None) -> list[Any]:
-    try:
-        return list(api.pages("jobs_list", {"project": project}, 1_000_000)["data"])
-    except NotFound:
-        return []  # the import creates the default project, or reports that there is no such one
 
 
 # --- the report ----------------------------------------------------------------------------------

@@ -14,6 +14,7 @@ JOBS = FileKind("a file of jobs", 32 * MIB, UsageError)
 PART_OF_JOB = FileKind("a script or data", 8 * MIB, UsageError)
 CRONTAB = FileKind("a crontab", 4 * MIB, UsageError)
 CALENDAR = FileKind("a calendar", 8 * MIB, UsageError)
+UNIT = FileKind("a file of systemd", MIB, UsageError)
 SECRET = FileKind(
     "a secret and its line end", 64 * KIB + 2, UsageError, "keep larger files on the nodes"
 )

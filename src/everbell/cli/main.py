@@ -74,7 +74,10 @@ COMMANDS = {
     ),
     "alert": ("everbell.cli.alert:alert", "Send mail or requests when jobs fail or recover."),
     "hold": ("everbell.cli.hold:hold", "Pause jobs, and release them."),
-    "import": ("everbell.cli.import_:import_", "Import jobs from cron, keiji or Scheduler0."),
+    "import": (
+        "everbell.cli.import_:import_",
+        "Import jobs from cron, systemd, keiji or Scheduler0.",
+    ),
     "apply": ("everbell.cli.apply:apply", "Create, change and remove jobs to match a file."),
     "export": ("everbell.cli.apply:export", "Write jobs to a file or a crontab."),
     "verify": ("everbell.cli.ledger:verify", "Check that every scheduled run is accounted for."),

@@ -30,11 +30,12 @@ _FORMATS = (
         (r"^[ \t]*(?:\d+|@[a-z]+)[ \t]+\d+[ \t]+[A-Za-z][\w.-]*[ \t]+\S",),
     ),
 )
+_IMPORTS = {"systemd timers": "use `everbell import systemd FILE`; "}
 
 
 def foreign_format(text: str) -> tuple[str, str] | None:
     """Return the name of another scheduler's format and a hint, or None if the text has none."""
     for name, section, patterns in _FORMATS:
         if all(re.search(pattern, text[:_START], re.MULTILINE) for pattern in patterns):
-            return name, f'see "{section}" in {GUIDE}'
+            return name, f'{_IMPORTS.get(section, "")}see "{section}" in {GUIDE}'
     return None

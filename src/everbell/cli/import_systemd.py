@@ -1,0 +1,178 @@
+"""``everbell import systemd``: timers with their services."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import click
+
+from everbell.cli import importing
+from everbell.cli.apply import send
+from everbell.cli.base import Command, project_option, state
+from everbell.cli.connection import connect
+from everbell.cli.input_files import UNIT
+from everbell.cli.messages import EXIT_USAGE, UsageError, note, say
+from everbell.cli.output import count, print_json
+from everbell.cli.values import local_zone
+from everbell.compat.both_days import NotImported
+from everbell.compat.crontab.files import decoded
+from everbell.compat.systemd.jobs import Imported, import_timer, with_additions
+from everbell.compat.systemd.service import Manager
+from everbell.compat.systemd.units import Directories
+from everbell.domain.errors import ConflictError
+
+DEFAULT = Path("/etc/systemd/system")
+MAX_TIMERS = 1000
+
+
+class _Timer(NamedTuple):
+    name: str
+    units: Directories
+
+
+@click.command("systemd", cls=Command)
+@click.argument("timers", metavar="[TIMER]...", nargs=-1)
+@project_option
+@click.option("--tz", help="Time zone of the schedules (default: this machine's).")
+@click.option("--prefix", help="Prefix for job names.")
+@click.option("--run-on", metavar="LABEL", help="Machines that run the jobs (default: this one).")
+@click.option("--as-node", is_flag=True, help="Run all commands as the node's user.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be imported.")
+@click.option("--skip-bad", is_flag=True, help="Skip timers that can't be imported.")
+def systemd(timers: tuple[str, ...], project: str | None, **given: Any) -> int | None:
+    """Import systemd timers with their services, and list what can't be carried over.
+
+    TIMER is a name, a .timer file or a directory (default: /etc/systemd/system). Importing the same
+    timers again changes nothing.
+    """
+    host, _ = importing.machine(given["run_on"], watch=False)
+    found = _find(timers or (str(DEFAULT),))
+    read, findings = _read_all(found, host, given["tz"] or local_zone())
+    if len(read) < len(found) and not (given["skip_bad"] and read):
+        say(f"error: can't import {count(len(found) - len(read), 'timer')}; nothing is imported")
+        if read:
+            say("hint: fix them, or add --skip-bad to import the rest")
+        return EXIT_USAGE
+    api, owner = connect(state()), f"systemd:{host}"
+    nodes = api.call("nodes_list")["data"]
+    stored = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
+    bodies, places = [], []
+    for timer, imported in read.items():
+        for body in imported.bodies:
+            body["name"] = "-".join(filter(None, (given["prefix"], body["name"])))
+            if given["as_node"]:
+                body["action"].pop("user", None)
+            # Only at first: afterwards the timer is disabled because the job has replaced it.
+            if body["name"] not in stored and not timer.units.is_enabled(timer.name):
+                body["enabled"] = False
+                note(f"{timer.name} is not enabled, so `{body['name']}` is disabled")
+            bodies.append(body)
+            places.append(timer.name)
+    for user in {_user(timer.units) for timer in read}:
+        own = [it for timer in read if _user(timer.units) == user for it in read[timer].bodies]
+        importing.place(
+            nodes, own, host, given["run_on"], "" if given["as_node"] else user, "timer"
+        )
+    bodies = [_over_stored(body, stored, owner) for body in bodies]
+    request = {"jobs": bodies, "owner": owner, "prune": False, "plan": given["dry_run"]}
+    answer = send(api, request | ({"project": project} if project else {}), places)
+    if state().form != "table":
+        print_json({**answer, "data": {**answer["data"], "findings": findings}})
+        return None
+    importing.show_jobs(answer, bodies, fields=True)
+    _warn_about_former_parts(bodies, stored, owner)
+    if answer["data"]["applied"] and answer["data"]["added"]:
+        for flag in {" --user" if timer.units.is_user else "" for timer in read}:
+            names = shlex.join(it.name for it in read if it.units.is_user == bool(flag))
+            say(f"next: stop the timers, or they run twice: systemctl{flag} disable --now {names}")
+    return None
+
+
+def _find(given: Sequence[str]) -> list[_Timer]:
+    """Return the timers that the arguments name. Raises UsageError."""
+    found: dict[str, _Timer] = {}
+    for text in given:
+        timers = list(_timers_of(text))
+        if not timers:
+            hint = "`systemctl list-timers` shows their names; a template needs an instance"
+            raise UsageError(f"{text} has no timers to import", hint=hint)
+        found |= {timer.name: timer for timer in timers}
+    if len(found) > MAX_TIMERS:
+        raise UsageError(f"more than {MAX_TIMERS} timers, the limit for one import")
+    return list(found.values())
+
+
+def _timers_of(text: str) -> Iterator[_Timer]:
+    path = Path(text)
+    if os.path.isdir(path):  # noqa: PTH112 - also False without the right to look
+        units = Directories(path, _read)
+        yield from (_Timer(name, units) for name in units.timers())
+        return
+    name = path.name.removesuffix(".service").removesuffix(".timer") + ".timer"
+    is_here = "/" in text or any(Path().glob(f"{name.partition('@')[0]}@.timer"))
+    units = Directories(path.parent if is_here or os.path.lexists(name) else DEFAULT, _read)
+    yield from (_Timer(it, units) for it in (units.timers(name) if "@." in name else [name]))
+
+
+def _read(file: Path) -> str:
+    try:
+        return decoded(UNIT.read_bytes(file.absolute()))
+    except OSError as error:
+        raise NotImported(f"can't read {file}: {error.strerror}") from error
+    except UsageError as error:
+        raise NotImported(error.message) from None
+
+
+def _user(units: Directories) -> str:
+    return pwd.getpwuid(os.getuid()).pw_name if units.is_user else "root"
+
+
+def _read_all(
+    timers: Sequence[_Timer], host: str, zone: str
+) -> tuple[dict[_Timer, Imported], list[dict[str, str]]]:
+    """Return the timers that can be imported, and the findings, which it also prints."""
+    read, findings = {}, []
+    for timer in timers:
+        manager = Manager(host, _user(timer.units), timer.units.is_user, _read)
+        try:
+            read[timer] = import_timer(timer.name, timer.units, manager, zone)
+            said = [("warning", text) for text in read[timer].warnings]
+        except NotImported as error:
+            said = [("error", str(error))]
+        for level, message in said:
+            findings.append({"timer": timer.name, "level": level, "message": message})
+            say(f"{level}: {timer.name}: {message}")
+    return read, findings
+
+
+def _over_stored(body: dict[str, Any], stored: Mapping[str, Any], owner: str) -> dict[str, Any]:
+    """Return a body with what people added to its job. Raises ConflictError for another's job."""
+    from everbell.services.exports import without_defaults
+    from everbell.shapes.job import JobIn
+
+    job = stored.get(body["name"])
+    if job is None:
+        return body
+    if job["owner"] != owner:
+        message = (
+            f"there is already a job `{body['name']}`, which is not from this machine's timers"
+        )
+        raise ConflictError(message, hint="add --prefix, or rename that job")
+    return with_additions(body, without_defaults(job, JobIn))
+
+
+def _warn_about_former_parts(
+    bodies: Sequence[dict[str, Any]], stored: Mapping[str, Any], owner: str
+) -> None:
+    """Warn about further jobs of a timer that now needs fewer."""
+    names = {body["name"] for body in bodies}
+    for name, job in stored.items():
+        first, _, number = name.rpartition("-")
+        is_part = first in names and number.isdigit() and job["owner"] == owner
+        if is_part and name not in names and job["enabled"]:
+            say(f"warning: `{name}` still runs; if it came from the same timer, delete it")

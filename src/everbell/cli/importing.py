@@ -1,0 +1,144 @@
+"""What imports share: the machine and the user of their jobs, and showing the result."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from everbell.cli.api import Api
+from everbell.cli.apply import summary
+from everbell.cli.base import state
+from everbell.cli.messages import UsageError, note, plain_json
+from everbell.cli.output import print_answer
+from everbell.client.errors import NotFound
+from everbell.config.addresses import is_shared
+from everbell.config.agent_file import local_agent
+from everbell.config.service import is_sandboxed
+from everbell.domain.machines import ALONE, commands_user, is_isolated
+
+
+def show_jobs(
+    answer: dict[str, Any], bodies: Sequence[dict[str, Any]], *, fields: bool = False
+) -> None:
+    """Print one line for each job that was added, changed or removed, and a summary."""
+    for text in answer.get("notes") or ():
+        note(text)
+    schedules = {
+        body["name"]: body["schedule"] or " ".join(body.get("tags", ())) for body in bodies
+    }
+    rows = [
+        {
+            "change": step["what"],
+            "job": step["job"],
+            "schedule": schedules.get(step["job"], ""),
+            "next": step["next_run"],
+            "timezone": step["timezone"],
+        }
+        for step in answer["data"]["steps"]
+    ]
+    if rows:
+        columns = [("CHANGE", "change"), ("JOB", "job"), ("SCHEDULE", "schedule"), ("NEXT", "next")]
+        print_answer({"data": rows}, columns)
+    for step in answer["data"]["steps"] if fields else ():
+        for one in step["fields"]:
+            before, after = (plain_json(json.dumps(one[key]))[:200] for key in ("before", "after"))
+            click.echo(f"{step['job']}: {one['field']}: {before} -> {after}")
+    click.echo(summary(answer["data"]))
+
+
+def machine(run_on: str | None, *, watch: bool) -> tuple[str, bool]:
+    """Return the name of the machine whose crontab is imported, and whether it is another one."""
+    if run_on and watch:
+        raise UsageError(
+            "--watch and --run-on can't be combined", hint="with --watch, cron runs them"
+        )
+    own = state().host()
+    loaded = state().load(notes=False)
+    # A machine can have both. Then the crontab is the node's, unless the command names a server.
+    is_remote = state().server or os.environ.get("EVERBELL_SERVER")
+    here = (local_agent(Path(loaded.directory)) if is_remote and not watch else "") or own
+    if not run_on:
+        return here, False
+    # Crontabs for different machines have different owners, even if they had the same path.
+    host = re.sub(r"[^\w.-]", "-", run_on.removeprefix("host="))
+    if host != here:
+        note("the home directories of other machines are unknown; if the jobs need one, add --cwd")
+    return host, host != here
+
+
+def place(
+    nodes: Sequence[Any],
+    bodies: Sequence[dict[str, Any]],
+    host: str,
+    run_on: str | None,
+    user: str,
+    source: str,
+) -> None:
+    """Bind the jobs of a crontab or timer (``source``) to their machines, and its ``user``."""
+    bind(nodes, bodies, host)
+    for one in bodies if run_on else ():
+        one["run_on"] = run_on
+    own = [it for it in nodes if "agent" not in it["roles"] and it["host"] == host]
+    if user and (own or (host == state().host() and not any(it["host"] == host for it in nodes))):
+        _keep_user(own, bodies, host, user, source)
+    elif actions := [one["action"] for one in bodies if user and "user" not in one["action"]]:
+        for action in actions:
+            action["user"] = user
+        note(f"the jobs run as {user}; with --as-node, as the machine's default user")
+
+
+def bind(nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str) -> None:
+    """Let the jobs run on this machine only, unless the cluster can't have another one.
+
+    Host names change (containers get a new one at each start), so jobs are bound only if needed.
+    """
+    # Agents never take jobs that aren't bound, so only the agent of this machine matters.
+    nodes = [it for it in nodes if "agent" not in it["roles"] or it["host"] == host]
+    if nodes:
+        alone = all(ALONE in node["labels"] and node["host"] == host for node in nodes)
+    else:
+        alone = not is_shared(state().load(notes=False).settings.database.url)
+    for one in () if alone else bodies:
+        one["run_on"] = f"host={host}"
+
+
+def _keep_user(
+    nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str, user: str, source: str
+) -> None:
+    """Let commands run as the crontab's user, with the same rights as under cron.
+
+    Jobs without a user run as the node's user, or as the settings say. If that is the same user,
+    nothing has to be stored.
+    """
+    labels = next((node["labels"] for node in nodes if node["host"] == host), ())
+    if not commands_user(labels):  # no node here yet
+        from everbell.bootstrap.storage import user_labels
+
+        labels = user_labels(state().load(notes=False).settings)
+    node_user = commands_user(labels)
+    if is_sandboxed(state().load(notes=False).directory):
+        note(
+            "the service's sandbox keeps jobs from sudo, mail, /etc and other users' files; for"
+            " cron's rights: everbell service install --no-sandbox"
+        )
+    actions = [one["action"] for one in bodies if "user" not in one["action"]]
+    if not actions or (node_user == user and not is_isolated(labels)):
+        return
+    for action in actions:
+        action["user"] = user
+    other = "a separate user for each project" if node_user == "per-project" else node_user
+    note(f"the jobs run as {user}, like the {source}; with --as-node, they run as {other}")
+
+
+def stored_jobs(api: Api, project: str | None) -> list[Any]:
+    """Return all jobs of a project; None = of all projects."""
+    try:
+        return list(api.pages("jobs_list", {"project": project}, 1_000_000)["data"])
+    except NotFound:
+        return []  # the import creates the default project, or reports that there is no such one

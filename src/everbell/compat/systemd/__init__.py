@@ -1,0 +1,1 @@
+"""Imports the timers of systemd, with their services."""

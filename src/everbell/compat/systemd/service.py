@@ -1,0 +1,209 @@
+"""Turns a service of systemd into the action of a job."""
+
+from __future__ import annotations
+
+import glob
+import pwd
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from everbell.compat.both_days import NotImported
+from everbell.compat.systemd import syntax
+from everbell.compat.systemd.units import Read, Unit
+
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_STEPS = ("ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost")
+_NAME = r"[A-Za-z_][A-Za-z0-9_]*"
+_SYSTEM_DIRECTORIES = {
+    "C": "/var/cache",
+    "E": "/etc",
+    "L": "/var/log",
+    "S": "/var/lib",
+    "t": "/run",
+}
+
+
+class Manager(NamedTuple):
+    """The systemd that runs the units: the system's, or that of a ``user``."""
+
+    host: str
+    user: str
+    is_user: bool
+    read: Read
+
+    def expand(self, text: str, unit: str) -> str:
+        """Replace the specifiers, such as ``%i``, in a value of a unit. Raises NotImported."""
+        stem = unit.rpartition(".")[0]
+        prefix, _, instance = stem.partition("@")
+        known = {"%": "%", "n": unit, "N": stem, "u": self.user}
+        known |= {"T": "/tmp", "V": "/var/tmp"}  # noqa: S108
+        known |= {"H": self.host, "l": self.host.partition(".")[0]}
+        for letter, part in {"p": prefix, "i": instance, "j": prefix.rpartition("-")[2]}.items():
+            known |= {letter: part, letter.upper(): syntax.unquoted(part.replace("-", "/"))}
+        known["f"] = "/" + (known["I"] or known["P"]).lstrip("/")
+        if account := _account(self.user):
+            known |= {"h": account.pw_dir, "U": str(account.pw_uid), "G": str(account.pw_gid)}
+        known |= {} if self.is_user else _SYSTEM_DIRECTORIES
+
+        def value(match: re.Match[str]) -> str:
+            if match[1] not in known:
+                raise NotImported(f"the specifier {match[0]} is not supported; % is written as %%")
+            return known[match[1]]
+
+        return re.sub(r"%([A-Za-z0-9%])", value, text)
+
+
+def _account(user: str) -> pwd.struct_passwd | None:
+    try:
+        return pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
+    except (KeyError, OverflowError, ValueError):
+        return None
+
+
+class Service:
+    """Reads one service. ``warnings`` says what will differ."""
+
+    def __init__(self, unit: Unit, manager: Manager) -> None:
+        self._unit = unit
+        self._manager = manager
+        self.warnings: list[str] = []
+
+    def action(self) -> dict[str, Any]:
+        """Return a command, or a script if there are several steps. Raises NotImported."""
+        unit = self._unit
+        for key in ("RootDirectory", "RootImage"):
+            if unit.last(key):
+                raise NotImported(f"{key}= is not supported, and the command would run outside it")
+        user = self._setting("User")
+        if syntax.is_true(unit.last("DynamicUser")):
+            self.warnings.append(f"DynamicUser= is not carried over; it runs as {user or 'nobody'}")
+            user = user or "nobody"
+        account = _account(user or self._manager.user)
+        env = {"PATH": PATH}
+        if account and (user or self._manager.is_user):
+            name = account.pw_name
+            env |= {
+                "HOME": account.pw_dir,
+                "LOGNAME": name,
+                "USER": name,
+                "SHELL": account.pw_shell,
+            }
+        env |= self._environment()
+        action: dict[str, Any] = self._program(env)
+        action |= {"cwd": self._directory(account), "env": env}
+        action["umask"] = (unit.last("UMask") or "022").zfill(3)
+        if user:
+            action["user"] = account.pw_name if account else user
+        if unit.last("KillMode") in {"process", "none"} or unit.last("Type") == "forking":
+            action["keep_background"] = True
+        return action
+
+    def timeout_s(self) -> float:
+        """Return how long the service may run; 0 = no limit. Raises NotImported."""
+        unit = self._unit
+        start = unit.last("TimeoutSec")
+        start = unit.last("TimeoutStartSec") or start
+        whole = unit.last("RuntimeMaxSec")
+        # Only a oneshot service is "starting" until it ends.
+        return syntax.seconds((start if unit.last("Type") == "oneshot" else whole) or "0")
+
+    def _expand(self, text: str) -> str:
+        return self._manager.expand(text, self._unit.name)
+
+    def _setting(self, key: str) -> str:
+        return self._expand(self._unit.last(key))
+
+    def _directory(self, account: pwd.struct_passwd | None) -> str:
+        given = self._setting("WorkingDirectory")
+        path = given.removeprefix("-")
+        if path != "~" and path and (path == given or Path(path).is_dir()):
+            return path
+        if path != "~" and not self._manager.is_user:
+            return "/"
+        if account is None:
+            raise NotImported("the home directory of its user is unknown on this machine")
+        return account.pw_dir
+
+    def _environment(self) -> dict[str, str]:
+        env = {}
+        for line in self._unit.all("Environment"):
+            for word in syntax.raw_words(line):
+                name, equals, value = self._expand(syntax.unquoted(word)).partition("=")
+                if equals and re.fullmatch(_NAME, name):
+                    env[name] = value
+                else:
+                    self.warnings.append("Environment= has a word that is not NAME=VALUE")
+        for given in map(self._expand, self._unit.all("EnvironmentFile")):
+            path = given.removeprefix("-")
+            files = sorted(glob.glob(path)) if "*" in path else [path]  # noqa: PTH207
+            for file in files:
+                try:
+                    text = self._manager.read(Path(file))
+                except NotImported as error:
+                    if path == given or not isinstance(error.__cause__, FileNotFoundError):
+                        raise
+                    continue
+                if re.search("[\udc80-\udcff]", text):
+                    raise NotImported(f"{file} is not UTF-8 text")
+                env |= syntax.variables(text)
+                said = "import again when it changes, and move passwords to `everbell secret`"
+                self.warnings.append(f"the variables of {file} are copied into the job; {said}")
+        return env
+
+    def _program(self, env: Mapping[str, str]) -> dict[str, Any]:
+        if not self._unit.all("ExecStart"):
+            raise NotImported(f"{self._unit.name} has no ExecStart=")
+        steps = [
+            self._step(key, words, env)
+            for key in _STEPS
+            for line in self._unit.all(key)
+            for words in _commands(line)
+        ]
+        if len(steps) == 1 and not steps[0][1]:
+            return {"kind": "command", "argv": steps[0][0]}
+        # `env` runs the program even if the shell has a command of that name.
+        lines = [shlex.join(it if "/" in it[0] else ["env", *it]) + end for it, end in steps]
+        return {"kind": "script", "text": "\n".join(["#!/bin/sh", "set -e", *lines, ""])}
+
+    def _step(self, key: str, words: list[str], env: Mapping[str, str]) -> tuple[list[str], str]:
+        """Return the arguments of a command, and what a script does if it fails."""
+        first, *rest = (self._expand(syntax.unquoted(word)) for word in words)
+        program = first.lstrip("-@:+!|")
+        marks = first.removesuffix(program)
+        if not program or "|" in marks:
+            raise NotImported(f"{key}= must begin with a program")
+        if "@" in marks:
+            rest = rest[1:]
+            self.warnings.append(f"{key}=@ is not carried over: the program keeps its own name")
+        if {"+", "!"} & set(marks) and self._unit.last("User"):
+            self.warnings.append(f"{key}={marks} is not carried over: it runs as the job's user")
+        if ":" not in marks:
+            rest = [it for word in rest for it in self._with_variables(word, env)]
+        end = " || true" if "-" in marks else " || exit 0" if key == "ExecCondition" else ""
+        return [program, *rest], end
+
+    def _with_variables(self, word: str, env: Mapping[str, str]) -> list[str]:
+        """Return the arguments for a word: ``$A`` is split into words, ``${A}`` is not."""
+
+        def value(name: str) -> str:
+            if name not in env:
+                self.warnings.append(f"${name} is not set, so it is empty in the command")
+            return env.get(name, "")
+
+        if re.fullmatch(rf"\${_NAME}", word):
+            return [syntax.unquoted(it) for it in syntax.raw_words(value(word[1:]))]
+        return [re.sub(rf"\$\$|\$\{{({_NAME})\}}", lambda it: value(it[1]) if it[1] else "$", word)]
+
+
+def _commands(line: str) -> Iterator[list[str]]:
+    """Yield the words of each command in a line, which ``;`` separates."""
+    words: list[str] = []
+    for word in [*syntax.raw_words(line), ";"]:
+        if word != ";":
+            words.append(";" if word == r"\;" else word)
+        elif words:
+            yield words
+            words = []

@@ -1,0 +1,110 @@
+"""The syntax of unit files: settings, quoted words, time spans and files of variables."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from everbell.compat.both_days import NotImported
+
+_QUOTED = r""""(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'"""
+_WORD = re.compile(rf"""(?:{_QUOTED}|\\.|[^ \t\n"'\\])++|(?P<open>[^ \t\n])""", re.DOTALL)
+_PIECE = re.compile(rf"""{_QUOTED}|(?:\\.|[^"'\\])++""", re.DOTALL)
+_ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|[0-3][0-7]{2}|u[0-9a-fA-F]{4}|U00[01][0-9a-fA-F]{5}|.)")
+_LETTERS = dict(zip(b"abfnrtvs\\\"'", b"\a\b\f\n\r\t\v \\\"'", strict=True))
+_SPAN = re.compile(r"\s*([0-9]{1,15}(?:\.[0-9]+)?|\.[0-9]+)\s*([A-Za-zµμ]*)")
+_UNITS = {
+    name: seconds
+    for names, seconds in {
+        "us usec µs μs": 1e-6,
+        "ms msec": 1e-3,
+        " s sec second seconds": 1,
+        "m min minute minutes": 60,
+        "h hr hour hours": 3600,
+        "d day days": 86_400,
+        "w week weeks": 604_800,
+        "M month months": 2_629_800,
+        "y year years": 31_557_600,
+    }.items()
+    for name in names.split(" ")
+}
+_VARIABLE = re.compile(
+    r"""^[ \t]*+([A-Za-z_]\w*+)[ \t]*+=[ \t]*+"""
+    r"""((?:(?:'[^']*+'|"(?:[^"\\]|\\[\s\S])*+")[ \t]*+)*+)((?:\\[\s\S]|[^\\\n])*+)""",
+    re.MULTILINE | re.ASCII,
+)
+_QUOTED_VALUE = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*)\"""", re.DOTALL)
+
+
+def settings(text: str) -> Iterator[tuple[str, str, str]]:
+    """Yield the section, name and value of each setting. Raises NotImported with the line."""
+    section = pending = ""
+    for number, line in enumerate([*re.split(r"\r\n?|\n", text), ""], 1):
+        if line.lstrip().startswith(("#", ";")):
+            continue
+        if re.search("[\0\udc80-\udcff]", line):
+            raise NotImported(f"line {number} is not UTF-8 text")
+        if (len(line) - len(line.rstrip("\\"))) % 2:
+            pending += line[:-1] + " "
+            continue
+        whole, pending = (pending + line).strip(), ""
+        name, equals, value = whole.partition("=")
+        if whole.startswith("[") and whole.endswith("]"):
+            section = whole[1:-1]
+        elif equals and section:
+            yield section, name.strip(), value.strip()
+        elif whole:
+            raise NotImported(f"line {number} is neither a [Section] nor NAME=VALUE in one")
+
+
+def raw_words(text: str) -> list[str]:
+    """Split a value into words that still have their quotes. Raises NotImported."""
+    found = list(_WORD.finditer(text))
+    if any(it["open"] for it in found):
+        raise NotImported("a quote is not closed")
+    return [it[0] for it in found]
+
+
+def unquoted(word: str) -> str:
+    """Return a word without its quotes and escapes. Unknown escapes stay, as in systemd."""
+
+    def character(match: re.Match[bytes]) -> bytes:
+        first, code = match[1][:1], match[1][1:]
+        if not code:
+            return bytes([_LETTERS[first[0]]]) if first[0] in _LETTERS else match[0]
+        if first in b"uU":
+            return chr(min(int(code, 16), 0x10FFFF)).encode(errors="replace")
+        return bytes([int(code, 16) if first == b"x" else int(match[1], 8)])
+
+    text = "".join(it[1:-1] if it[0] in "\"'" else it for it in _PIECE.findall(word))
+    try:
+        return _ESCAPE.sub(character, text.encode()).decode()
+    except UnicodeDecodeError:
+        raise NotImported("an escape is not UTF-8 text") from None
+
+
+def seconds(text: str) -> float:
+    """Return a time span such as ``1h 30min``; 0 for ``infinity``. Raises NotImported."""
+    if text == "infinity":
+        return 0.0
+    parts = _SPAN.findall(text)
+    if not parts or _SPAN.sub("", text) or any(unit not in _UNITS for _, unit in parts):
+        raise NotImported(f"{text[:40]!r} is not a time span")
+    return sum(float(number) * _UNITS[unit] for number, unit in parts)
+
+
+def is_true(text: str) -> bool:
+    """Return whether a value is one of the words for yes."""
+    return text.lower() in {"1", "yes", "y", "true", "t", "on"}
+
+
+def variables(text: str) -> dict[str, str]:
+    """Return the variables of an ``EnvironmentFile``. Like systemd, it skips other lines."""
+    found = {}
+    for name, quoted, rest in _VARIABLE.findall(text.replace("\r\n", "\n")):
+        parts = [
+            single or re.sub(r'\\(?:\n|(["\\`$]))', r"\1", double)
+            for single, double in _QUOTED_VALUE.findall(quoted)
+        ]
+        found[name] = "".join(parts) + re.sub(r"\\(?:\n|(.))|[ \t]+\Z", r"\1", rest)
+    return found
