@@ -37,9 +37,10 @@ _REFUSE = (
 _FREEZE = (
     'CREATE TRIGGER moved BEFORE INSERT OR UPDATE OR DELETE ON "{}" EXECUTE FUNCTION refuse_moved()'
 )
+# Agents don't use the database. The first schemas have no roles, so the row is read as JSON.
 _ALIVE = (
     "SELECT name FROM nodes WHERE {} >= $1 AND state NOT IN ('dead', 'left')"
-    " AND 'agent' <> ALL (roles) ORDER BY name"
+    " AND NOT coalesce(to_jsonb(nodes) -> 'roles' ? 'agent', false) ORDER BY name"
 )
 _NUMBERS = (
     "SELECT name, value FROM counters"

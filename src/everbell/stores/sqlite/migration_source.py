@@ -18,14 +18,18 @@ from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrate, 
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.snapshot import TABLES, SqliteSnapshot
 
+_WITH_ROLES = 7
+"""The first schema in which nodes have roles."""
+
 
 def describe(sql: apsw.Cursor, where: str, now_us: int) -> Source:
     """Return the content of a database, without its users. Raises StoreCorrupt."""
     schema = _schema(sql, where)
     tables = {str(name) for (name,) in sql.execute(TABLES)}
+    without_agents = " AND roles NOT LIKE '%agent%'" if schema >= _WITH_ROLES else ""
     alive = sql.execute(
         "SELECT name FROM nodes WHERE lease_until_us >= ? AND state NOT IN ('dead', 'left')"
-        " AND roles NOT LIKE '%agent%' ORDER BY name",
+        f"{without_agents} ORDER BY name",
         (now_us,),
     ).fetchall()
     active = f"SELECT count(*) FROM runs WHERE state IN {rows.ACTIVE_STATES}"
