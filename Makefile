@@ -36,7 +36,7 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard screenshots sim sim-soak cluster-soak fuzz schema docs site release lock clean
+.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis screenshots sim sim-soak cluster-soak fuzz schema docs site release lock clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -109,6 +109,12 @@ bench-rqlite: test-setup ## three nodes without a database server (ARGS=--quick:
 
 bench-dashboard: test-setup ## pages and open tabs with 100,000 jobs and 10,000,000 runs (ARGS="--jobs 10000")
 	$(BIN)/python bench/dashboard.py $(ARGS)
+
+bench-region: setup ## 10,000,000 stored jobs and 1,000 callbacks each second: twenty minutes, 5 GB
+	$(BIN)/python bench/region.py $(ARGS)
+
+bench-redis: test-setup ## three nodes on PostgreSQL, with and without Redis: ten minutes
+	$(BIN)/python bench/redis_bench.py $(ARGS)
 
 bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: five minutes)
 	$(BIN)/python bench/attacks.py $(ARGS)

@@ -111,13 +111,11 @@ async def bare(url: str, pipe: Connection, seconds: int) -> dict[str, Any]:
 
 
 def add_callbacks(made: Installation, url: str) -> None:
-    """Store the jobs that are due each second. They start at the next start of a node."""
+    """Store the jobs that are due each second."""
     action = {"kind": "http", "url": url}
     job = {"schedule": "* * * * * *", "action": action, "misfire": {"policy": "skip"}}
-    (made.place / "busy.json").write_text(
-        json.dumps({"jobs": [job | {"name": f"busy-{number}"} for number in range(JOBS)]})
-    )
-    made.command("apply", "-f", "busy.json")
+    with made.node():
+        made.store(job | {"name": f"busy-{number}"} for number in range(JOBS))
 
 
 def node(made: Installation, pipe: Connection, seconds: int) -> dict[str, Any]:

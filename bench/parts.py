@@ -72,6 +72,12 @@ def scale(quick: bool) -> Any:
     return _script("scale_bench", quick)["scale"]
 
 
+def size(quick: bool) -> Any:
+    """This one is always the working tree's: it uses only the command line and the API."""
+    words = [sys.executable, str(Path(__file__).with_name("size_bench.py")), *["--quick"][:quick]]
+    return json.loads(subprocess.run(words, stdout=subprocess.PIPE, check=True).stdout)
+
+
 def _on_server(measure: Callable[[Any], Any]) -> Any:
     parts = _bench("cluster_parts")
     server = parts.PostgresServer(durable=True, settings=parts.SETTINGS)
@@ -115,7 +121,7 @@ def cluster_failover(quick: bool) -> Any:
     return _on_server(lambda server: _bench("cluster").failovers(server, quick=quick))
 
 
-SINGLE = {one.__name__: one for one in (cron, store, storm, python, http, scale)}
+SINGLE = {one.__name__: one for one in (cron, store, storm, python, http, scale, size)}
 CLUSTER = {
     one.__name__.removeprefix("cluster_"): one
     for one in (cluster_storm, cluster_steady, cluster_idle, cluster_roles, cluster_failover)

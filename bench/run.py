@@ -16,7 +16,7 @@ from typing import Any
 
 HERE = Path(__file__).parent
 BENCHES = ("cron", "store", "storm", "python", "peers", "http", "commands", "scale", "django")
-BENCHES += ("agents",)
+BENCHES += ("agents", "callbacks", "size", "processes")
 QUICK = frozenset(BENCHES) - {"cron", "store"}
 
 
@@ -35,6 +35,7 @@ def measure(name: str, *, quick: bool) -> dict[str, Any]:
 def table(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
     """Return rows of (what, ours, yardstick, ratio)."""
     rows = [*_cron(found["cron"]), *_storms(found), *_python(found), *_precision(found["storm"])]
+    rows += [*_callbacks(found["callbacks"]), *_size(found["size"]), _processes(found["processes"])]
     rows += [*_http(found["http"]), _commands(found["commands"])]
     return [*rows, *_scale(found["scale"]), *_django(found["django"]), *_agents(found["agents"])]
 
@@ -117,6 +118,38 @@ def _http(http: dict[str, Any]) -> list[tuple[str, str, str, str]]:
         for name in http
         if name != "bare"
     ]
+
+
+def _callbacks(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
+    return [
+        (
+            f"1,000 callbacks each second, {what}",
+            f"{found['node'][key]} {unit}, lost {found['lost']}",
+            f"bare aiohttp {found['bare'][key]} {unit}",
+            f"{found[f'{what}_ratio']} (target: {target})",
+        )
+        for what, key, unit, target in (
+            ("lateness", "p99_ms", "ms (p99)", 1.15),
+            ("cpu", "cpu_us_per_run", "us each", 1.5),
+        )
+    ]
+
+
+def _size(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
+    base = "make bench BASE=..."
+    stored = "{jobs_per_s}/s, {job_bytes} bytes each, and {audit_bytes} in the audit log"
+    return [
+        ("storing jobs through the API", stored.format(**found["storing"]), base, ""),
+        *(
+            (f"everbell {name}", "{cpu_s} s of CPU, {rss_mb} MB".format(**found[name]), base, "")
+            for name in ("apply", "export", "verify")
+        ),
+    ]
+
+
+def _processes(found: dict[str, Any]) -> tuple[str, str, str, str]:
+    what = "Python jobs with --processes 2"
+    return (what, f"{found['two']} runs/s", f"one process {found['one']}/s", f"{found['ratio']}")
 
 
 def _commands(found: dict[str, Any]) -> tuple[str, str, str, str]:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import sys
 import time
+from contextlib import closing
 from typing import Any
 
+import apsw
 from installation import installation, rare_jobs
 
 
@@ -18,7 +20,13 @@ def storing(count: int) -> dict[str, Any]:
             begun = time.perf_counter()
             made.store(rare_jobs(count))
             took_s = time.perf_counter() - begun
-        return {"jobs_per_s": round(count / took_s), "job_bytes": (made.size() - empty) // count}
+        with closing(apsw.Connection(str(made.place / "everbell.db"))) as db:
+            audit = db.execute("SELECT sum(pgsize) FROM dbstat WHERE name LIKE 'audit%'").get
+        return {
+            "jobs_per_s": round(count / took_s),
+            "job_bytes": (made.size() - empty - audit) // count,
+            "audit_bytes": audit // count,
+        }
 
 
 def commands(count: int) -> dict[str, Any]:

@@ -41,7 +41,7 @@ FIGURES = {
     "p50_ms": False, "p99_ms": False, "fill_s": False, "start_s": False, "rss_mb": False,
     "cpu_percent": False, "cpu_percent_each": False, "server_cpu_percent": False,
     "kill_to_start_s": False, "cycles_per_s": True, "starts_per_s": True, "durable_per_s": True,
-    "runs_per_s": True,
+    "runs_per_s": True, "jobs_per_s": True, "job_bytes": False, "cpu_s": False,
 }  # fmt: skip
 NAMES = ("text", "tz", "mode", "node", "nodes", "jobs", "schedules", "rate")
 """Fields that identify a row of a list."""
