@@ -56,6 +56,8 @@ STEPS = [
     ("nodes_drain", "POST", "/nodes/gone/drain", {"reason": "r"}, "node.drain"),
     ("nodes_resume", "POST", "/nodes/gone/resume", None, "node.resume"),
     ("nodes_remove", "DELETE", "/nodes/gone", None, "node.remove"),
+    ("agents_add", "POST", "/agents", {"name": "web1"}, "agent.add"),
+    ("agents_remove", "DELETE", "/agents/web1", None, "agent.remove"),
     ("jobs_apply", "POST", "/apply", APPLIED, "job.change"),
     ("jobs_delete", "DELETE", "/jobs/j", None, "job.delete"),
     ("projects_delete", "DELETE", "/projects/q", None, "project.delete"),

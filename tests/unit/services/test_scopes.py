@@ -19,7 +19,7 @@ NEEDS = {
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
         totals.totals versions.history crontabs.convert deliveries.covering deliveries.last
         deliveries.recent limits.open_runs secrets.users holds.pausing job_details.show
-        status.overdue status.status""",
+        status.overdue status.status agents.list_all""",
     "run": "backfill.backfill runs.cancel runs.retry runs.trigger stopping.stop_runs",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
@@ -28,7 +28,7 @@ NEEDS = {
     "admin": """audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
         nodes.resume samples.add sessions.list_all sessions.revoke settings.visible
-        doctor.examine""",
+        doctor.examine agents.add agents.remove""",
 }
 STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
     projects.default projects.find projects.named_or_default projects.visible_project_ids
