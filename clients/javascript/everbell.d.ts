@@ -155,7 +155,7 @@ export interface Runs {
     late?: boolean, parent?: string, without_alerts?: boolean, include?: Words,
     limit?: number, cursor?: string
   }): Pages<schemas.RunOut>
-  get (run: RunRef): Promise<schemas.RunOut>
+  get (run: RunRef, query?: { downstream?: boolean }): Promise<schemas.RunOut>
   /** An attempt's output so far (default: the last attempt). */
   output (run: RunRef, options?: { attempt?: number, offset?: number }): Promise<string>
   /** The last lines of output with their times; `before` is a line's `offset`. */
@@ -169,7 +169,7 @@ export interface Runs {
     job?: JobRef, from?: Instant, to?: Instant, cursor?: string
   }): Promise<schemas.VerifyOut>
   cancel (run: RunRef): Promise<schemas.RunOut>
-  retry (run: RunRef): Promise<schemas.RunOut>
+  retry (run: RunRef, body?: { downstream?: boolean }): Promise<schemas.RunOut>
 }
 
 export interface Holds {

@@ -561,11 +561,11 @@ class Jobs extends Group {
 
 class Runs extends Group {
   list (query) { return this._list('runs_list', query) }
-  get (id) { return this._data('runs_get', { id }) }
+  get (id, query) { return this._data('runs_get', { id, query }) }
   lines (id, query) { return this._data('runs_lines', { id, query }) }
   verify (query) { return this._data('verify', { query }) }
   cancel (id) { return this._data('runs_cancel', { id }) }
-  retry (id) { return this._data('runs_retry', { id }) }
+  retry (id, body) { return this._data('runs_retry', { id, body }) }
 
   output (id, { attempt, offset } = {}) {
     const options = { id, query: { attempt, offset }, headers: { accept: 'text/plain' } }

@@ -158,6 +158,7 @@ export interface JobIn {
   owner?: string
   /** The machines that run it: a label such as `host=web1`, or `each`, or `each role=db`; empty = any */
   run_on?: string
+  needs?: NeedsIn | null
 }
 
 /** An HTTP request. `success` lists the successful statuses, such as `2xx` or `404`. `batch`: runs that start together and have the same request share one, with an array as body. `format`: what the body, or each element of the array, contains: `scheduler0` = the fields that Scheduler0 sends. `body` is sent instead of Everbell's own body. */
@@ -274,6 +275,13 @@ export interface ThenIn {
   delay?: number
 }
 
+/** Names of jobs in the same project that must succeed before a slot of this job runs. Each counts with its latest slot at or before that slot. The run fails after `wait`, or after nine tenths of the time to the next slot if that is shorter. */
+export interface NeedsIn {
+  jobs: Array<string>
+  /** Seconds, or a string such as 5m or 1h30m */
+  wait?: number
+}
+
 /** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status. */
 export interface JobOut {
   id: number
@@ -325,6 +333,7 @@ export interface JobOut {
   tags: Array<string>
   owner: string
   run_on: string
+  needs: NeedsIn | null
   version: number
   enabled: boolean
   /** ISO 8601, UTC, ends with Z */
@@ -336,7 +345,7 @@ export interface JobOut {
   failures: number
 }
 
-/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. */
+/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. */
 export interface RunOut {
   id: string
   job_id: number
@@ -352,6 +361,8 @@ export interface RunOut {
   node_name?: string | null
   input?: RunInputOut | null
   attempts?: Array<AttemptOut>
+  needs?: Array<NeedOut>
+  downstream?: DownstreamOut
   project_id: number
   state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
   trigger: "backfill" | "catch_up" | "chain" | "manual" | "retry" | "schedule"
@@ -391,6 +402,31 @@ export interface AttemptOut {
   finished_at: string | null
   code: number | null
   error: string
+}
+
+/** A job that a run needs, with the `slot` that counts and the `run` that decides it. The run may start when all have the state `succeeded`, and is skipped if one has `skipped`. `not_run` is a slot that was skipped for another reason than its check, a person or `needs`. `why` is the error or the reason of the run. */
+export interface NeedOut {
+  job: string
+  slot: string | null
+  run: string | null
+  state: "cancelled" | "disabled" | "failed" | "missed" | "no_job" | "no_run" | "no_schedule" | "not_run" | "queued" | "running" | "skipped" | "succeeded" | "undecided"
+  why: string
+}
+
+/** Up to 100 runs that gave up waiting, or their retries. `more`: there may be others. */
+export interface DownstreamOut {
+  runs: Array<DownstreamRunOut>
+  more: boolean
+}
+
+/** A run of a job that needs another one. */
+export interface DownstreamRunOut {
+  id: string
+  job: string
+  /** ISO 8601, UTC, ends with Z */
+  slot: string
+  timezone: string
+  state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
 }
 
 /** A hold: no new runs start in its scope. `target`: the name of its job or project. */
@@ -532,6 +568,11 @@ export interface LineOut {
   at: string
   text: string
   cut: number
+}
+
+/** With `downstream`, the runs that gave up waiting for this one are retried too. Slots that have succeeded, or have an unfinished run, are then left as they are. */
+export interface RunRetryIn {
+  downstream?: boolean
 }
 
 /** A limit: `active` runs currently share it, `jobs` use it. */
@@ -1191,4 +1232,5 @@ export interface JobPatch {
   tags?: Array<string> | null
   owner?: string | null
   run_on?: string | null
+  needs?: NeedsIn | null
 }

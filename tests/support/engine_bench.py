@@ -236,6 +236,9 @@ class Bench:
     def on_claimed(self) -> None:
         return
 
+    def on_released(self) -> None:
+        return
+
     def on_unverified(self) -> None:
         now = Moment(self.clock.now_us(), int(self.clock.monotonic() * US))
         asyncio.get_running_loop().call_soon(self.inflight.on_polled, now)

@@ -15,11 +15,14 @@ from everbell.api.call import Call, Endpoint, answer
 from everbell.compat.earlier.jobs import with_first_defaults
 from everbell.domain.changes import FieldChange
 from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.job import Job
 from everbell.domain.masking import masked_addresses, masked_values
 from everbell.domain.references import escaped
 from everbell.domain.schedule_diff import EditGap, Load, Moves
+from everbell.ports.store import NewJob
 from everbell.services.apply import ApplyRequest, Planned, Step, apply, plan
 from everbell.services.machines import without_machine
+from everbell.services.needs_checks import needs_warnings
 from everbell.services.referrers import removal_notes
 from everbell.services.twins import twin_notes
 from everbell.services.validate import job_warnings
@@ -71,9 +74,23 @@ async def apply_jobs(call: Call) -> Response:
     stored = [(step.what, step.job) for step in planned.steps if step.job is not None]
     removed = [job for what, job in stored if what == "remove"]
     notes += await removal_notes(services.store, removed, [job for _, job in stored])
+    notes += await needs_warnings(services, _planned_jobs(planned))
     notes += await twin_notes(services.store, planned.steps)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer(_shown(planned, given), **extra)
+
+
+def _planned_jobs(planned: Planned) -> list[Job]:
+    """Return the added and changed jobs as they are, or would be, stored."""
+    found = []
+    for step in planned.steps:
+        if step.draft is not None:
+            definition, project_id = step.draft.definition, step.project.id
+            new = NewJob(
+                uuid=step.uuid, project_id=project_id, definition=definition, next_slot_us=None
+            )
+            found.append(replace(step.job or new.stored(0, planned.now_us), definition=definition))
+    return found
 
 
 def _drafts(

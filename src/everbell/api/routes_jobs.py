@@ -38,6 +38,7 @@ from everbell.domain.run_input import RunInput
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder
 from everbell.services import holds, idempotency, job_details, jobs, machines, projects, runs, views
 from everbell.services.chains import missing_followers
+from everbell.services.needs_checks import needs_warnings
 from everbell.services.preview import job_slots
 from everbell.services.referrers import NOTES_MAX, referrers, rename_note
 from everbell.services.validate import job_warnings
@@ -419,6 +420,7 @@ async def _waiting(call: Call, found: Sequence[Job]) -> list[str]:
     waiting = await machines.without_machine(services.store, definitions, now_us)
     notes = [f"job `{name:.80}` can't run: {why}" for name, why in waiting.items()]
     notes += [text for one in definitions for text in job_warnings(services, one)]
+    notes += await needs_warnings(services, found)
     return notes + await missing_followers(services.store, found)
 
 

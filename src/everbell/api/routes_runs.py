@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import get_args
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from starlette.responses import Response, StreamingResponse
 
@@ -15,11 +16,13 @@ from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey, State, Trigger
 from everbell.domain.run_input import decode_input
+from everbell.ports.needed import needs_of
 from everbell.ports.store import RunFilter
 from everbell.services import jobs, nodes, output_lines, projects, runs, views
 from everbell.services.explain_run import why_run
+from everbell.services.slot_graph import downstream_of
 from everbell.shapes.overview import LineOut, LinesOut
-from everbell.shapes.records import PageOut, RunOut
+from everbell.shapes.records import PageOut, RunOut, RunRetryIn
 from everbell.shapes.times import iso
 
 MAX_OFFSET = 1 << 60
@@ -46,6 +49,7 @@ _RUN_QUERY = (
         {"type": "string", "pattern": "^[0-9]{1,18}-[0-9]{1,18}(-[0-9A-Za-z-]{0,64})?$"},
     ),
 )
+_DOWNSTREAM = Param("downstream", "Add the runs that gave up waiting for it.", {"type": "boolean"})
 _OUTPUT_QUERY = (
     Param("follow", "Server-sent events until the run ends.", {"type": "boolean"}),
     Param(
@@ -77,14 +81,22 @@ async def list_runs(call: Call) -> Response:
     return answer(shown, page=PageOut(limit=limit, next=more))
 
 
-@Endpoint("GET /runs/{id}", "runs_get", "read", answer=RunOut)
+@Endpoint("GET /runs/{id}", "runs_get", "read", query=(_DOWNSTREAM,), answer=RunOut)
 async def get_run(call: Call) -> Response:
-    """Show a run with its earlier attempts."""
+    """Show a run with its earlier attempts, and the jobs that it needs."""
     run = await runs.get(call.services, call.actor, call.key)
     job = await _job(call, run)
     shown = views.run(run, job, await runs.attempts(call.services, run))
     received = views.run_input(decode_input(await call.services.store.read_input(run.key)))
     why = shown.why if job is None else await why_run(call.services, run, job)
+    needs = [] if job is None else await needs_of(call.services.store, job, run.key)
+    shown = replace(shown, needs=tuple(map(views.need, needs)))
+    if call.flag("downstream") and job is not None:
+        found = await downstream_of(call.services.store, job, run.key)
+        behind = [it for it, _ in found.runs]
+        shown = replace(
+            shown, downstream=await views.downstream(call.services, behind, more=found.has_more)
+        )
     return answer((await _with_node_names(call, [replace(shown, input=received, why=why)]))[0])
 
 
@@ -189,12 +201,26 @@ async def cancel_run(call: Call) -> Response:
     return answer(views.run(run, await _job(call, run)))
 
 
-@Endpoint("POST /runs/{id}/retry", "runs_retry", "run", answer=RunOut, status=201, errors=(409,))
+@Endpoint(
+    "POST /runs/{id}/retry",
+    "runs_retry",
+    "run",
+    body=RunRetryIn,
+    body_optional=True,
+    answer=RunOut,
+    status=201,
+    errors=(409,),
+)
 async def retry_run(call: Call) -> Response:
     """Start a new run with the slot and the parameters of one that has ended."""
-    run = await runs.retry(call.services, call.actor, call.key)
-    headers = {"location": f"/api/v1/runs/{run.id}"}
-    return answer(views.run(run, await _job(call, run)), 201, headers)
+    services, behind = call.services, None
+    if (await call.body(RunRetryIn, optional=True)).downstream:
+        run, started, has_more = await runs.retry_downstream(services, call.actor, call.key)
+        behind = await views.downstream(services, started, more=has_more)
+    else:
+        run = await runs.retry(services, call.actor, call.key)
+    shown = replace(views.run(run, await _job(call, run)), downstream=behind or UNSET)
+    return answer(shown, 201, {"location": f"/api/v1/runs/{run.id}"})
 
 
 async def _job(call: Call, run: Run) -> Job | None:

@@ -55,6 +55,7 @@ DETAILS: list[Column] = [
     ("DESCRIPTION", "description"),
     ("CHECK", "check"),
     ("LAST SKIPPED", "last_skipped"),
+    ("NEEDS", "needs"),
     ("THEN", "then"),
     ("LIMITS", "limits"),
     ("OVERLAP", "overlap"),
@@ -151,6 +152,8 @@ def get(key: str, project: str | None) -> None:
         data["failures"] = data["failures"] or None
         data["report"] = _ping_command(data)
         data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
+        if needs := data.get("needs"):
+            data["needs"] = f"{', '.join(needs['jobs'])} (up to {duration_text(needs['wait'])})"
         if data["parked"]:
             data["parked"] += f"; it runs again after: everbell job resolve {quote(data['name'])}"
         if data["quarantined"]:

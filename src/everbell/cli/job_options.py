@@ -8,7 +8,7 @@ import shlex
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
@@ -36,12 +36,16 @@ from everbell.domain.job import (
     ExternalAction,
     HttpAction,
     Misfire,
+    Needs,
     OnFailure,
     Retry,
     Then,
     ThenOn,
 )
 from everbell.domain.times import duration_text, parse_duration
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
 
 RULES = (
     click.option(
@@ -135,6 +139,17 @@ _POLICIES = (
         multiple=True,
         help="Start JOB after each run: on success, failure or always"
         f" {default_help(Then, 'on')}. Repeatable.",
+    ),
+    click.option(
+        "--needs",
+        metavar="JOB",
+        multiple=True,
+        help="Each slot waits until JOB has succeeded for that time. Repeatable.",
+    ),
+    click.option(
+        "--needs-wait",
+        type=DURATION,
+        help=f"How long a slot waits for them {default_help(Needs, 'wait_s')}.",
     ),
     click.option(
         "--limit",
@@ -261,7 +276,10 @@ def create(
     api = connect(state())
     if api.is_local:
         use_full_paths(body)
+    copied = _with_schedule(api, body, project, {})
     show_changed(api.call("jobs_create", body=body), "created", new_ping_url=True)
+    if copied:
+        note(copied)
     program = (body["action"].get("argv") or [""])[0]
     if api.is_local and program and not shutil.which(program):
         where = "an executable file here" if "/" in program else "in this shell's PATH"
@@ -282,6 +300,7 @@ def create(
 @click.option("--no-exclude", is_flag=True, help="Remove all excluded times.")
 @click.option("--no-check", is_flag=True, help="Remove the check.")
 @click.option("--no-then", is_flag=True, help="Start no other jobs.")
+@click.option("--no-needs", is_flag=True, help="Wait for no other jobs.")
 @click.option("--no-limit", is_flag=True, help="Share no limits.")
 @click.option("--new-ping-url", is_flag=True, help="Replace the ping URL of an external job.")
 @definition_options
@@ -300,7 +319,7 @@ def edit(
     body = job_body({**given, "zone": lambda: found["timezone"]}, command, partial=True)
     if new_name:
         body["name"] = new_name
-    for flag in ("schedule", "override", "exclude", "check", "then", "limit"):
+    for flag in ("schedule", "override", "exclude", "check", "then", "needs", "limit"):
         field = "limits" if flag == "limit" else flag
         if given[f"no_{flag}"] and field in body:
             raise UsageError(f"--no-{flag} and --{flag} can't be combined")
@@ -312,8 +331,26 @@ def edit(
         body.setdefault("action", {})["url_number"] = found["action"]["url_number"] + 1
     if api.is_local and not found["action"].get("cwd"):
         use_full_paths(body)
+    copied = _with_schedule(api, body, found["project_id"], found)
     changed = api.call("jobs_change", found["id"], body=body)
     show_changed(changed, "changed", new_ping_url=given["new_ping_url"] or given["external"])
+    if copied:
+        note(copied)
+
+
+def _with_schedule(
+    api: Api, body: dict[str, Any], project: str | int | None, stored: dict[str, Any]
+) -> str:
+    """Give a job with ``--needs`` a schedule if it has none; return a note, or ""."""
+    needs = body.get("needs") or {}
+    if needs and "jobs" not in needs and not stored.get("needs"):
+        raise UsageError("--needs-wait requires --needs", hint="name a job: --needs JOB")
+    has_schedule = any(name in body or stored.get(name) for name in ("schedule", "override"))
+    if has_schedule or "jobs" not in needs:
+        return ""
+    from everbell.cli.job_needs import copy_schedule
+
+    return copy_schedule(api, body, project)
 
 
 _FIELDS = {
@@ -337,6 +374,8 @@ _FIELDS = {
     "park_after": "on_failure.park_after",
     "delivery": "delivery",
     "run_on": "run_on",
+    "needs": "needs.jobs",
+    "needs_wait": "needs.wait",
     "limits": "limits",
     "tags": "tags",
 }

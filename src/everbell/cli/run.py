@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from everbell.cli.base import Command, LazyGroup, job_argument, project_option, state
+from everbell.cli.base import Command, LazyGroup, job_argument, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
 from everbell.cli.messages import (
     EXIT_OK,
@@ -42,6 +42,7 @@ COLUMNS: list[Column] = [
 DETAILS: list[Column] = [
     *COLUMNS,
     ("PARENT", "parent"),
+    ("NEEDS", "needs"),
     ("THEN", "then"),
     ("INPUT", "input"),
     ("ATTEMPT", "attempt"),
@@ -123,10 +124,16 @@ def _row(run: dict[str, Any]) -> dict[str, Any]:
 @_run_id
 @_job
 @project_option
-def get(run_id: str | None, job_key: str | None, project: str | None) -> None:
+@click.option("--tree", is_flag=True, help="Show the runs that it needs, and what those need.")
+def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: bool) -> None:
     """Show a run."""
     api, chosen = _choose(run_id, job_key, project)
     answer = api.call("runs_get", chosen)
+    if tree:
+        from everbell.cli.run_needs import print_tree
+
+        print_tree(api, answer)
+        return
     if state().form == "table":
         data = _row(answer["data"])
         data["lateness_ms"] = data["lateness_ms"] and round(data["lateness_ms"])
@@ -140,6 +147,7 @@ def get(run_id: str | None, job_key: str | None, project: str | None) -> None:
         ]
         if data["parent"]:
             data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
+        data["needs"] = [f"{it['job']} ({it['state']})" for it in data.get("needs", ())]
         data["then"] = [_named(one) for one in _followers(api, data)]
         answer = {"data": data}
     print_record(answer, DETAILS)
@@ -252,8 +260,18 @@ def cancel(run_id: str) -> None:
 
 @run.command("retry")
 @click.argument("run_id", metavar="ID")
-def retry(run_id: str) -> None:
-    """Repeat a run with the same scheduled time and parameters, as a new run."""
+@click.option("--downstream", is_flag=True, help="Also retry the runs that gave up waiting for it.")
+@yes_option
+def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
+    """Repeat a run with the same scheduled time and parameters, as a new run.
+
+    Runs that still wait for it continue when it succeeds.
+    """
+    if downstream:
+        from everbell.cli.run_needs import retry_downstream
+
+        retry_downstream(connect(state()), run_id, yes=yes)
+        return
     _show_run(connect(state()).call("runs_retry", run_id), f"queued, retries {run_id}")
 
 

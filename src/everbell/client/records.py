@@ -114,6 +114,7 @@ class JobIn(Record, frozen=True, kw_only=True):
     tags: Sequence[str] | UnsetType = UNSET
     owner: str | UnsetType = UNSET
     run_on: str | UnsetType = UNSET
+    needs: Needs | Fields | UnsetType | None = UNSET
 
 
 class HttpAction(Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="kind", tag="http"):
@@ -298,6 +299,17 @@ class Then(Record, frozen=True):
     delay: float = 0.0
 
 
+class Needs(Record, frozen=True, kw_only=True):
+    """Names of jobs in the same project that must succeed before a slot of this job runs.
+
+    Each counts with its latest slot at or before that slot. The run fails after ``wait``, or
+    after nine tenths of the time to the next slot if that is shorter.
+    """
+
+    jobs: tuple[str, ...]
+    wait: float = 21600.0
+
+
 class Job(Record, frozen=True, kw_only=True):
     """A job. ``spec`` is ``schedule`` under its name in Scheduler0.
 
@@ -356,6 +368,7 @@ class Job(Record, frozen=True, kw_only=True):
     tags: tuple[str, ...] = ()
     owner: str = ""
     run_on: str = ""
+    needs: Needs | None = None
     version: int = 0
     enabled: bool = False
     created_at: datetime
@@ -375,7 +388,8 @@ class Run(Record, frozen=True, kw_only=True):
 
     ``parent`` is the id of the previous run in a chain. ``why`` explains in words why the run
     is in its state: its error, what it waits for, or why it didn't run. ``node_name`` is in
-    lists only if ``include`` names it.
+    lists only if ``include`` names it. ``needs`` is only in a single run, with the present
+    state of the jobs that it needs; ``downstream`` only on request.
     """
 
     id: str
@@ -391,6 +405,8 @@ class Run(Record, frozen=True, kw_only=True):
     node_name: str | None = None
     input: RunInput | None = None
     attempts: tuple[Attempt, ...] = ()
+    needs: tuple[Need, ...] = ()
+    downstream: Downstream | None = None
     project_id: int = 0
     state: str = ""
     trigger: str = ""
@@ -436,6 +452,38 @@ class Attempt(Record, frozen=True, kw_only=True):
     finished_at: datetime | None = None
     code: int | None = None
     error: str = ""
+
+
+class Need(Record, frozen=True, kw_only=True):
+    """A job that a run needs, with the ``slot`` that counts and the ``run`` that decides it.
+
+    The run may start when all have the state ``succeeded``, and is skipped if one has
+    ``skipped``. ``not_run`` is a slot that was skipped for another reason than its check, a
+    person or ``needs``. ``why`` is the error or the reason of the run.
+    """
+
+    job: str = ""
+    slot: datetime | None = None
+    run: str | None = None
+    state: str = ""
+    why: str = ""
+
+
+class Downstream(Record, frozen=True, kw_only=True):
+    """Up to 100 runs that gave up waiting, or their retries. ``more``: there may be others."""
+
+    runs: tuple[DownstreamRun, ...] = ()
+    more: bool = False
+
+
+class DownstreamRun(Record, frozen=True, kw_only=True):
+    """A run of a job that needs another one."""
+
+    id: str
+    job: str = ""
+    slot: datetime
+    timezone: str = ""
+    state: str = ""
 
 
 class Hold(Record, frozen=True, kw_only=True):
@@ -1162,6 +1210,7 @@ class JobPatch(Record, frozen=True, kw_only=True):
     tags: Sequence[str] | UnsetType | None = UNSET
     owner: str | UnsetType | None = UNSET
     run_on: str | UnsetType | None = UNSET
+    needs: Needs | Fields | UnsetType | None = UNSET
 
 
 KNOWN_ACTIONS = (

@@ -13,6 +13,7 @@ import msgspec
 from everbell.domain.chain import FAILED
 from everbell.domain.errors import FieldProblem
 from everbell.domain.job import US, AlertOn, ExternalAction, Job, NotifyAction, Record
+from everbell.domain.marks import planned_us
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey, Settlement
 
 FIRST, REST = "1-first", "1-rest"
@@ -130,7 +131,7 @@ def is_late(run: Run, job: Job, now_us: int) -> bool:
     if run.started_us is None and run.state in FINAL:
         return False
     begun_us = now_us if run.started_us is None else run.started_us
-    return begun_us - run.key.slot_us > LATE_US
+    return begun_us - planned_us(run) > LATE_US
 
 
 def is_crowded_out(run: Run) -> bool:

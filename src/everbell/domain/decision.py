@@ -76,7 +76,10 @@ class Claim(Record, frozen=True, gc=False):
 
 
 class SlotDecision(Record, frozen=True):
-    """A slot, or a range of slots, that is ``skipped``, ``missed`` or queued."""
+    """A slot, or a range of slots, that is ``skipped``, ``missed`` or queued.
+
+    ``due_us``: when a queued slot may start; None = at its time.
+    """
 
     slot_us: int
     state: Literal["skipped", "missed", "queued"]
@@ -84,6 +87,7 @@ class SlotDecision(Record, frozen=True):
     trigger: Trigger = "schedule"
     until_us: int | None = None
     count: int = 1
+    due_us: int | None = None
 
 
 class ReplacementRun(Record, frozen=True):

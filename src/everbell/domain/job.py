@@ -236,6 +236,17 @@ class Then(Record, frozen=True):
     delay_s: Annotated[float, duration(ge=0, le=7 * DAY_S)] = 0.0
 
 
+class Needs(Record, frozen=True):
+    """Names of jobs in the same project that must succeed before a slot of this job runs.
+
+    Each counts with its latest slot at or before that slot. The run fails after ``wait``, or after
+    nine tenths of the time to the next slot if that is shorter.
+    """
+
+    jobs: Annotated[tuple[Annotated[str, NAME], ...], Rule(min_length=1, max_length=16)]
+    wait_s: Annotated[float, duration(ge=1, le=7 * DAY_S)] = 6 * 3600.0
+
+
 LIMIT_NAME = re.compile(r"^[A-Za-z0-9._-]{1,64}$")
 LIMIT = Rule("1 to 64 letters, digits, and . _ -", pattern=LIMIT_NAME.pattern)
 MACHINES = Rule(
@@ -257,7 +268,8 @@ class Definition(Record, frozen=True):
     passed to the target unchanged. ``owner`` is the file that the job comes from; only that file
     can remove the job. ``check`` runs before planned runs: if there is nothing to do, the run is
     skipped. ``then`` lists jobs that follow. ``limits`` names concurrency limits shared with other
-    jobs of the project. ``run_on`` selects machines, see ``domain.machines``.
+    jobs of the project. ``run_on`` selects machines, see ``domain.machines``. ``needs`` lists jobs
+    that each slot waits for.
     """
 
     name: Annotated[str, NAME]
@@ -288,6 +300,7 @@ class Definition(Record, frozen=True):
     tags: Annotated[tuple[Annotated[str, TAG], ...], Rule(max_length=32)] = ()
     owner: Annotated[str, OWNER] = ""
     run_on: Annotated[str, MACHINES] = ""
+    needs: Needs | None = None
 
     @property
     def active_limit(self) -> int | None:
@@ -348,6 +361,11 @@ class JobVersion(Record, frozen=True):
     since_us: int
     enabled: bool
     definition: Definition
+
+
+def needed_names(definition: Definition) -> tuple[str, ...]:
+    """Return the names of the jobs that a job needs."""
+    return () if definition.needs is None else definition.needs.jobs
 
 
 def compile_schedule(definition: Definition, uuid: str, created_us: int) -> Schedule | None:

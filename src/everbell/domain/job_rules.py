@@ -53,7 +53,7 @@ def description_problems(text: str) -> tuple[FieldProblem, ...]:
 def own_problems(definition: Definition) -> list[FieldProblem]:
     """Return the problems of a job that don't depend on the node, except for its schedule."""
     problems = [*name_problems(definition.name), *description_problems(definition.description)]
-    problems += _policies(definition)
+    problems += (*_policies(definition), *_needs(definition))
     problems += name_problems(definition.owner, "/owner") if definition.owner else ()
     for pointer, action in actions_of(definition):
         found = action_problems(action, check=pointer == "/check")
@@ -79,6 +79,21 @@ def _policies(job: Definition) -> Iterator[FieldProblem]:
     for index, name in enumerate(job.limits):
         if name in job.limits[:index]:
             yield FieldProblem(f"/limits/{index}", "is a duplicate", hint="remove one of them")
+
+
+def _needs(job: Definition) -> Iterator[FieldProblem]:
+    if job.needs is None:
+        return
+    if job.schedule is None and job.override is None:
+        hint = "give the job a schedule, such as that of a job that it needs"
+        yield FieldProblem("/needs", "requires a schedule", hint=hint)
+    if isinstance(job.action, ExternalAction):
+        hint = "the other machine decides when the job starts"
+        yield FieldProblem("/needs", "can't be used with an external action", hint=hint)
+    for index, name in enumerate(job.needs.jobs):
+        yield from name_problems(name, f"/needs/jobs/{index}")
+        if name in job.needs.jobs[:index]:
+            yield FieldProblem(f"/needs/jobs/{index}", "is a duplicate", hint="remove one of them")
 
 
 def action_problem_at(pointer: str, problem: FieldProblem) -> FieldProblem:

@@ -63,13 +63,18 @@ class RunCount(Record, frozen=True, gc=False):
         return _mark(self.state, self.trigger, is_late=self.is_late)
 
 
-def lateness_us(run: Run) -> int | None:
-    """Return how long after its time a run started; None = it didn't start.
+def planned_us(run: Run) -> int:
+    """Return the time of a run: its slot, unless it was due later.
 
-    The time of a later attempt is the one at which it was due.
+    That applies to later attempts, and to slots that wait for other jobs.
     """
-    planned_us = run.due_us if run.attempt > 1 and run.due_us else run.key.slot_us
-    return None if run.started_us is None else run.started_us - planned_us
+    is_later = run.attempt > 1 or (not run.key.trigger_id and run.due_us > run.key.slot_us)
+    return run.due_us if is_later and run.due_us else run.key.slot_us
+
+
+def lateness_us(run: Run) -> int | None:
+    """Return how long after its time a run started; None = it didn't start."""
+    return None if run.started_us is None else run.started_us - planned_us(run)
 
 
 def is_late(run: Run) -> bool:

@@ -166,7 +166,7 @@ class OutageSimulation:
             queued=len(self._queue),
         )
         limits = replace(self._limits, look_ahead_us=ahead)
-        made = plan(due, self._definition, self._schedule, now_us, limits)
+        made = plan(due, replace(self._definition, needs=None), self._schedule, now_us, limits)
         self._wait_us = made.wait_until_us
         if made.decision is not None:
             self._apply_decision(made.decision, now_us)

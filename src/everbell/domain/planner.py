@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from everbell.domain.decision import Claim, Decision, DueJob, Release, SlotDecision, UndecidedSlots
 from everbell.domain.errors import LimitError
 from everbell.domain.job import US, Definition, Misfire, Record
+from everbell.domain.needs import NEEDS, wait_us
 from everbell.domain.run import UNDECIDED_MAX, Trigger
 from everbell.domain.schedule import Schedule
 
@@ -256,7 +257,8 @@ class _Overlap:
         self.policy = definition.overlap
         self.limit = None if definition.overlap == "allow" else max(definition.max_running, 1)
         self.shares = bool(definition.limits)
-        self.waits = "limit" if self.shares else limits.waits
+        self.needs = definition.needs
+        self.waits = NEEDS if self.needs else "limit" if self.shares else limits.waits
         self.now_us = now_us
         self.active = due.active
         self.queued = due.queued
@@ -270,7 +272,7 @@ class _Overlap:
         """Return the decision up to the first slot that can't be decided before its time."""
         wait: int | None = None
         for fire in fires:
-            if not self._take(fire):
+            if not self._take(fire, schedule):
                 wait = fire.slot_us
                 break
         all_marks = sorted([*marks, *self.marks], key=lambda mark: mark.slot_us)
@@ -279,23 +281,24 @@ class _Overlap:
         cursor = wait if wait is not None else schedule.next_us(slots[-1])
         return Plan(_decision(self.due, cursor, self.claims, all_marks), wait, self.replace)
 
-    def _take(self, fire: _Fire) -> bool:
+    def _take(self, fire: _Fire, schedule: Schedule) -> bool:
         """Decide one slot; return False if it can't be decided before its time."""
         behind_queue = self.queued > 0 and self.policy in {"queue", "replace"}
         room = self.limit is None or self.active < self.limit
         if not behind_queue and room and not self.waits:
-            due_us = max(fire.slot_us, 0)
             self.claims.append(
                 Claim(
                     slot_us=fire.slot_us,
-                    due_us=due_us,
+                    due_us=max(fire.slot_us, 0),
                     trigger=fire.trigger,
                     max_active=self.limit,
                 )
             )
             self.active += 1
             return True
-        if fire.slot_us > self.now_us:
+        # Like a claim, a slot that waits for other jobs is stored ahead if nothing is in its way.
+        is_free = self.needs is not None and room and not self.queued
+        if fire.slot_us > self.now_us and not is_free:
             return False
         if self._is_overlap(fire):
             is_running = self.active > self.due.waiting
@@ -307,7 +310,11 @@ class _Overlap:
             if behind_queue or not room:
                 self.replace = self.replace or self.policy == "replace"
                 waits = "queue" if room else "overlap"
-            self._mark(fire, "queued", waits)
+            due_us = None
+            if self.needs is not None:
+                longest_us = wait_us(self.needs, fire.slot_us, schedule.next_us(fire.slot_us))
+                waits, due_us = NEEDS, max(fire.slot_us, self.now_us) + longest_us
+            self._mark(fire, "queued", waits, due_us)
             self.queued += 1
         return True
 
@@ -317,7 +324,19 @@ class _Overlap:
             return False
         return not self.waits or self.active + self.queued >= (self.limit or 0)
 
-    def _mark(self, fire: _Fire, state: Literal["skipped", "queued"], reason: str) -> None:
+    def _mark(
+        self,
+        fire: _Fire,
+        state: Literal["skipped", "queued"],
+        reason: str,
+        due_us: int | None = None,
+    ) -> None:
         self.marks.append(
-            SlotDecision(slot_us=fire.slot_us, state=state, reason=reason, trigger=fire.trigger)
+            SlotDecision(
+                slot_us=fire.slot_us,
+                state=state,
+                reason=reason,
+                trigger=fire.trigger,
+                due_us=due_us,
+            )
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Literal, get_args
 
 import msgspec
@@ -44,6 +45,8 @@ FINAL: frozenset[str] = frozenset(get_args(State)).difference(UNFINISHED)
 ACTIVE = tuple(state for state, allowed in TRANSITIONS.items() if "queued" in allowed)
 """States in which a node has the run, and so can return it to the queue."""
 
+_OF_SLOT = re.compile(r"|backfill[0-9]+|r[0-9a-f]+")
+
 UNDECIDED_MAX = 1_000_000
 """Maximum undecided slots that one change of a job can mark."""
 
@@ -79,8 +82,17 @@ class RunKey(msgspec.Struct, frozen=True, order=True, gc=False):
 
 
 def retry_key(of: RunKey, now_us: int, unique: str) -> RunKey:
-    """Return the key of a manual retry: the same slot, sorted after the slot's earlier runs."""
-    return RunKey(of.slot_us, of.job_id, f"r{now_us:x}{unique[:4]}")
+    """Return the key of a manual retry: the same slot, sorted after the slot's earlier runs.
+
+    The key ends with ``m`` if the first run was manual or chained, and so isn't that of a slot.
+    """
+    origin = "" if is_of_slot(of) else "m"
+    return RunKey(of.slot_us, of.job_id, f"r{now_us:x}{unique[:4]}{origin}")
+
+
+def is_of_slot(key: RunKey) -> bool:
+    """Return whether a run does the work of a slot: as planned, or as a retry or backfill of it."""
+    return _OF_SLOT.fullmatch(key.trigger_id) is not None
 
 
 def is_retry(key: RunKey) -> bool:
@@ -91,10 +103,11 @@ def is_retry(key: RunKey) -> bool:
 class Run(Record, frozen=True, gc=False):
     """One row of the ledger.
 
-    ``due_us``: the earliest start (the slot, or the time of a retry). ``until_us`` and ``count``
-    describe a range of slots in one row (``missed`` or ``skipped``). ``code`` is an exit code or
-    an HTTP status. ``token`` is a fencing token, which only increases for a job. ``node`` is the id
-    of the node that claimed it. ``parent`` is the id of the previous run in a chain.
+    ``due_us``: the earliest start (the slot, the time of a retry, or the end of the wait for other
+    jobs). ``until_us`` and ``count`` describe a range of slots in one row (``missed`` or
+    ``skipped``). ``code`` is an exit code or an HTTP status. ``token`` is a fencing token, which
+    only increases for a job. ``node`` is the id of the node that claimed it. ``parent`` is the id
+    of the previous run in a chain.
     """
 
     key: RunKey

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from everbell.domain.job import US, Job, Record
-from everbell.domain.run import Run, RunKey
+from everbell.domain.needs import NEEDS, has_waited
+from everbell.domain.run import UNFINISHED, Run, RunKey
 from everbell.domain.times import time_text
 
 STALL_US = 600 * US
 """A job is stalled when the first of the slots that didn't start is this old."""
-INTENDED = ("disabled", "held", "nothing_to_do", "quarantined", "rescheduled")
-"""Reasons of slots that a person's change or the job's check skipped. Any other reason, including
-those of later versions, can be a stall."""
+INTENDED = ("disabled", "held", NEEDS, "nothing_to_do", "quarantined", "rescheduled")
+"""Reasons of slots that a person's change, the job's check or a needed job skipped. Any other
+reason, including those of later versions, can be a stall."""
 RECENT_ROWS = 100_000
 """How many rows of the ledger one search reads, to find jobs with missed or skipped slots."""
 
@@ -51,8 +52,15 @@ def unstarted_since_us(cursor_us: int | None, runs: Sequence[Run], now_us: int) 
     past = [run for run in runs if run.key.slot_us <= now_us]
     planned = [run.key.slot_us for run in past if not run.key.trigger_id]
     last_us = max((run.key.slot_us for run in past if _ends_stall(run, planned)), default=-1)
-    slots = [slot_us for slot_us in planned if slot_us > last_us]
+    excused = {run.key.slot_us for run in past if is_excused(run, now_us)}
+    slots = [slot_us for slot_us in planned if slot_us > last_us and slot_us not in excused]
     return min(slots if cursor_us is None else [*slots, cursor_us], default=None)
+
+
+def is_excused(run: Run, now_us: int) -> bool:
+    """Return whether a planned run waits for other jobs, or did so less than ``STALL_US`` ago."""
+    is_recent = run.state in UNFINISHED and run.due_us > now_us - STALL_US
+    return is_recent and not run.key.trigger_id and has_waited(run)
 
 
 def _ends_stall(run: Run, planned: Sequence[int]) -> bool:

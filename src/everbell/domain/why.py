@@ -7,6 +7,8 @@ from shlex import quote
 from typing import NamedTuple
 
 from everbell.domain.job import US, Definition, Job
+from everbell.domain.marks import planned_us
+from everbell.domain.needs import NEEDS, NEEDS_MET, has_waited
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import BY_HAND, PLANNED, UNFINISHED, Run
 from everbell.domain.times import duration_text, time_text
@@ -38,6 +40,8 @@ _REASONS = {
 
 _WAITS_FOR = {
     "limit": "capacity under a shared limit",
+    NEEDS: "the jobs that it needs",
+    NEEDS_MET: "the jobs that it needs",
     "node_died": "another node, because its node died",
     "overlap": "an earlier run of the job to end",
     "project_limit": "another run of the project to end, because their number is limited",
@@ -124,19 +128,23 @@ def _lateness_text(run: Run) -> str:
     """Return how late a planned run started and why, if it was over a second late, or early."""
     if run.started_us is None or run.key.trigger_id:
         return ""
-    planned_us = run.key.slot_us if run.attempt == 1 else run.due_us
-    if planned_us - run.started_us > US:
+    at_us = planned_us(run)
+    if at_us - run.started_us > US:
         return ", before its time because the clock was ahead"
-    if run.started_us - planned_us <= US:
-        return ""
-    waited_for = _waited_for(run)
+    has_needs = run.reason in {NEEDS, NEEDS_MET}
+    if run.started_us - at_us <= US:
+        waited_s = (at_us - run.key.slot_us) // US if has_needs and run.attempt == 1 else 0
+        return f", after waiting {duration_text(waited_s)} for other jobs" if waited_s else ""
+    waited_for = "" if has_needs else _waited_for(run)
     reason = f" (waited for {waited_for})" if waited_for else ""
-    late_s = (run.started_us - planned_us) / US
+    late_s = (run.started_us - at_us) / US
     return f", {f'{late_s:.1f} s' if late_s < 60 else duration_text(int(late_s))} late{reason}"
 
 
 def _waited_for(run: Run) -> str:
     """Return what a run waits or waited for; "" = nothing, or the reason is a user's text."""
+    if has_waited(run):
+        return _WAITS_FOR[NEEDS]
     return _WAITS_FOR.get(run.reason, "") if run.trigger in PLANNED or run.attempt > 1 else ""
 
 

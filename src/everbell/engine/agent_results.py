@@ -9,14 +9,15 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Settings
 from everbell.domain.errors import NotFoundError
-from everbell.domain.job import US
+from everbell.domain.job import US, Job
+from everbell.domain.needs import reason_after_wait
 from everbell.domain.run import NewRun, Outcome, Run, RunKey
 from everbell.engine.dependencies import NodeDependencies, job_defaults
 from everbell.engine.outcomes import settle_attempt
 from everbell.engine.run_loop import RunLoop
 from everbell.ports.agents import Report, Result
 from everbell.ports.clock import Clock
-from everbell.ports.store import Finish, OutputChunk
+from everbell.ports.store import Finish, Finished, OutputChunk
 
 NOTE_BYTES = 256
 """Room above the limit of output, for the note about what was dropped."""
@@ -45,6 +46,7 @@ class AgentResults:
         self._observer = dependencies.observer
         self._budget = dependencies.output_budget
         self._catalog = run_loop.catalog
+        self._needs = run_loop.needs
         self._successors = run_loop.successors
         self._defaults = job_defaults(settings)
         self._max_bytes = settings.execution.output_bytes
@@ -73,20 +75,43 @@ class AgentResults:
         now_us = self._clock.now_us()
         busy = await self._return(returned, now_us) if returned else set()
         ended: dict[RunKey, Run | None] = {it.key: None for it in returned if it.key not in busy}
-        answers = await self._store.finish(finishes, now_us) if finishes else []
-        for finish, answer in zip(finishes, answers, strict=True):
+        for finish, answer in zip(finishes, await self._store_ends(finishes), strict=True):
             if answer.outcome == "busy":
                 busy.add(finish.run.key)
             else:
                 again = answer.run
                 is_own = again and (again.state, again.node) == ("claimed", finish.run.node)
                 ended[finish.run.key] = again if is_own else None
+        if returned:
+            self._on_released()
+        return ended, busy
+
+    async def end_unsent(self, run: Run, job: Job, outcome: Outcome) -> None:
+        """End a run that no agent gets. If it is locked, the next sync does. Raises StoreError."""
+        now_us = self._clock.now_us()
+        settlement = settle_attempt(run, outcome, job, self._defaults, now_us, stopped="")
+        finish = Finish(
+            run=run,
+            state=settlement.state,
+            started_us=None,
+            finished_us=now_us,
+            error=outcome.error,
+            reason=outcome.reason,
+            then=await self._successors.find(run, job, settlement, now_us),
+        )
+        await self._store_ends([finish])
+
+    async def _store_ends(self, finishes: Sequence[Finish]) -> list[Finished]:
+        """Store the ends of attempts, and start what waits for them."""
+        answers = await self._store.finish(finishes, self._clock.now_us()) if finishes else []
         if self._observer is not None:
             stored = [it for it in zip(finishes, answers, strict=True) if it[1].outcome != "busy"]
             self._observer.ended([it[0] for it in stored], [it[1] for it in stored])
-        if returned or any(finish.then for finish in finishes):
+        for finish in finishes:
+            self._needs.on_ended(finish.run.key)
+        if any(finish.then for finish in finishes):
             self._on_released()
-        return ended, busy
+        return answers
 
     async def _return(self, runs: Sequence[Run], now_us: int) -> set[RunKey]:
         """Put runs back into the queue, where cancelled ones end. Returns those that are locked."""
@@ -154,7 +179,7 @@ class AgentResults:
             finished_us=finished_us,
             code=outcome.code,
             error=outcome.error,
-            reason=result.reason,
+            reason=result.reason or reason_after_wait(run),
             output_bytes=result.output_bytes,
             truncated=result.truncated or result.output_bytes > self._max_bytes,
             next_due_us=settlement.next_due_us,

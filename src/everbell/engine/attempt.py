@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import Bug, RefusedError
 from everbell.domain.job import Action, Job, NotifyAction
+from everbell.domain.needs import reason_after_wait, refusal
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
 from everbell.domain.run_input import with_input
@@ -36,6 +37,7 @@ from everbell.engine.secrets import Filled, SecretReader
 from everbell.engine.service import until_available
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest
+from everbell.ports.needed import needs_of
 from everbell.ports.observer import LOG_HIDES
 from everbell.ports.store import Finish, NewRun, OutputChunk
 
@@ -74,7 +76,10 @@ class AttemptRunner:
 
         Return None if the database refused its start, or the run was dropped in the meantime.
         """
-        # 1. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
+        # 1. The jobs that it needs must have succeeded, whatever made the run due.
+        if job.definition.needs is not None and (unmet := await self._check_needs(attempt, job)):
+            return unmet
+        # 2. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
         #    who can run a job can't necessarily read its secrets.
         definition = job.definition
         secrets: tuple[str, ...] = ()
@@ -88,7 +93,7 @@ class AttemptRunner:
             definition, secrets = filled.definition, filled.values
         definition = with_input(definition, attempt.received.input)
         check = definition.check if wants_check(definition, attempt.run) else None
-        # 2. A run that must not be repeated stores its start before its action, in case this node
+        # 3. A run that must not be repeated stores its start before its action, in case this node
         #    dies. A check can be repeated, so it comes first.
         runs_once = attempt.is_marked = definition.delivery == "at_most_once"
         if runs_once and check is None and not await self._store_start(attempt):
@@ -113,16 +118,22 @@ class AttemptRunner:
         if self._tracer is not None:
             attempt.trace = self._tracer.begin(attempt.run, job, project, attempt.started_us)
             work = replace(work, traceparent=attempt.trace.traceparent)
-        # 3. The check decides whether there is anything to do.
+        # 4. The check decides whether there is anything to do.
         if check is not None:
             if (ended := await self._check(attempt, work, check)) is not None:
                 return ended
             if runs_once and not await self._store_start(attempt):
                 return None
-        # 4. The action itself.
+        # 5. The action itself.
         if attempt.cancel.is_set():
             return Outcome(state="cancelled")
         return await self._call(attempt, work)
+
+    async def _check_needs(self, attempt: Attempt, job: Job) -> Outcome | None:
+        """Return the outcome of a run that must not start; None = its needs are met."""
+        read = until_available(self._clock, attempt.run, needs_of)
+        needs = await read(self._store, job, attempt.run.key)
+        return refusal(needs) if await self.may_continue(attempt) else Outcome(state="cancelled")
 
     async def _fill_secrets(self, attempt: Attempt, job: Job, project: Project) -> Filled | Outcome:
         """Return the definition with its secrets, or a failure if a secret can't be used.
@@ -226,7 +237,7 @@ class AttemptRunner:
             finished_us=now_us,
             code=outcome.code,
             error=outcome.error,
-            reason=attempt.stop_reason or outcome.reason,
+            reason=attempt.stop_reason or outcome.reason or reason_after_wait(attempt.run),
             output_bytes=attempt.sink.total_bytes,
             truncated=attempt.sink.truncated,
             next_due_us=settlement.next_due_us,

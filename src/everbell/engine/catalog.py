@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from everbell.domain.errors import NotFoundError, ScheduleError
+from everbell.domain.errors import NotFoundError, ScheduleError, StoreError
 from everbell.domain.job import Job, Record, compile_schedule
 from everbell.domain.records import Project
 from everbell.domain.references import has_references
@@ -15,6 +16,8 @@ from everbell.domain.schedule import Schedule
 from everbell.domain.sharing import Lane, needs_worker
 from everbell.domain.stored import is_readable
 from everbell.ports.store import Store
+
+log = logging.getLogger(__name__)
 
 ENTRIES_MAX = 200_000
 
@@ -87,6 +90,13 @@ class Catalog:
         # Read projects now: otherwise each of thousands of due runs would read its own.
         for project_id in {job.project_id for job in jobs}:
             await self.project(project_id)
+
+    async def load_claimed(self, runs: Sequence[Run]) -> None:
+        """Read the jobs of claimed runs that aren't cached, all at once."""
+        try:
+            await self.load([(run.key.job_id, run.version) for run in runs])
+        except StoreError as error:
+            log.warning("could not read jobs of claimed runs, retrying at their start: %s", error)
 
     def known(self, job_id: int, version: int, project_id: int) -> tuple[Job, Project] | None:
         """Return a job of this version and its project, if both are cached."""

@@ -81,6 +81,10 @@ class RunEvents(Protocol):
         """Wake agents: slots were queued."""
         ...
 
+    def on_released(self) -> None:
+        """Start runs that are free to claim now, on this node or another one."""
+        ...
+
     def on_unverified(self) -> None:
         """Poll for changes now: due runs wait for it."""
         ...

@@ -17,6 +17,7 @@ from everbell.domain.agents import Agent, agent_runs
 from everbell.domain.errors import RefusedError, StoreUnavailable
 from everbell.domain.formats import stored_form
 from everbell.domain.job import US, Job
+from everbell.domain.needs import refusal
 from everbell.domain.records import Node, Project
 from everbell.domain.run import ACTIVE, PLANNED, Run
 from everbell.domain.run_input import NOTHING, with_input
@@ -32,6 +33,7 @@ from everbell.engine.node_clock import NodeClock
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.secrets import Filled, SecretReader
 from everbell.ports.agents import FRESH_S, MAX_REPORTS, MAX_WAIT_S, Claim, Order, Orders, Stop, Sync
+from everbell.ports.needed import needs_of
 from everbell.ports.store import RunFilter
 
 ORDERS_MAX = 32
@@ -173,6 +175,11 @@ class Dispatcher:
                 or (run.attempt > 1 and any(hold.covers(job) for hold in pauses))
             ):
                 refused.append(run)
+                continue
+            # A run that is marked as running has passed this before its reply was lost.
+            needs = await needs_of(self._store, job, run.key) if run.state == "claimed" else []
+            if unmet := refusal(needs):
+                await self._results.end_unsent(run, job, unmet)
                 continue
             prepared.append((run, await self._order(run, job, project)))
             size += len(msgspec.json.encode(prepared[-1][1]))

@@ -102,7 +102,7 @@ class NodeEngine:
             dependencies=dependencies,
             sessions=self.agents,
             run_loop=self.run_loop,
-            on_released=self._on_released,
+            on_released=self.on_released,
         )
         self.intake: Intake | None = None
         if transports.ready is not None and self.run_loop.is_worker:
@@ -118,10 +118,10 @@ class NodeEngine:
             agents=self.agents,
             defaults=job_defaults(settings),
             on_death=self._on_death,
-            on_recovered=self._on_released,
+            on_recovered=self.on_released,
             period_s=max(settings.node.lease / 3, 0.2),
         )
-        self.holds = HoldEnds(clock, store, self._on_released, lambda: self.watcher.counter)
+        self.holds = HoldEnds(clock, store, self.on_released, lambda: self.watcher.counter)
         days = (settings.engine.history_days, settings.api.audit_days)
         self.retention = Retention(clock, store, *days)
         for wakeups in transports.wakeups:
@@ -146,6 +146,7 @@ class NodeEngine:
                 self.watcher,
                 self.run_loop,
                 self.run_loop.quarantine,
+                self.run_loop.needs,
                 self.reconciler,
                 self.holds,
                 self.retention,
@@ -253,6 +254,7 @@ class NodeEngine:
             if change.work:
                 self.on_queued()
                 self.run_loop.poll_now()
+                self.run_loop.needs.poll_soon()
 
     # RunEvents --------------------------------------------------------------------------------
 
@@ -281,6 +283,12 @@ class NodeEngine:
     def on_queued(self) -> None:
         """See RunEvents."""
         self.dispatcher.hints.on_queued()
+
+    def on_released(self) -> None:
+        """See RunEvents."""
+        self.on_queued()
+        self.run_loop.poll_now()
+        self.notifier.notify()
 
     def on_unverified(self) -> None:
         """See RunEvents."""
@@ -314,16 +322,11 @@ class NodeEngine:
         self.placement.wake()
         self.run_loop.wake()
 
-    def _on_released(self) -> None:
-        """Start runs that are free to claim now."""
-        self.on_queued()
-        self.run_loop.poll_now()
-        self.notifier.notify()
-
     def _on_notified(self) -> None:
         """Check what another node has changed."""
         self.watcher.wake()
         self.run_loop.poll_now()
+        self.run_loop.needs.poll_soon()
 
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Log once if the live nodes disagree on something."""

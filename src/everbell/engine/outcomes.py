@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import RefusedError, UserError
 from everbell.domain.job import Action, Job
+from everbell.domain.needs import NEEDS
 from everbell.domain.run import Outcome, Run, Settlement
 from everbell.domain.settle import CHECK_TIMEOUT_S, Defaults, read_check, settle
 from everbell.ports.executor import AttemptRequest, OutputSink
@@ -62,6 +63,8 @@ def settle_attempt(
     if job is None:
         return Settlement(state=outcome.state)
     settlement = settle(run, outcome, job.definition, defaults, now_us)
+    if outcome.reason == NEEDS:  # the job itself hasn't failed
+        settlement = Settlement(state=outcome.state)
     if stopped:  # a cancelled run isn't retried, whatever its outcome was
         settlement = replace(settlement, next_due_us=None)
     if settlement.next_due_us is None and settlement.state in {"failed", "timed_out"}:

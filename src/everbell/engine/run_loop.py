@@ -21,9 +21,10 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Settings
 from everbell.domain.decision import Decision, DueJob
-from everbell.domain.errors import StoreError, StoreUnknownOutcome
+from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US, ExternalAction, Job
 from everbell.domain.machines import matches
+from everbell.domain.needs import NEEDS
 from everbell.domain.pauses import BLOCKED_S, pause_s
 from everbell.domain.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
 from everbell.domain.run import PLANNED, NewRun, Outcome, Run, RunKey
@@ -37,6 +38,7 @@ from everbell.engine.dependencies import NodeDependencies, RunEvents, job_defaul
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight, LocalRun
 from everbell.engine.loads import Loads
+from everbell.engine.needs import WaitingRuns
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.quarantine import Quarantine
 from everbell.engine.service import Service, until_available
@@ -92,6 +94,7 @@ class RunLoop(Service):
         self.catalog = Catalog(store)
         self.loads = Loads(clock)
         self.successors = Successors(clock, store)
+        self.needs = WaitingRuns(clock, store, self.catalog, events.on_released)
         self.finisher = Finisher(clock, store, self.loads, self._observer)
         self.attempts = AttemptRunner(
             clock,
@@ -223,7 +226,7 @@ class RunLoop(Service):
             if not due:
                 return False, None
             await self.catalog.load([(job.id, job.version) for job in due])
-            plans = self._plan_jobs(due, free)
+            plans = self._plan_jobs(await self.needs.without_waiting(due), free)
             waits = [made.wait_until_us for _, made in plans if made.wait_until_us is not None]
             decisions = [made.decision for _, made in plans if made.decision is not None]
             await self.successors.report_missed(decisions)
@@ -330,6 +333,7 @@ class RunLoop(Service):
                 self._plan_singly.add(decision.job_id)
                 has_overlaps = True
         self.loads.decided(stored)
+        self.needs.on_decided(stored)
         self._accept(node_id, claimed)
         marks = ((decision.job_id, mark) for decision in stored for mark in decision.marks)
         if queued := [RunKey(it.slot_us, job_id) for job_id, it in marks if it.state == "queued"]:
@@ -360,7 +364,7 @@ class RunLoop(Service):
         if self._expected_us <= now_us:
             self._expected_us = NEVER_US
         self._poll_requested |= take_all and len(taken) == most  # there may be more of them
-        await self._load_jobs(taken)
+        await self.catalog.load_claimed(taken)
         if take_all and len(taken) < most and self.inflight.ready.crowded:
             self.inflight.ready.clear_crowded(room, {self.catalog.lane(run) for run in taken})
         return taken
@@ -384,15 +388,8 @@ class RunLoop(Service):
                 self.claims.expect_lost()
                 self.wake()
                 raise
-            await self._load_jobs(runs)
+            await self.catalog.load_claimed(runs)
             self._accept(node_id, runs)
-
-    async def _load_jobs(self, runs: list[Run]) -> None:
-        """Read the jobs of claimed runs that aren't cached, all at once."""
-        try:
-            await self.catalog.load([(run.key.job_id, run.version) for run in runs])
-        except StoreError as error:
-            log.warning("could not read jobs of claimed runs, retrying at their start: %s", error)
 
     # 4. Wait ----------------------------------------------------------------------------------
 
@@ -507,7 +504,8 @@ class RunLoop(Service):
         now_us, run = self.clock.now_us(), attempt.run
         settlement = self.attempts.settle(attempt, outcome, job, now_us)
         then: tuple[NewRun, ...] = ()
-        has_ended = settlement.next_due_us is None and attempt.started_us is not None
+        is_followed = attempt.started_us is not None or outcome.reason == NEEDS
+        has_ended = settlement.next_due_us is None and is_followed
         if has_ended and job is not None and self.successors.may_follow(job, settlement.state):
             find = until_available(self.clock, run, self.successors.find)
             started = replace(run, started_us=outcome.started_us or attempt.started_us)
@@ -524,6 +522,7 @@ class RunLoop(Service):
     def _on_stored(self, local: LocalRun, finish: Finish, answer: Finished) -> None:
         """Continue after the database has stored, or refused, the result of an attempt."""
         self.inflight.move(local, "gone")
+        self.needs.on_ended(local.run.key)
         if finish.then:
             self.poll_now()
             if self.room() <= 0:

@@ -80,7 +80,10 @@ class Successors(Service):
                     current.failures,
                     has_output=output_bytes > 0,
                 )
-                if on == "failure":
+                if state == "failed" and settlement.failures == "keep":
+                    # It gave up waiting for other jobs, which never adds up to a streak.
+                    on = "failure" if has_event(alert, "failure") else None
+                elif on == "failure":
                     is_first = await is_first_failure(self._store, alert, current, run, now_us)
                     on = "failure" if is_first else None
                 if on is None and has_event(alert, "late"):

@@ -24,9 +24,9 @@ _TIMES = {"start": "start_at", "end": "end_at", "anchor": "anchor_at"}
 def policies(given: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a job as the API takes them.
 
-    Short forms: ``retry=3``, ``misfire="skip"``, ``on_failure=5`` (park after 5), ``then="other"``;
-    ``start``, ``end`` and ``anchor`` for ``start_at`` and so on. Times may be datetimes and
-    timedeltas.
+    Short forms: ``retry=3``, ``misfire="skip"``, ``on_failure=5`` (park after 5), ``then="other"``,
+    ``needs=["one", other]``; ``start``, ``end`` and ``anchor`` for ``start_at`` and so on. Times
+    may be datetimes and timedeltas.
     """
     body = {_TIMES.get(name, name): _plain(value) for name, value in given.items()}
     if isinstance(body.get("retry"), int):
@@ -37,6 +37,10 @@ def policies(given: Mapping[str, Any]) -> dict[str, Any]:
         body["on_failure"] = {"park_after": body["on_failure"]}
     if "then" in body:
         body["then"] = [_follower(one) for one in _several(body["then"])]
+    if needs := body.pop("needs", None):
+        needs = dict(needs) if isinstance(needs, Mapping) else {"jobs": needs}
+        names = [getattr(one, "name", one) for one in _several(needs.get("jobs", ()))]
+        body["needs"] = {**needs, "jobs": names}
     for name in ("tags", "exclude", "limits"):
         if isinstance(body.get(name), str):
             body[name] = [body[name]]
@@ -69,7 +73,7 @@ def check(draft: Draft) -> None:
     """Check a job before it is stored. Raises ScheduleError, ValidationError.
 
     The node checks the rest when it starts: whether an ``@at`` is in the past, and whether jobs
-    form a cycle by ``then``.
+    form a cycle by ``then`` or ``needs``.
     """
     problems = [draft.at(one) for one in own_problems(draft.definition)]
     _, invalid = read_schedule(draft.definition, "", 0)

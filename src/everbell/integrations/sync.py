@@ -15,6 +15,7 @@ from everbell.ports.lookup import all_jobs
 from everbell.ports.store import JobFilter
 from everbell.services import jobs, projects
 from everbell.services.context import Actor, Services
+from everbell.services.needs_checks import refuse_bad_needs
 from everbell.shapes.job import Draft
 
 log = logging.getLogger(__name__)
@@ -73,9 +74,11 @@ async def _once(
     stored = await _stored(services, home, app, drafts)
     report = _compare(stored, drafts, retire=retire)
     fresh = [drafts[name] for name in report.created]
+    changes = [(drafts[name], stored.get(name)) for name in (*report.created, *report.changed)]
+    await refuse_bad_needs(services, home.id, changes, report.retired)
     limit = services.settings.api.max_batch
     for first in range(0, len(fresh), limit):
-        await jobs.create(services, actor, fresh[first : first + limit])
+        await jobs.create(services, actor, fresh[first : first + limit], checks_needs=False)
     for name in report.changed:
         await _adjust(services, actor, stored[name], drafts[name])
     for name in report.retired:
@@ -147,7 +150,7 @@ async def _adjust(services: Services, actor: Actor, job: Job, draft: Draft) -> N
         definition, enabled = _wanted(now, draft)
         return msgspec.structs.replace(draft, definition=definition, enabled=enabled)
 
-    await jobs.change(services, actor, job.id, edit)
+    await jobs.change(services, actor, job.id, edit, checks_needs=False)
 
 
 def _wanted(job: Job, draft: Draft) -> tuple[Definition, bool]:
@@ -174,4 +177,4 @@ async def _retire(services: Services, actor: Actor, job: Job) -> None:
         definition = msgspec.structs.replace(now.definition, action=gone)
         return Draft(definition=definition, enabled=False)
 
-    await jobs.change(services, actor, job.id, edit)
+    await jobs.change(services, actor, job.id, edit, checks_needs=False)

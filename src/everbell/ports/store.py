@@ -29,6 +29,7 @@ from everbell.domain.sharing import Capacity
 from everbell.ports.audit import AuditStore
 from everbell.ports.cluster import ClusterStore, HeartbeatReply, ShardAssignment, Share
 from everbell.ports.limits import LimitStore
+from everbell.ports.needs import NeedsStore
 from everbell.ports.output import OutputChunk, OutputStore
 from everbell.ports.secrets import SecretStore
 
@@ -566,7 +567,7 @@ class RunStore(Protocol):
         ...
 
 
-class Store(DefinitionStore, RunStore, OutputStore, ClusterStore, AuditStore, Protocol):
+class Store(DefinitionStore, RunStore, NeedsStore, OutputStore, ClusterStore, AuditStore, Protocol):
     """All interfaces of one database."""
 
     async def close(self) -> None:

@@ -36,6 +36,7 @@ from everbell.services import jobs, projects
 from everbell.services.chains import refuse_cycles, require_followers
 from everbell.services.context import Actor, Services
 from everbell.services.ids import uuid7
+from everbell.services.needs_checks import refuse_bad_needs
 from everbell.services.referrers import with_new_name
 from everbell.services.renames import under_new_names
 from everbell.services.secrets import refuse_unknown
@@ -99,7 +100,14 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
     try:
         new = [step for step in steps if step.what == "add"]
         drafts = [step.draft for step in new if step.draft is not None]
-        await jobs.create(services, actor, drafts, [step.uuid for step in new], are_checked=True)
+        await jobs.create(
+            services,
+            actor,
+            drafts,
+            [step.uuid for step in new],
+            are_checked=True,
+            checks_needs=False,
+        )
         done = len(new)
         renames: list[tuple[Job, str]] = []
         for step in steps[done:]:
@@ -136,7 +144,7 @@ async def _apply_step(services: Services, actor: Actor, job: Job, draft: Draft |
     if draft is None:
         await jobs.delete(services, actor, job.id, job.version)
     else:
-        await jobs.change(services, actor, job.id, lambda _: draft, job.version)
+        await jobs.change(services, actor, job.id, lambda _: draft, job.version, checks_needs=False)
 
 
 async def plan(services: Services, actor: Actor, wanted: ApplyRequest) -> Planned:
@@ -360,7 +368,7 @@ def _refuse_foreign(wanted: ApplyRequest, steps: Sequence[Step]) -> None:
 
 
 async def _refuse_references(services: Services, actor: Actor, steps: Sequence[Step]) -> None:
-    """Raise ValidationError for chains that form a cycle, and for unknown secrets."""
+    """Raise ValidationError for cycles, needed jobs without a schedule, and unknown secrets."""
     for project_id in {step.project.id for step in steps}:
         chained = [
             step.draft for step in steps if step.project.id == project_id and step.draft is not None
@@ -372,6 +380,10 @@ async def _refuse_references(services: Services, actor: Actor, steps: Sequence[S
             for step in steps
             if step.project.id == project_id and step.draft is not None
         ]
+        own = [step for step in steps if step.project.id == project_id]
+        changes = [(step.draft, step.job) for step in own if step.draft is not None]
+        removed = [step.name for step in own if step.draft is None]
+        await refuse_bad_needs(services, project_id, changes, removed)
         await require_followers(services, actor, project_id, pairs)
         await refuse_unknown(services, project_id, pairs)
 

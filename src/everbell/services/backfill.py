@@ -17,6 +17,7 @@ from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
 from everbell.services.audit import audited_store
 from everbell.services.context import Actor, Services
+from everbell.services.runs import with_wait
 
 NAME = "backfill"
 """Start of the trigger id of a run; a number follows, so that a repeated request adds no run."""
@@ -183,15 +184,14 @@ async def _queue(
 ) -> Slot:
     number, reason = about
     now_us = services.clock.now_us()
-    run = await audited_store(services, actor, "run.backfill").enqueue(
-        NewRun(
-            key=RunKey(slot.slot_us, job.id, f"{NAME}{number}"),
-            project_id=job.project_id,
-            version=job.version,
-            trigger="backfill",
-            due_us=now_us,
-            reason=reason or f"was {slot.before}",
-        ),
-        now_us,
+    new = NewRun(
+        key=RunKey(slot.slot_us, job.id, f"{NAME}{number}"),
+        project_id=job.project_id,
+        version=job.version,
+        trigger="backfill",
+        due_us=now_us,
+        reason=reason or f"was {slot.before}",
     )
+    new = await with_wait(services.store, job, new)
+    run = await audited_store(services, actor, "run.backfill").enqueue(new, now_us)
     return Slot(slot_us=slot.slot_us, before=slot.before, run=run)

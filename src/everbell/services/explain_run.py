@@ -7,6 +7,7 @@ from shlex import quote
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Definition, Job, JobVersion, Record, compile_schedule
+from everbell.domain.needs import has_given_up, is_waiting
 from everbell.domain.run import ACTIVE, Run, is_retry
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import duration_text, time_text
@@ -14,6 +15,7 @@ from everbell.domain.why import NO_NODE, Summary, blocked_text, no_node_text, re
 from everbell.ports.store import RunFilter, Store
 from everbell.services.context import Services
 from everbell.services.machines import without_machine
+from everbell.services.slot_graph import repair_hint, waits_text
 from everbell.services.stalls import stall_of
 
 BESIDE_MAX = 50
@@ -56,9 +58,12 @@ class Why(Record, frozen=True):
 async def why_run(services: Services, run: Run, job: Job) -> str:
     """Return why a run is in its state; for one that has not started, what it waits for now."""
     now_us, store = services.clock.now_us(), services.store
-    is_waiting = run.state == "queued" or (run.state == "claimed" and run.started_us is None)
-    if run.cancel_requested or not is_waiting:
+    is_unstarted = run.state == "queued" or (run.state == "claimed" and run.started_us is None)
+    if run.cancel_requested or not is_unstarted:
         return reason_text(run)
+    if is_waiting(run, now_us):
+        text = await waits_text(store, job, run)
+        return text and f"{text}; it gives up at {time_text(run.due_us)}"
     if run.due_us > now_us + SOON_US:
         attempt = f"attempt {run.attempt} " if run.attempt > 1 else ""
         error = await last_error(store, run) if attempt else ""
@@ -134,6 +139,8 @@ class _Explainer:
             )
             now = no_machine.get(self._job.name, "")
         verdict = Summary("", self._no_slot(at_us, version)) if slot is None else slot.summary
+        if run is not None and now and is_waiting(run, self._now_us):
+            verdict, now = Summary(run.state, f": it {now}"), blocked
         facts = [f"now: {now}"] if now not in verdict.detail else []
         hint = await self._hint(verdict.state, run, is_blocked=bool(blocked))
         if stall := await stall_of(self._store, self._job, self._now_us):
@@ -309,6 +316,8 @@ class _Explainer:
     async def _hint(self, state: str, run: Run | None, *, is_blocked: bool) -> str:
         """Return the command that helps most; "" = none does."""
         name = quote(self._job.name)
+        if run is not None and (has_given_up(run) or is_waiting(run, self._now_us)):
+            return await repair_hint(self._store, self._job, run)
         if state in {"undecided", "queued"} and not is_blocked:
             is_down = no_node_text(await self._store.list_nodes(), self._now_us) == NO_NODE
             return "to start a node: everbell start" if is_down else ""

@@ -37,6 +37,7 @@ from everbell.services.chains import refuse_cycles, require_followers
 from everbell.services.context import MACHINES, Actor, Services, VersionMismatch, as_key, missing
 from everbell.services.formats import refuse_new_parts
 from everbell.services.ids import uuid7
+from everbell.services.needs_checks import refuse_bad_needs
 from everbell.services.referrers import referrers, with_new_name
 from everbell.services.secrets import refuse_unknown
 from everbell.services.validate import job_problems
@@ -79,11 +80,13 @@ async def create(
     uuids: Sequence[str] = (),
     *,
     are_checked: bool = False,
+    checks_needs: bool = True,
 ) -> list[Job]:
     """Store all jobs or none.
 
     ``uuids`` are set if the caller must be able to find the jobs again after a failure.
-    ``are_checked``: ``check_together`` has accepted the drafts. Raises LimitError, ForbiddenError,
+    ``are_checked``: ``check_together`` has accepted the drafts. ``checks_needs`` False: the caller
+    has used ``refuse_bad_needs`` for a larger change. Raises LimitError, ForbiddenError,
     ScheduleError, ValidationError, NotFoundError (project), ConflictError (name).
     """
     actor.require("write")
@@ -119,6 +122,8 @@ async def create(
         if any(draft.definition.then for draft in mine):
             await refuse_cycles(services, owner, mine)
         pairs = [(draft, None) for draft in mine]
+        if checks_needs:
+            await refuse_bad_needs(services, owner, pairs)
         await require_followers(services, actor, owner, pairs)
         await refuse_unknown(services, owner, pairs)
     store = audited_store(services, actor, "job.create")
@@ -203,12 +208,19 @@ async def list_all(
 
 
 async def change(
-    services: Services, actor: Actor, key: int | str, edit: Edit, expected: int | None = None
+    services: Services,
+    actor: Actor,
+    key: int | str,
+    edit: Edit,
+    expected: int | None = None,
+    *,
+    checks_needs: bool = True,
 ) -> Job:
     """Store the job that ``edit`` returns.
 
     The cursor is recomputed if the schedule changes. A quarantine ends, because the new definition
-    has been checked. Chains and alerts get the new name of a renamed job.
+    has been checked. Other jobs and alerts get the new name of a renamed job.
+    ``checks_needs``: see ``create``.
     Raises NotFoundError, ForbiddenError, VersionMismatch, ValidationError, ScheduleError,
     ConflictError, LimitError.
     """
@@ -232,6 +244,8 @@ async def change(
     draft = await services.offload.run(edit, job)
     if draft.definition.then:
         await refuse_cycles(services, job.project_id, [draft], job.id)
+    if checks_needs and not job.copy_of:
+        await refuse_bad_needs(services, job.project_id, [(draft, job)])
     await require_followers(services, actor, job.project_id, [(draft, job.definition)])
     await refuse_unknown(services, job.project_id, [(draft, job.definition)])
     await refuse_new_parts(services, actor, [(draft.definition, job.definition)])

@@ -1,4 +1,4 @@
-"""Finds the chains and alerts that refer to a job."""
+"""Finds the chains, waiting jobs and alerts that refer to a job."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.domain.job import Definition, Job, NotifyAction
+from everbell.domain.job import Definition, Job, NotifyAction, needed_names
 from everbell.ports.lookup import all_jobs, find_job
 from everbell.ports.store import JobFilter, Store
 
 CHECKED_MAX = 1000
 """Maximum references that one search for broken ones looks up."""
+NEEDING_MAX = 100_000
+"""Maximum jobs with ``needs`` that one search reads."""
 NOTES_MAX = 20
 """Maximum jobs that the response to a rename lists."""
 
@@ -21,11 +23,16 @@ async def _referring(store: Store, project_ids: tuple[int, ...] | None) -> list[
     where = JobFilter(project_ids=project_ids, without_copies=True)
     parts = (replace(where, with_followers=True), replace(where, notifies=True))
     found = {job.id: job for part in parts async for job in all_jobs(store, part)}
+    for project_id in (None,) if project_ids is None else project_ids:
+        needing = await store.needing_jobs(project_id, None, NEEDING_MAX)
+        found |= {job.id: job for job in needing if not job.copy_of}
     return [found[job_id] for job_id in sorted(found)]
 
 
 def _watched(definition: Definition) -> tuple[str, ...]:
-    return definition.action.jobs if isinstance(definition.action, NotifyAction) else ()
+    """Return the jobs that a job needs or reports on. These are always names."""
+    reported = definition.action.jobs if isinstance(definition.action, NotifyAction) else ()
+    return (*reported, *needed_names(definition))
 
 
 def _refers_to(job: Job, target: Job) -> bool:
@@ -36,7 +43,7 @@ def _refers_to(job: Job, target: Job) -> bool:
 
 
 async def referrers(store: Store, target: Job) -> list[Job]:
-    """Return the jobs that start a job or name it in an alert, by id. Raises StoreError."""
+    """Return the jobs that start or need a job, or report on it, by id. Raises StoreError."""
     return [job for job in await _referring(store, (target.project_id,)) if _refers_to(job, target)]
 
 
@@ -76,10 +83,12 @@ def rename_note(job: Job) -> str:
 
 
 def with_new_name(job: Job, old: str, new: str) -> Job:
-    """Return a job whose chains and alerts have the new name of another job."""
+    """Return a job whose chains, needs and alerts have the new name of another job."""
     definition, action = job.definition, job.definition.action
     then = tuple(replace(it, job=new) if it.job == old else it for it in definition.then)
     if isinstance(action, NotifyAction) and old in action.jobs:
         names = dict.fromkeys(new if name == old else name for name in action.jobs)
         action = replace(action, jobs=tuple(names))
-    return replace(job, definition=replace(definition, then=then, action=action))
+    if (needs := definition.needs) is not None:
+        needs = replace(needs, jobs=tuple({new if it == old else it: None for it in needs.jobs}))
+    return replace(job, definition=replace(definition, then=then, action=action, needs=needs))

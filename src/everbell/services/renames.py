@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.job import Job, NotifyAction
+from everbell.domain.job import Job, NotifyAction, needed_names
 from everbell.shapes.job import Draft
 
 Key = tuple[int, str]
@@ -49,9 +49,10 @@ def _refusal(draft: Draft, message: str) -> ValidationError:
 
 
 def _refuse_old_names(project: int, draft: Draft, new_names: Mapping[Key, str]) -> None:
-    """Raise ValidationError for a chain or alert that the file would point at an earlier name."""
+    """Raise ValidationError for a job or alert that the file would point at an earlier name."""
     action = draft.definition.action
     named = [("/then", then.job) for then in draft.definition.then]
+    named += [("/needs/jobs", name) for name in needed_names(draft.definition)]
     if isinstance(action, NotifyAction):
         named += [("/action/jobs", name) for name in action.jobs]
     for pointer, name in named:

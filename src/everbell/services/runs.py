@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+import hashlib
+from typing import NamedTuple
+
 import msgspec
 
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
-from everbell.domain.job import Job
-from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey, retry_key
+from everbell.domain.job import US, Job
+from everbell.domain.needs import NEEDS, deciding_run, must_wait
+from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey, is_of_slot, retry_key
 from everbell.domain.run_input import NO_INPUT, RunInput, encode_input
+from everbell.ports.needed import needs_of
 from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
 from everbell.services.audit import audited_store
 from everbell.services.context import LOCAL, Actor, Services, missing
 from everbell.services.ids import short_id
+from everbell.services.slot_graph import downstream_of
 from everbell.services.validate import run_problems
+
+TRIES_READ = 1000
+"""How many runs of one slot are read to find the one that stands for it."""
 
 
 async def trigger(
@@ -53,6 +62,49 @@ async def retry(services: Services, actor: Actor, run_id: str) -> Run:
 
     Raises NotFoundError, ConflictError.
     """
+    run, job = await _ended(services, actor, run_id)
+    key = retry_key(run.key, services.clock.now_us(), short_id(services.entropy))
+    return await _retry(services, actor, run, job, key)
+
+
+class Repaired(NamedTuple):
+    """The run of a slot, and the retries that wait for it. ``has_more``: others gave up too."""
+
+    run: Run
+    downstream: list[Run]
+    has_more: bool
+
+
+async def retry_downstream(services: Services, actor: Actor, run_id: str) -> Repaired:
+    """Retry a run and those that gave up waiting for it, directly or through others.
+
+    A slot that has succeeded, or has an unfinished run, isn't retried, so a repeated request starts
+    nothing twice. Raises NotFoundError, ConflictError.
+    """
+    run, job = await _ended(services, actor, run_id)
+    if not is_of_slot(run.key):
+        raise ConflictError(
+            f"no job waits for run {run.id}, because it isn't the run of a slot",
+            hint="retry the scheduled run instead; `everbell run list` shows it",
+        )
+    where = RunFilter(job_id=job.id, from_us=run.key.slot_us, to_us=run.key.slot_us)
+    same = [it for it in await services.store.list_runs(where, TRIES_READ) if is_of_slot(it.key)]
+    first = deciding_run([run, *same])
+    found = await downstream_of(services.store, job, run.key)
+    if first.state in FINAL and first.state != "succeeded":
+        first = await _retry(services, actor, first, job, _repair_key(first))
+    started = [await _retry(services, actor, it, of, _repair_key(it)) for it, of in found.runs]
+    return Repaired(first, started, found.has_more)
+
+
+def _repair_key(run: Run) -> RunKey:
+    """Return the key of the retry that follows a run; simultaneous requests get the same one."""
+    unique = hashlib.blake2b(run.id.encode(), digest_size=2).hexdigest()
+    return retry_key(run.key, run.finished_us or 0, unique)
+
+
+async def _ended(services: Services, actor: Actor, run_id: str) -> tuple[Run, Job]:
+    """Return a run that the actor may retry, and its job."""
     actor.require("run")
     run = await find(services, actor, run_id)
     if run.state not in FINAL:
@@ -60,20 +112,32 @@ async def retry(services: Services, actor: Actor, run_id: str) -> Run:
             f"run {run.id} is {run.state}, not final",
             hint="cancel it first, or wait for it to finish",
         )
-    job = await services.store.get_job(run.key.job_id)
-    now_us = services.clock.now_us()
+    return run, await services.store.get_job(run.key.job_id)
+
+
+async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunKey) -> Run:
     new = NewRun(
-        key=retry_key(run.key, now_us, short_id(services.entropy)),
+        key=key,
         project_id=job.project_id,
         version=job.version,
         # A retry waits while its job is disabled or parked; a manual run doesn't.
         trigger="retry" if job.enabled and not job.parked else "manual",
-        due_us=now_us,
+        due_us=services.clock.now_us(),
         reason=f"retry of {run.id}",
         parent=run.parent,
         input=await services.store.read_input(run.key),
     )
+    new = await with_wait(services.store, job, new)
     return await _queue(services, job, new, audited_store(services, actor, "run.retry"))
+
+
+async def with_wait(store: Store, job: Job, new: NewRun) -> NewRun:
+    """Return a retry or a backfill that waits, unless the jobs that it needs have ended."""
+    needs = job.definition.needs
+    if needs is None or not must_wait(await needs_of(store, job, new.key)):
+        return new
+    due_us = new.due_us + int(needs.wait_s * US)
+    return msgspec.structs.replace(new, due_us=due_us, reason=f"{NEEDS}: {new.reason}")
 
 
 def _new_key(services: Services, job: Job) -> RunKey:

@@ -169,6 +169,8 @@ def _job(job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: 
         note = "is disabled"
     elif job.parked or job.quarantined:
         note = "is parked or quarantined"
+    elif job.definition.needs is not None and not note:
+        note = "ignores that it waits for other jobs"
     return JobResult(
         job=job,
         counts=dict(sorted(counts.items())),

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.domain.job import US, ExternalAction, Job
 from everbell.domain.long_run import is_long
 from everbell.domain.run import ACTIVE, PLANNED, Run
-from everbell.domain.stall import STALL_US, Stall
+from everbell.domain.stall import STALL_US, Stall, is_excused
 from everbell.domain.times import time_text
 from everbell.domain.why import blocked_text, no_node_text, reason_text
 from everbell.ports.store import RunFilter, Store
@@ -86,6 +86,10 @@ class _Judge:
         latest = next(iter(await self._store.list_runs(where, 1)), None)
         if latest is None or (definition.active_schedule is None and latest.state != "queued"):
             return None
+        if is_excused(latest, self._now_us):
+            oldest = RunFilter(job_id=job.id, states=("queued", "claimed"), to_us=since_us)
+            if not await self._store.list_runs(oldest, 1):
+                return None  # earlier slots were missed or skipped, and this one waits as planned
         return await self._explain(stall, latest)
 
     async def _explain(self, stall: Stall, latest: Run) -> Stall | None:

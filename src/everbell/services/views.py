@@ -10,7 +10,9 @@ from everbell import compat
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import ExternalAction, Job
 from everbell.domain.long_run import LongRun
+from everbell.domain.marks import planned_us
 from everbell.domain.masking import masked
+from everbell.domain.needs import Need
 from everbell.domain.pings import ping_token
 from everbell.domain.records import Credential, Hold, Project
 from everbell.domain.replication import Replication
@@ -49,8 +51,11 @@ from everbell.shapes.records import (
     ClockChangeOut,
     ClusterOut,
     CredentialOut,
+    DownstreamOut,
+    DownstreamRunOut,
     HoldOut,
     LongRunOut,
+    NeedOut,
     NodeOut,
     PreviewOut,
     ProjectOut,
@@ -139,8 +144,6 @@ async def runs(services: Services, stored: Sequence[Run]) -> list[RunOut]:
 def run(it: Run, job: Job | None, attempts: Sequence[Attempt] | None = None) -> RunOut:
     """Show a run, with its earlier attempts if they are given."""
     slot_us = it.key.slot_us
-    # A retry has a different due time.
-    planned_us = it.due_us if it.attempt > 1 and it.due_us else slot_us
     return show(
         RunOut,
         it,
@@ -151,13 +154,27 @@ def run(it: Run, job: Job | None, attempts: Sequence[Attempt] | None = None) -> 
         timezone=job.definition.timezone if job else "UTC",
         slot=iso(slot_us),
         duration_ms=_milliseconds(it.started_us, it.finished_us),
-        lateness_ms=_milliseconds(planned_us, it.started_us),
+        lateness_ms=_milliseconds(planned_us(it), it.started_us),
         parent=it.parent or None,
         why=reason_text(it),
         attempts=msgspec.UNSET
         if attempts is None
         else tuple(show(AttemptOut, one) for one in attempts),
     )
+
+
+def need(it: Need) -> NeedOut:
+    """Show a job that a run needs."""
+    slot = None if it.slot_us is None else iso(it.slot_us)
+    run_id = None if it.run is None else it.run.id
+    return NeedOut(job=it.job, slot=slot, run=run_id, state=it.state, why=it.detail)
+
+
+async def downstream(services: Services, stored: Sequence[Run], *, more: bool) -> DownstreamOut:
+    """Show runs that wait for another one, or gave up."""
+    shown = await runs(services, stored)
+    brief = msgspec.convert(shown, tuple[DownstreamRunOut, ...], from_attributes=True)
+    return DownstreamOut(runs=brief, more=more)
 
 
 def _milliseconds(start_us: int | None, end_us: int | None) -> float | None:

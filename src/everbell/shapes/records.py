@@ -22,8 +22,9 @@ from everbell.domain.fields import (
     TIMEZONE,
 )
 from everbell.domain.job import Dst
+from everbell.domain.needs import NeedState
 from everbell.domain.records import ROTATION_GRACE_S, Credential, Hold, Node, Project, ReleaseChoice
-from everbell.domain.run import Attempt, Run
+from everbell.domain.run import Attempt, Run, State
 from everbell.domain.schedule.explain import ClockChange, Slot
 from everbell.shapes.forms import In, Out, Time, TimeIn, shows
 from everbell.shapes.reading import Key
@@ -116,13 +117,55 @@ class RunInputOut(msgspec.Struct, frozen=True, kw_only=True):
     env: tuple[str, ...] = ()
 
 
+class NeedOut(Out, frozen=True, kw_only=True):
+    """A job that a run needs, with the ``slot`` that counts and the ``run`` that decides it.
+
+    The run may start when all have the state ``succeeded``, and is skipped if one has ``skipped``.
+    ``not_run`` is a slot that was skipped for another reason than its check, a person or ``needs``.
+    ``why`` is the error or the reason of the run.
+    """
+
+    job: str
+    slot: Time | None
+    run: str | None
+    state: NeedState
+    why: str
+
+
+class DownstreamRunOut(Out, frozen=True, kw_only=True):
+    """A run of a job that needs another one."""
+
+    id: str
+    job: str
+    slot: Time
+    timezone: str
+    state: State
+
+
+class DownstreamOut(Out, frozen=True, kw_only=True):
+    """Up to 100 runs that gave up waiting, or their retries. ``more``: there may be others."""
+
+    runs: tuple[DownstreamRunOut, ...]
+    more: bool
+
+
+class RunRetryIn(In, frozen=True, kw_only=True):
+    """With ``downstream``, the runs that gave up waiting for this one are retried too.
+
+    Slots that have succeeded, or have an unfinished run, are then left as they are.
+    """
+
+    downstream: bool = False
+
+
 @shows(Run, "key", "version", "crashes")
 class RunOut(Out, frozen=True, kw_only=True):
     """A run. ``until`` and ``count`` describe several slots in one row.
 
     ``parent`` is the id of the previous run in a chain. ``why`` explains in words why the run is in
     its state: its error, what it waits for, or why it didn't run. ``node_name`` is in lists
-    only if ``include`` names it.
+    only if ``include`` names it. ``needs`` is only in a single run, with the present state of the
+    jobs that it needs; ``downstream`` only on request.
     """
 
     id: str
@@ -138,6 +181,8 @@ class RunOut(Out, frozen=True, kw_only=True):
     node_name: str | msgspec.UnsetType | None = msgspec.UNSET
     input: RunInputOut | msgspec.UnsetType | None = msgspec.UNSET
     attempts: tuple[AttemptOut, ...] | msgspec.UnsetType = msgspec.UNSET
+    needs: tuple[NeedOut, ...] | msgspec.UnsetType = msgspec.UNSET
+    downstream: DownstreamOut | msgspec.UnsetType = msgspec.UNSET
 
 
 class HoldIn(In, frozen=True, kw_only=True):

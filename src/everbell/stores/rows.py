@@ -104,7 +104,8 @@ too: the last release decides. The ``+`` keeps SQLite from searching the whole l
 """
 _IS_LATE = (
     "(cause = 'schedule' AND coalesce(started_us, 0)"
-    f" - CASE WHEN attempt > 1 AND due_us <> 0 THEN due_us ELSE slot_us END > {LATE_US})"
+    " - CASE WHEN due_us <> 0 AND (attempt > 1 OR due_us > slot_us) THEN due_us ELSE slot_us END"
+    f" > {LATE_US})"
 )
 COUNTS = (
     f"SELECT slot_us / {{step}}, project_id, state, cause, {_IS_LATE}, sum(slots), min(slot_us),"

@@ -6,8 +6,8 @@ Its rule is ``domain.stall.unstarted_since_us``; the contract suite compares the
 from __future__ import annotations
 
 from everbell.domain.run import BY_HAND
-from everbell.domain.stall import INTENDED, RECENT_ROWS
-from everbell.stores import rows
+from everbell.domain.stall import INTENDED, RECENT_ROWS, STALL_US
+from everbell.stores import needs, rows
 
 _UNSTARTED = "started_us IS NULL AND attempt = 1"
 _INTENDED = (
@@ -22,10 +22,14 @@ def query(ledger: str, mark: str, project_ids: tuple[int, ...] | None, job_id: i
     ``ledger``: the table with all runs. ``mark``: the first character of a parameter.
     """
     now, before, after, limit = (f"{mark}{number}" for number in range(1, 5))
+    excused = (
+        f"(state IN {rows.UNFINISHED_STATES} AND trigger_id = '' AND {needs.HAS_WAITED}"
+        f" AND due_us + {STALL_US} > {now})"
+    )
     # Checking every job would cost two searches for each. Only these can have unstarted slots.
     suspects = (
         f"SELECT id AS job FROM jobs WHERE next_slot_us <= {before}"
-        " UNION SELECT job_id FROM runs WHERE state = 'queued'"
+        f" UNION SELECT job_id FROM runs WHERE state = 'queued' AND NOT {excused}"
         f" UNION SELECT job_id FROM runs WHERE state IN {rows.ACTIVE_STATES}"
         " UNION SELECT job_id FROM (SELECT job_id, state, reason, started_us, attempt"
         f" FROM {ledger} WHERE slot_us <= {before} ORDER BY slot_us DESC LIMIT {RECENT_ROWS}) a"
@@ -52,7 +56,7 @@ def query(ledger: str, mark: str, project_ids: tuple[int, ...] | None, job_id: i
     )
     first = (
         f"SELECT slot_us FROM {ledger} f WHERE job_id = job AND trigger_id = ''"
-        f" AND slot_us > coalesce(({last}), -1) AND slot_us <= {before}"
+        f" AND slot_us > coalesce(({last}), -1) AND slot_us <= {before} AND NOT {excused}"
         " ORDER BY job_id, slot_us LIMIT 1"
     )
     cursor = (

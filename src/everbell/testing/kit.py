@@ -226,7 +226,7 @@ class Time:
         engine = NodeEngine(_SETTINGS, self._dependencies, identity)
         # No other node writes to this store: services that poll for others can sleep.
         idle = (engine.reporter, engine.watcher, engine.placement, engine.retention, engine.holds)
-        for service in idle:
+        for service in (*idle, engine.run_loop.needs):
             service.poll_every(RARELY_S)
         return engine
 

@@ -65,3 +65,7 @@ class TestRewind(contracts.RewindContract):
 
 class TestRules(contracts.RulesContract):
     """See the contract."""
+
+
+class TestNeeds(contracts.NeedsContract):
+    pass

@@ -29,6 +29,7 @@ from everbell.client.records import (
     JobIn,
     JobPatch,
     Misfire,
+    Needs,
     OnFailure,
     Retry,
     Then,
@@ -68,6 +69,7 @@ POLICIES = {
     "limits": ["database"],
     "owner": "jobs.toml",
     "run_on": "host=web1",
+    "needs": Needs(jobs=("first",), wait=60),
     "tags": ["night"],
     "enabled": False,
 }
@@ -229,10 +231,10 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             cursor="1-2",
         ),
     ),
-    "runs.get": ("runs_get", lambda c: c.runs.get("1-2")),
+    "runs.get": ("runs_get", lambda c: c.runs.get("1-2", downstream=True)),
     "runs.output": ("runs_output", lambda c: c.runs.output("1-2", attempt=1, offset=9)),
     "runs.cancel": ("runs_cancel", lambda c: c.runs.cancel("1-2")),
-    "runs.retry": ("runs_retry", lambda c: c.runs.retry("1-2")),
+    "runs.retry": ("runs_retry", lambda c: c.runs.retry("1-2", downstream=True)),
     "runs.verify": (
         "verify",
         lambda c: c.runs.verify(job="a", project="ops", start=NOON, end=NOON, cursor="1"),

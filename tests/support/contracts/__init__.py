@@ -14,6 +14,7 @@ from support.contracts.filters import FiltersContract
 from support.contracts.history import HistoryContract
 from support.contracts.jobs import JobsContract
 from support.contracts.ledger import LedgerContract
+from support.contracts.needs import NeedsContract
 from support.contracts.placement import PlacementContract
 from support.contracts.queue import QueueContract
 from support.contracts.recovery import RecoveryContract
@@ -32,6 +33,7 @@ __all__ = [
     "HistoryContract",
     "JobsContract",
     "LedgerContract",
+    "NeedsContract",
     "PlacementContract",
     "QueueContract",
     "RecoveryContract",

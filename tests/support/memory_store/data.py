@@ -172,7 +172,7 @@ class Data:
                 state=mark.state,
                 trigger=mark.trigger,
                 reason=mark.reason,
-                due_us=mark.slot_us,
+                due_us=mark.due_us or mark.slot_us,
                 finished_us=None if mark.state == "queued" else now_us,
                 until_us=mark.until_us,
                 count=mark.count,

@@ -11,11 +11,11 @@ from everbell.domain.run import ACTIVE, FINAL, Attempt, Run, RunKey
 from everbell.domain.run_rules import after_end, cancel_reason, may_cancel
 from everbell.ports.store import Finish, Finished, Marked, Verdict
 from support.memory_store.audit import noted
-from support.memory_store.claims import MemoryClaims
 from support.memory_store.data import Data
+from support.memory_store.needs import MemoryNeeds
 
 
-class MemoryLedger(MemoryClaims):
+class MemoryLedger(MemoryNeeds):
     """Implements the other half of RunStore."""
 
     async def mark_running(

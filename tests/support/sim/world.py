@@ -30,7 +30,7 @@ READS = frozenset(
         "still_claimed", "cancel_flags", "read_output", "get_run", "attempts", "list_runs",
         "unstarted",
         "last_runs", "orphans", "list_nodes", "list_limits", "get_assignment", "shard_loads",
-        "ahead_jobs", "bound_queue",
+        "ahead_jobs", "bound_queue", "waiting_runs", "named_jobs", "needing_jobs", "slot_runs",
     }
 )  # fmt: skip
 PATIENCE_S = 3.0

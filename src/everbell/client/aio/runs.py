@@ -7,6 +7,8 @@ from contextlib import aclosing
 from datetime import datetime
 from typing import Any
 
+from msgspec import UNSET
+
 from everbell.client.aio.core import AsyncCore, AsyncPages
 from everbell.client.aio.jobs import JobRef, ProjectRef
 from everbell.client.base import Output
@@ -63,9 +65,12 @@ class AsyncRuns:
         }
         return AsyncPages(self._core, Ask("runs_list", query=query), Run)
 
-    async def get(self, run: RunRef) -> Run:
-        """Return a run with its earlier attempts. Raises NotFound."""
-        return await self._core.data(Ask("runs_get", run), Run)
+    async def get(self, run: RunRef, *, downstream: bool = False) -> Run:
+        """Return a run with its earlier attempts, and the jobs that it needs. Raises NotFound.
+
+        ``downstream`` adds the runs that gave up waiting for it.
+        """
+        return await self._core.data(Ask("runs_get", run, {"downstream": downstream or None}), Run)
 
     async def output(
         self, run: RunRef, *, attempt: int | None = None, offset: int | None = None
@@ -124,9 +129,13 @@ class AsyncRuns:
         """Cancel a run. Raises Conflict if it has ended."""
         return await self._core.data(Ask("runs_cancel", run), Run)
 
-    async def retry(self, run: RunRef) -> Run:
-        """Repeat an ended run as a new run. Raises Conflict if it hasn't ended."""
-        return await self._core.data(Ask("runs_retry", run), Run)
+    async def retry(self, run: RunRef, *, downstream: bool = False) -> Run:
+        """Repeat an ended run as a new run. Raises Conflict if it hasn't ended.
+
+        With ``downstream``, the runs that gave up waiting for it are retried too.
+        """
+        body = {"downstream": True} if downstream else UNSET
+        return await self._core.data(Ask("runs_retry", run, body=body), Run)
 
     async def verify(
         self,

@@ -8,6 +8,8 @@ from contextlib import closing
 from datetime import datetime
 from typing import Any
 
+from msgspec import UNSET
+
 from everbell.client.base import Output
 from everbell.client.errors import WaitTimeout
 from everbell.client.records import Hold, HoldEffect, Limit, Lines, Run, Secret, Verification
@@ -64,9 +66,12 @@ class Runs:
         }
         return Pages(self._core, Ask("runs_list", query=query), Run)
 
-    def get(self, run: RunRef) -> Run:
-        """Return a run with its earlier attempts. Raises NotFound."""
-        return self._core.data(Ask("runs_get", run), Run)
+    def get(self, run: RunRef, *, downstream: bool = False) -> Run:
+        """Return a run with its earlier attempts, and the jobs that it needs. Raises NotFound.
+
+        ``downstream`` adds the runs that gave up waiting for it.
+        """
+        return self._core.data(Ask("runs_get", run, {"downstream": downstream or None}), Run)
 
     def output(
         self, run: RunRef, *, attempt: int | None = None, offset: int | None = None
@@ -125,9 +130,13 @@ class Runs:
         """Cancel a run. Raises Conflict if it has ended."""
         return self._core.data(Ask("runs_cancel", run), Run)
 
-    def retry(self, run: RunRef) -> Run:
-        """Repeat an ended run as a new run. Raises Conflict if it hasn't ended."""
-        return self._core.data(Ask("runs_retry", run), Run)
+    def retry(self, run: RunRef, *, downstream: bool = False) -> Run:
+        """Repeat an ended run as a new run. Raises Conflict if it hasn't ended.
+
+        With ``downstream``, the runs that gave up waiting for it are retried too.
+        """
+        body = {"downstream": True} if downstream else UNSET
+        return self._core.data(Ask("runs_retry", run, body=body), Run)
 
     def verify(
         self,

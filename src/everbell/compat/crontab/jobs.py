@@ -103,6 +103,7 @@ _IMPOSSIBLE = {
     "exclude": "it has excluded times",
     "jitter": "it has jitter",
     "then": "it starts other jobs",
+    "needs": "it waits for other jobs",
     "check": "it has a check",
     "limits": "it has shared limits",
     "data": "it has data",

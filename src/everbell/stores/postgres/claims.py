@@ -57,7 +57,7 @@ _NEXT_SHARED = f"SELECT least(({_FIRST_SHARED}), ({_QUEUED}))".format("$1")
 _BOUND = bound.query(TAKEABLE, "run_on = ANY ($1::text[])", "$2")
 _CLAIMS = arrays.from_literals("int8 int8 int8 int8 int8 int8 text int8", first=3)
 _DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
-_DECIDE_FULL = f"SELECT * FROM decide_3({arrays.numbered(20)})"
+_DECIDE_FULL = f"SELECT * FROM decide_5({arrays.numbered(21)})"
 INSIDE = (
     "SELECT DISTINCT a.job FROM unnest($1::bigint[], $2::bigint[], $3::bigint[])"
     " AS a (job, low, high) CROSS JOIN LATERAL (SELECT 1 FROM ledger r WHERE r.job_id = a.job"
@@ -219,7 +219,16 @@ async def _decide_full(
         for claim in _distinct(it)
     ]
     marks = [
-        (it.job_id, mark.slot_us, mark.until_us, mark.count, mark.state, mark.trigger, mark.reason)
+        (
+            it.job_id,
+            mark.slot_us,
+            mark.until_us,
+            mark.count,
+            mark.state,
+            mark.trigger,
+            mark.reason,
+            mark.due_us,
+        )
         for it in decisions
         for mark in (() if it.quarantine else it.marks)
     ]
@@ -229,7 +238,7 @@ async def _decide_full(
         now_us,
         *arrays.columns(jobs, 6),
         *arrays.columns(claims, 5),
-        *arrays.columns(marks, 7),
+        *arrays.columns(marks, 8),
     )
     refused = dict.fromkeys(stale, STALE) | dict.fromkeys(blocked, BLOCKED)
     refused |= dict.fromkeys(overlapping, OVERLAPS)
@@ -271,7 +280,7 @@ def marked(owner: tuple[int, int, int], mark: SlotDecision, now_us: int) -> Run:
         state=mark.state,
         trigger=mark.trigger,
         reason=mark.reason,
-        due_us=mark.slot_us,
+        due_us=mark.due_us or mark.slot_us,
         finished_us=None if mark.state == "queued" else now_us,
         until_us=mark.until_us,
         count=mark.count,

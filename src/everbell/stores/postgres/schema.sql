@@ -98,6 +98,20 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION decide_5(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor bigint[], p_next bigint[], p_quarantine text[], p_ranged bigint[], c_job bigint[], c_slot bigint[], c_due bigint[], c_cause text[], c_most bigint[], m_job bigint[], m_slot bigint[], m_until bigint[], m_count bigint[], m_state text[], m_cause text[], m_reason text[], m_due bigint[], OUT stale bigint[], OUT blocked bigint[], OUT met bigint[], OUT won_jobs bigint[], OUT won_slots bigint[], OUT tokens bigint[]) RETURNS record
+    LANGUAGE plpgsql
+    AS $$
+BEGIN
+    SELECT * INTO stale, blocked, met, won_jobs, won_slots, tokens FROM decide_3(p_node, p_now,
+        p_job, p_version, p_cursor, p_next, p_quarantine, p_ranged, c_job, c_slot, c_due, c_cause,
+        c_most, m_job, m_slot, m_until, m_count, m_state, m_cause, m_reason);
+    -- Only rows that this transaction has inserted.
+    UPDATE runs r SET due_us = m.due FROM unnest(m_job, m_slot, m_due) AS m (job, slot, due)
+    WHERE m.due IS NOT NULL AND r.slot_us = ANY (ARRAY[m.slot]) AND r.job_id = ANY (ARRAY[m.job])
+        AND r.trigger_id = '' AND r.xmin = pg_current_xact_id()::xid;
+END
+$$;
+
 CREATE FUNCTION decide_fast_5(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor bigint[], p_next bigint[], p_slot bigint[], p_due bigint[], p_cause text[], p_most bigint[], OUT won_jobs bigint[], OUT tokens bigint[]) RETURNS record
     LANGUAGE plpgsql
     AS $$
@@ -1396,6 +1410,8 @@ CREATE INDEX attempts_rest_job_id_idx ON attempts_rest USING btree (job_id);
 CREATE INDEX audit_at ON audit USING btree (at_us);
 
 CREATE INDEX audit_of_project ON audit USING btree (project_id, id);
+
+CREATE INDEX definitions_needs ON definitions USING btree (owner_id, job_id) WHERE (strpos(definition, '"needs":{"jobs":['::text) > 0);
 
 CREATE INDEX definitions_notify ON definitions USING btree (job_id) WHERE (substr(definition, (instr(definition, '"action":'::text) + 10), 15) = '"kind":"notify"'::text);
 

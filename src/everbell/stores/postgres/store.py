@@ -23,6 +23,7 @@ from everbell.stores.postgres import (
     jobs,
     ledger,
     limits,
+    needs,
     output,
     projects,
     queue,
@@ -198,6 +199,14 @@ class PostgresStore(Connected):
     async def purge(self, before_us: int, limit: int) -> int:
         """See RunStore."""
         return await history.purge(self._session, self._days, before_us, limit)
+
+    # --- needs ---
+
+    waiting_runs = reads(needs.waiting_runs)
+    advance = calls(needs.advance)
+    named_jobs = reads(needs.named_jobs)
+    needing_jobs = reads(needs.needing_jobs)
+    slot_runs = reads(needs.slot_runs)
 
     # --- cluster ---
 

@@ -87,7 +87,7 @@ def _refused(text: str) -> dict[int, str]:
 _DECISIONS = _table("decisions", "place job version cursor next quarantine ranged")
 _CLAIMS = _table("claims", "place decision job slot cause due most is_new project version")
 _MARKS = _table(
-    "marks", "decision job slot state cause reason finished until count project version"
+    "marks", "decision job slot state cause reason finished until count project version due"
 )
 _JUDGE_DECISIONS = _REFUSE.format(
     # Claims above the limit of simultaneous runs; slots that already have a row don't count.
@@ -117,7 +117,7 @@ _QUARANTINE = (
 _MARK = (
     "INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,"
     " due_us, finished_us, until_us, slots) SELECT slot, job, '', project, version, state, cause,"
-    f" reason, slot, finished, until, count FROM {_MARKS} WHERE {_ALLOWED.format('decision')}"
+    f" reason, due, finished, until, count FROM {_MARKS} WHERE {_ALLOWED.format('decision')}"
     " ON CONFLICT DO NOTHING"
 )
 _CLAIM = (
@@ -153,8 +153,8 @@ async def decide(
         for mark in it.marks:
             what = (mark.slot_us, mark.state, mark.trigger, mark.reason)
             ended_us = None if mark.state == "queued" else now_us
-            of_job = (it.project_id, it.version)
-            decided.append((place, it.job_id, *what, ended_us, mark.until_us, mark.count, *of_job))
+            rest = (it.project_id, it.version, mark.due_us or mark.slot_us)
+            decided.append((place, it.job_id, *what, ended_us, mark.until_us, mark.count, *rest))
         for claim in it.claims:
             when = (claim.slot_us, claim.trigger, claim.due_us, claim.max_active)
             new = claim.slot_us not in taken

@@ -44,7 +44,7 @@ def store(
             mark.state,
             mark.trigger,
             mark.reason,
-            mark.slot_us,
+            mark.due_us or mark.slot_us,
             None if mark.state == "queued" else now_us,
             mark.until_us,
             mark.count,

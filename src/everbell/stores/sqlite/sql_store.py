@@ -15,6 +15,7 @@ from everbell.stores.sqlite import (
     jobs,
     ledger,
     limits,
+    needs,
     output,
     projects,
     rewind,
@@ -92,6 +93,14 @@ class SqlStore(Connected):
     rewind = writes(rewind.rewind)
     read_output = reads(output.read_output)
     read_input = reads(output.read_input)
+
+    # --- needs ---
+
+    waiting_runs = reads(needs.waiting_runs)
+    advance = writes(needs.advance)
+    named_jobs = reads(needs.named_jobs)
+    needing_jobs = reads(needs.needing_jobs)
+    slot_runs = reads(needs.slot_runs)
 
     # --- cluster ---
 

@@ -1,0 +1,158 @@
+"""Decides whether a run of a job with ``needs`` may start. Pure.
+
+For a slot, each needed job counts with its latest slot at or before it. Only runs that do the
+work of a slot (``is_of_slot``) wait, and only these count: manual and chained runs don't.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Literal
+
+from everbell.domain.job import US, Needs, Record
+from everbell.domain.run import FINAL, PLANNED, Outcome, Run, is_of_slot
+from everbell.domain.times import time_text
+
+NEEDS = "needs"
+"""Reason (or its first word) of a run that waits for others, gave up, or was skipped with them."""
+NEEDS_MET = "needs_met"
+"""Reason of a run that ran after it had waited."""
+WAIT_SHARE = 0.9
+"""A slot waits for at most this part of the time to the next one."""
+
+NeedState = Literal[
+    "succeeded",
+    "skipped",
+    "undecided",
+    "queued",
+    "running",
+    "failed",
+    "missed",
+    "cancelled",
+    "not_run",
+    "no_run",
+    "no_schedule",
+    "disabled",
+    "no_job",
+]
+"""``skipped``: on purpose, by the job's check, a person or ``needs``. ``not_run``: skipped for
+another reason. A run waits for all states except the first two."""
+
+_WHICH: dict[NeedState, str] = {
+    "succeeded": "succeeded",
+    "skipped": "was skipped",
+    "undecided": "hasn't started yet",
+    "queued": "is queued",
+    "running": "is running",
+    "failed": "failed",
+    "missed": "was missed",
+    "cancelled": "was cancelled",
+    "not_run": "was skipped",
+    "no_run": "has no run for that time",
+    "no_schedule": "has no schedule",
+    "disabled": "is disabled",
+    "no_job": "doesn't exist",
+}
+
+
+class Need(Record, frozen=True):
+    """A needed job, or one machine's copy of it, with the slot that counts and its deciding run.
+
+    ``job_id`` 0 = there is no such job. ``detail`` is the error or the reason of the run.
+    """
+
+    job: str
+    state: NeedState
+    job_id: int = 0
+    slot_us: int | None = None
+    run: Run | None = None
+    detail: str = ""
+
+    @property
+    def text(self) -> str:
+        """The job, its slot and its state in words."""
+        slot = "" if self.slot_us is None else f" of {time_text(self.slot_us)}"
+        detail = f": {self.detail}" if self.detail else ""
+        return f"`{self.job}`{slot}, which {_WHICH[self.state]}{detail}"
+
+
+def wait_us(needs: Needs, slot_us: int, next_slot_us: int | None) -> int:
+    """Return how long the planned run of a slot waits."""
+    wanted_us = int(needs.wait_s * US)
+    if next_slot_us is None:
+        return wanted_us
+    return min(wanted_us, int((next_slot_us - slot_us) * WAIT_SHARE))
+
+
+def has_waited(run: Run) -> bool:
+    """Return whether a run has the reason ``needs``."""
+    return run.reason.partition(": ")[0] == NEEDS and is_of_slot(run.key)
+
+
+def is_waiting(run: Run, now_us: int) -> bool:
+    """Return whether a run still waits for other jobs."""
+    return run.state == "queued" and run.attempt == 1 and run.due_us > now_us and has_waited(run)
+
+
+def has_given_up(run: Run) -> bool:
+    """Return whether a run failed because the jobs that it needs hadn't succeeded in time."""
+    return run.state == "failed" and run.reason == NEEDS and run.started_us is None
+
+
+def reason_after_wait(run: Run) -> str:
+    """Return the reason to store for a run that got past its wait; "" = keep the stored one."""
+    return (run.reason.partition(": ")[2] or NEEDS_MET) if has_waited(run) else ""
+
+
+def deciding_run(runs: Sequence[Run]) -> Run:
+    """Return the run that stands for a slot: a successful, an unfinished, or the last one."""
+    return max(
+        runs,
+        key=lambda it: (
+            it.state == "succeeded",
+            it.state not in FINAL,
+            it.finished_us or 0,
+            it.key,
+        ),
+    )
+
+
+def state_of(run: Run) -> NeedState:
+    """Return what the deciding run of a slot means for runs that need it."""
+    match run.state:
+        case "skipped":
+            is_own = run.started_us is not None or run.reason in {NEEDS, "nothing_to_do"}
+            return "skipped" if is_own or run.skip_note is not None else "not_run"
+        case "claimed":
+            return "running"
+        case "timed_out" | "lost":
+            return "failed"
+        case _:
+            return run.state
+
+
+def latest_slot(runs: Iterable[Run]) -> int | None:
+    """Return the latest slot that was planned or backfilled among these runs."""
+    slots = (it.key.slot_us for it in runs if it.trigger in PLANNED or it.trigger == "backfill")
+    return max(slots, default=None)
+
+
+def obstacle(needs: Sequence[Need]) -> Need | None:
+    """Return why a run can't start: a skipped need, else the first unmet one; None = it can."""
+    unmet = [need for need in needs if need.state != "succeeded"]
+    return next((need for need in unmet if need.state == "skipped"), unmet[0] if unmet else None)
+
+
+def must_wait(needs: Sequence[Need]) -> bool:
+    """Return whether a run can neither start nor be skipped yet."""
+    return (found := obstacle(needs)) is not None and found.state != "skipped"
+
+
+def refusal(needs: Sequence[Need]) -> Outcome | None:
+    """Return how a run ends whose wait is over; None = it may start."""
+    if (found := obstacle(needs)) is None:
+        return None
+    if found.state == "skipped":
+        return Outcome(state="skipped", reason=NEEDS, error=f"it needs {found.text}")
+    error = f"gave up waiting for {found.text}"
+    return Outcome(state="failed", reason=NEEDS, error=error, retryable=False)

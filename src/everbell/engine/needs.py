@@ -1,0 +1,152 @@
+"""Makes waiting runs due when the jobs that they need have succeeded or were skipped.
+
+This is only a hint, so any node may give it, twice or late: the attempt checks the rule itself.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
+
+from everbell.domain.decision import Decision, DueJob
+from everbell.domain.job import Job
+from everbell.domain.needs import NEEDS, is_waiting, must_wait, obstacle
+from everbell.domain.planner import QUEUE_MAX
+from everbell.domain.run import RunKey, is_of_slot
+from everbell.engine.catalog import Catalog
+from everbell.engine.service import Service
+from everbell.ports.clock import Clock
+from everbell.ports.needed import read_needs
+from everbell.ports.needs import WaitingRun
+from everbell.ports.store import RunFilter, Store
+
+PAGE = 500
+"""Waiting runs that one poll reads and checks, so that its cost doesn't grow with their number."""
+BATCH = 250
+"""Runs that are checked at once; other services get their turn in between."""
+POLL_GAP_S = 1.0
+"""Minimum time between two polls."""
+IDLE_PERIODS = 5
+"""While no run waits and nothing happens on this node, it polls this many times less often."""
+
+_Versions = dict[RunKey, int]
+"""Waiting runs, each with the version of its job."""
+
+
+class WaitingRuns(Service):
+    """Checks a waiting run when it is queued here, when a run that it waits for ends here, and
+    when its page is polled. ``on_advanced`` is called when runs have become due.
+    """
+
+    name = "needs"
+
+    def __init__(
+        self, clock: Clock, store: Store, catalog: Catalog, on_advanced: Callable[[], None]
+    ) -> None:
+        super().__init__(clock)
+        self._store = store
+        self._catalog = catalog
+        self._on_advanced = on_advanced
+        self._unchecked: _Versions = {}
+        # By the id of the job that they wait for: from this round through all pages, and from the
+        # one before. So runs that no longer wait are forgotten after two rounds.
+        self._blocked: dict[int, _Versions] = {}
+        self._blocked_before: dict[int, _Versions] = {}
+        self._ended: dict[int, int] = {}  # by job id, the earliest slot
+        self._is_checking = False
+        self._last: WaitingRun | None = None
+        self._polled_s = self._poll_at_s = -math.inf
+
+    def poll_soon(self) -> None:
+        """Poll as soon as allowed: runs may have been queued, or jobs changed."""
+        if self._poll_at_s > (at_s := self._polled_s + POLL_GAP_S):
+            self._poll_at_s = at_s
+            self.wake()
+
+    def on_decided(self, decisions: Iterable[Decision]) -> None:
+        """Check the runs that stored decisions have queued."""
+        for it in decisions:
+            for mark in it.marks:
+                if mark.reason == NEEDS:
+                    self._unchecked[RunKey(mark.slot_us, it.job_id)] = it.version
+                    self.wake()
+
+    def on_ended(self, key: RunKey) -> None:
+        """Check the runs that may wait for this one, whose result is stored."""
+        job_id = key.job_id
+        # A check in progress may have read the run before its end.
+        if self._is_checking or job_id in self._blocked or job_id in self._blocked_before:
+            self._ended[job_id] = min(key.slot_us, self._ended.get(job_id, key.slot_us))
+            self.wake()
+        self.poll_soon()
+
+    async def without_waiting(self, due: list[DueJob]) -> list[DueJob]:
+        """Return due jobs whose queues leave out waiting runs: those don't overlap with a slot."""
+        for index, job in enumerate(due):
+            entry = self._catalog.latest(job.id) if job.queued else None
+            if entry is not None and entry.job.definition.needs is not None:
+                where = RunFilter(job_id=job.id, states=("queued",))
+                queued = await self._store.list_runs(where, QUEUE_MAX)
+                now_us = self.clock.now_us()
+                due[index] = replace(job, queued=sum(not is_waiting(it, now_us) for it in queued))
+        return due
+
+    async def step(self) -> float:
+        """Check one batch of runs; return the seconds until there is more to do."""
+        ended, self._ended = self._ended, {}
+        for job_id, slot_us in ended.items():
+            for blocked in (self._blocked_before, self._blocked):
+                runs = blocked.get(job_id, {})
+                self._unchecked |= {it: runs.pop(it) for it in list(runs) if it.slot_us >= slot_us}
+        if not self._unchecked and self.clock.monotonic() >= self._poll_at_s:
+            await self._poll()
+        # The newest first: these are the ones that a hint has just added.
+        batch = dict(self._unchecked.popitem() for _ in range(min(BATCH, len(self._unchecked))))
+        self._is_checking = True
+        try:
+            await self._check(batch)
+        except BaseException:
+            self._unchecked |= batch
+            raise
+        finally:
+            self._is_checking = False
+        if self._unchecked or self._ended:
+            return 0.0
+        return self._poll_at_s - self.clock.monotonic()
+
+    async def _poll(self) -> None:
+        """Read the next page of waiting runs."""
+        is_first = self._last is None
+        self._polled_s = self.clock.monotonic()
+        self._poll_at_s = self._polled_s + IDLE_PERIODS * self.period_s
+        try:
+            page = await self._store.waiting_runs(self.clock.now_us(), PAGE, self._last)
+        except BaseException:
+            self._poll_at_s = self._polled_s
+            raise
+        if is_first:
+            self._blocked_before, self._blocked = self._blocked, {}
+        if page or not is_first:
+            self._poll_at_s = min(self._poll_at_s, self._polled_s + self.period_s)
+        self._last = page[-1] if len(page) == PAGE else None
+        self._unchecked |= {it.key: it.version for it in page if is_of_slot(it.key)}
+
+    async def _check(self, batch: _Versions) -> None:
+        """Advance the runs that can start or be skipped, and note what the others wait for."""
+        await self._catalog.load([(key.job_id, version) for key, version in batch.items()])
+        runs: list[tuple[Job, RunKey]] = [
+            (entry.job, key)
+            for key in batch
+            if (entry := self._catalog.latest(key.job_id)) and not entry.job.quarantined
+        ]
+        ready: list[RunKey] = []
+        for (job, key), needs in zip(runs, await read_needs(self._store, runs), strict=True):
+            if not must_wait(needs):
+                ready.append(key)
+            elif (first := obstacle(needs)) is not None:
+                self._blocked.setdefault(first.job_id, {})[key] = job.version
+                self._poll_at_s = min(self._poll_at_s, self.clock.monotonic() + self.period_s)
+        if ready and await self._store.advance(ready, self.clock.now_us()):
+            self._on_advanced()

@@ -1,0 +1,72 @@
+"""Runs that wait for other jobs, and the runs that they wait for."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.domain.job import Job
+from everbell.domain.run import Run, RunKey
+from everbell.ports.needs import WaitingRun
+from everbell.stores import needs, rows
+from everbell.stores.postgres import arrays
+from everbell.stores.postgres.session import Session, Sql
+
+_WAITING = needs.waiting_query("runs", "$")
+_ADVANCE = (
+    "WITH locked AS MATERIALIZED (SELECT a.* FROM unnest($2::bigint[], $3::bigint[], $4::text[])"
+    " AS a (slot, job, what) CROSS JOIN LATERAL (SELECT 1 FROM runs"
+    " WHERE slot_us = slot AND job_id = job AND trigger_id = what AND state || '' = 'queued'"
+    f" AND due_us > greatest($1, slot_us) AND {needs.WAITS} FOR NO KEY UPDATE SKIP LOCKED) r)"
+    " UPDATE runs SET due_us = greatest($1, slot_us) FROM locked WHERE slot_us = ANY (ARRAY[slot])"
+    " AND job_id = ANY (ARRAY[job]) AND trigger_id = what RETURNING 1"
+)
+_NAMED = (
+    "WITH named AS MATERIALIZED (SELECT (SELECT job_id FROM definitions WHERE owner_id = a.project"
+    " AND name = a.wanted) AS job FROM unnest($1::bigint[], $2::text[]) AS a (project, wanted))"
+    f" SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id"
+    " WHERE id = ANY (ARRAY(SELECT job FROM named UNION ALL SELECT id FROM jobs"
+    " WHERE copy_of <> 0 AND copy_of = ANY (ARRAY(SELECT job FROM named)))) ORDER BY id"
+)
+_NEEDING = (
+    f"SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id"
+    f" WHERE strpos(definition, {needs.FIELD}) > 0 AND strpos(definition, $3) > 0"
+    " AND owner_id BETWEEN $1 AND $2 ORDER BY job_id + 0 LIMIT $4"
+)
+# OFFSET 0 keeps each step a lookup in an index, whatever the statistics of the tables say.
+_SLOT_RUNS = (
+    f"SELECT place - 1, {arrays.RUN_OF} FROM unnest($1::bigint[], $2::bigint[])"
+    " WITH ORDINALITY AS a (job, at_us, place)"
+    f" CROSS JOIN LATERAL ({' UNION '.join(needs.latest_slots('ledger'))}) AS s (slot)"
+    " CROSS JOIN LATERAL (SELECT * FROM ledger WHERE job_id = job AND slot_us = slot OFFSET 0) r"
+)
+
+
+async def waiting_runs(
+    sql: Sql, now_us: int, limit: int, after: WaitingRun | None = None
+) -> list[WaitingRun]:
+    """See NeedsStore.waiting_runs."""
+    found = await sql.rows(_WAITING, limit, *needs.position(now_us, after))
+    return [needs.waiting_run(row) for row in found]
+
+
+async def advance(session: Session, keys: Sequence[RunKey], now_us: int) -> int:
+    """See NeedsStore.advance."""
+    wanted = arrays.columns(((it.slot_us, it.job_id, it.trigger_id) for it in keys), 3)
+    return len(await session.fetch_all(_ADVANCE, now_us, *wanted))
+
+
+async def named_jobs(sql: Sql, names: Sequence[tuple[int, str]]) -> list[Job]:
+    """See NeedsStore.named_jobs."""
+    return [rows.job(row) for row in await sql.rows(_NAMED, *arrays.columns(names, 2))]
+
+
+async def needing_jobs(sql: Sql, project_id: int | None, name: str | None, limit: int) -> list[Job]:
+    """See NeedsStore.needing_jobs."""
+    projects = (0, rows.MAX_ID) if project_id is None else (project_id, project_id)
+    found = await sql.rows(_NEEDING, *projects, needs.stored_name(name), limit + needs.SIMILAR_MAX)
+    return needs.needing(found, name, limit)
+
+
+async def slot_runs(sql: Sql, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:
+    """See NeedsStore.slot_runs."""
+    return needs.by_place(await sql.rows(_SLOT_RUNS, *arrays.columns(wanted, 2)), len(wanted))

@@ -1,0 +1,71 @@
+"""Runs that wait for other jobs, and the runs that they wait for."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import apsw
+
+from everbell.domain.job import Job
+from everbell.domain.run import Run, RunKey
+from everbell.ports.needs import WaitingRun
+from everbell.stores import needs, rows
+
+_WAITING = needs.waiting_query("runs INDEXED BY runs_queued", "?")
+_ADVANCE = (
+    f"UPDATE runs SET due_us = max(?2, slot_us) WHERE ({rows.KEY}) IN"
+    " (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?1))"
+    f" AND +state = 'queued' AND +due_us > max(?2, slot_us) AND {needs.WAITS}"
+)
+_NAMED = (
+    "WITH named AS MATERIALIZED (SELECT id AS job FROM (SELECT value AS pair FROM json_each(?))"
+    " CROSS JOIN jobs ON project_id = pair ->> 0 AND name = pair ->> 1)"
+    f" SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id WHERE id IN"
+    " (SELECT job FROM named UNION ALL SELECT id FROM named CROSS JOIN jobs"
+    " ON copy_of = job AND copy_of <> 0) ORDER BY id"
+)
+_NEEDING = (
+    f"SELECT {rows.JOB} FROM definitions INDEXED BY definitions_needs"
+    f" CROSS JOIN jobs ON id = job_id WHERE instr(definition, {needs.FIELD}) > 0"
+    " AND instr(definition, ?2) > 0 AND project_id = coalesce(?1, project_id)"
+    " ORDER BY job_id LIMIT ?3"
+)
+_SLOT_RUNS = (
+    f"SELECT place, {rows.RUN} FROM"
+    " (SELECT key AS place, value ->> 0 AS job, value ->> 1 AS at_us FROM json_each(?))"
+    " CROSS JOIN runs ON job_id = job"
+    f" AND slot_us IN ({', '.join(needs.latest_slots('runs INDEXED BY runs_of_job'))})"
+)
+
+
+def waiting_runs(
+    sql: apsw.Cursor, now_us: int, limit: int, after: WaitingRun | None = None
+) -> list[WaitingRun]:
+    """See NeedsStore.waiting_runs."""
+    found = sql.execute(_WAITING, (limit, *needs.position(now_us, after)))
+    return [needs.waiting_run(row) for row in found]
+
+
+def advance(sql: apsw.Cursor, keys: Sequence[RunKey], now_us: int) -> int:
+    """See NeedsStore.advance."""
+    wanted = rows.json_list((it.slot_us, it.job_id, it.trigger_id) for it in keys)
+    sql.execute(_ADVANCE, (wanted, now_us))
+    return sql.connection.changes()
+
+
+def named_jobs(sql: apsw.Cursor, names: Sequence[tuple[int, str]]) -> list[Job]:
+    """See NeedsStore.named_jobs."""
+    return [rows.job(row) for row in sql.execute(_NAMED, (rows.json_list(names),))]
+
+
+def needing_jobs(
+    sql: apsw.Cursor, project_id: int | None, name: str | None, limit: int
+) -> list[Job]:
+    """See NeedsStore.needing_jobs."""
+    values = (project_id, needs.stored_name(name), limit + needs.SIMILAR_MAX)
+    return needs.needing(sql.execute(_NEEDING, values).fetchall(), name, limit)
+
+
+def slot_runs(sql: apsw.Cursor, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:
+    """See NeedsStore.slot_runs."""
+    return needs.by_place(sql.execute(_SLOT_RUNS, (rows.json_list(wanted),)), len(wanted))
