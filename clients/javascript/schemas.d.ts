@@ -158,6 +158,10 @@ export interface JobIn {
   owner?: string
   /** The machines that run it: a label such as `host=web1`, or `each`, or `each role=db`; empty = any */
   run_on?: string
+  /** Whether a POST to its `start_url` starts it */
+  start_by_url?: boolean
+  /** A higher one replaces that URL */
+  start_url_number?: number
   needs?: NeedsIn | null
 }
 
@@ -282,7 +286,7 @@ export interface NeedsIn {
   wait?: number
 }
 
-/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status. */
+/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status. */
 export interface JobOut {
   id: number
   uuid: string
@@ -304,6 +308,7 @@ export interface JobOut {
   callback_url?: string
   frequency?: number
   ping_url?: string
+  start_url?: string
   copy_of?: number
   schedule_words?: string | null
   last?: RunOut | null
@@ -333,6 +338,8 @@ export interface JobOut {
   tags: Array<string>
   owner: string
   run_on: string
+  start_by_url: boolean
+  start_url_number: number
   needs: NeedsIn | null
   version: number
   enabled: boolean
@@ -1232,5 +1239,7 @@ export interface JobPatch {
   tags?: Array<string> | null
   owner?: string | null
   run_on?: string | null
+  start_by_url?: boolean | null
+  start_url_number?: number | null
   needs?: NeedsIn | null
 }

@@ -25,6 +25,7 @@ from everbell.api.limits import LARGE_BYTES, RateLimiter
 from everbell.api.pings import PINGS
 from everbell.api.problems import HeadersTooLarge, MethodError, answer_error
 from everbell.api.refusals import Refusals
+from everbell.api.start_urls import START_URLS
 from everbell.api.table import ENDPOINTS
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.ports.observer import LOG_SUBJECT
@@ -60,7 +61,7 @@ def create_app(
     context = _AppContext(services, ready, notices, limits, refusals, answered, offload)
     routes = [
         scheduler0.ClientRoutes(_routes(context, scheduler0.ENDPOINTS)),
-        *_routes(context, (*ENDPOINTS, *PINGS, *AGENT_CALLS)),
+        *_routes(context, (*ENDPOINTS, *PINGS, *START_URLS, *AGENT_CALLS)),
     ]
 
     async def refuse(request: Request, error: Exception) -> Response:

@@ -30,7 +30,7 @@ LARGE_BYTES = 65_536
 
 PINGS_PER_S = 1.0
 PINGS_AT_ONCE = 60.0
-"""How many pings a job may send: the sustained rate per second, and the burst."""
+"""How many requests a ping URL or a start URL takes: the rate per second, and the burst."""
 
 AGENT_PER_S = 50.0
 AGENT_AT_ONCE = 8
@@ -185,6 +185,12 @@ class RateLimiter:
             hint = "send one at the start and one at the end of each run"
             message = f"more than {PINGS_PER_S:g} ping a second for one job"
             raise RateLimited(message, hint=hint, retry_after_s=wait_s)
+
+    def take_start(self, job_id: int, now_s: float) -> None:
+        """Count a request to a job's start URL. Raises RateLimited if there are too many."""
+        if wait_s := self._pings.take(f"start {job_id}", now_s):
+            message = f"more than {PINGS_PER_S:g} start a second for one job"
+            raise RateLimited(message, hint="wait for retry-after", retry_after_s=wait_s)
 
 
 def retry_after(error: RateLimited) -> str:

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import re
 
-from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
-from everbell.api.auth import address_of
 from everbell.api.bodies import read_end
-from everbell.api.call import Call, Endpoint, Param
+from everbell.api.call import Call, Param
+from everbell.api.job_urls import JobEndpoint, find_job
 from everbell.domain.errors import NotFoundError
-from everbell.domain.job import Job
 from everbell.domain.pings import MAX_TEXT, Kind
 from everbell.services import pings
 
@@ -28,7 +26,7 @@ _CODE = re.compile(r"-?[0-9]{1,15}")
 
 async def _ping(call: Call) -> Response:
     """Store what a job reports: its start, output, success or failure."""
-    job = await _find_job(call)
+    job = await find_job(call, "ping")
     call.request.app.state.limits.take_ping(job.id, call.services.clock.monotonic())
     event = str(call.request.path_params.get("event", ""))
     code = int(event) if _CODE.fullmatch(event) else None
@@ -47,26 +45,9 @@ async def _ping(call: Call) -> Response:
     return PlainTextResponse("OK", headers=headers)
 
 
-async def _find_job(call: Call) -> Job:
-    """Return the job of the token. Wrong tokens are limited like failed logins."""
-    refusals = call.request.app.state.refusals
-    address, now_s = address_of(call.request), call.services.clock.monotonic()
-    async with refusals.turn(address, now_s):
-        try:
-            return await pings.find_job(call.services, call.key)
-        except NotFoundError:
-            refusals.failed(address, now_s)
-            raise
-
-
-class _PingEndpoint(Endpoint):
-    def check_query(self, request: Request) -> None:
-        """Accept any parameters: other monitors have their own, and callers add some for caches."""
-
-
 _RID = Param("rid", "Any text that names the run; it connects a start with its end.")
 PINGS = tuple(
-    _PingEndpoint(f"{method} /ping/{{id}}{event}", "ping", None, query=(_RID,))(_ping)
+    JobEndpoint(f"{method} /ping/{{id}}{event}", "ping", None, query=(_RID,))(_ping)
     # A final slash isn't redirected, because `curl -f` takes a redirect for success.
     for event in ("", "/", "/{event}", "/{event}/")
     for method in ("GET", "POST")

@@ -299,7 +299,7 @@ def get_secret(name: str, project: str | None) -> None:
 _AFTER_REKEY = """\
 if .everbell has leaked, this is not enough. Anyone with the old file can still:
   - use the admin credential in it, and any credential created with that
-  - sign callbacks and compute the ping URLs
+  - sign callbacks and compute the ping URLs and start URLs
   - join a cluster and read its database
 `everbell secret rekey --leaked` replaces these. Then rotate the values of the secrets."""
 _AFTER_LEAK = """\
@@ -307,6 +307,7 @@ these steps remain:
   - give each program a new API key: `everbell credential create`
   - give receivers of callbacks their project's new signing secret: `everbell project secret`
   - give each job that runs elsewhere its new ping URL: `everbell job get NAME`
+  - give each webhook its new start URL: `everbell job get NAME`
   - change each password and token at its issuer, then `everbell secret rotate NAME`
   - look for jobs and changes that aren't yours in the audit log: GET /audit
   - make a new backup: older ones need the old secrets"""
@@ -316,8 +317,8 @@ these steps remain:
 @click.option(
     "--leaked",
     is_flag=True,
-    help="Also revoke all credentials, and replace the secret key, the ping URLs, the secrets that "
-    "sign callbacks and the login between nodes.",
+    help="Also revoke all credentials, and replace the secret key, the ping and start URLs, the "
+    "secrets that sign callbacks and the login between nodes.",
 )
 @yes_option
 def rekey(*, leaked: bool, yes: bool) -> None:
@@ -331,7 +332,8 @@ def rekey(*, leaked: bool, yes: bool) -> None:
     loaded = state().load_here("rekey")
     if leaked:
         leaked_key.refuse_variables()
-        confirm("Revoke all credentials, and change all ping URLs and signing secrets?", yes=yes)
+        changed = "all ping URLs, start URLs and signing secrets"
+        confirm(f"Revoke all credentials, and change {changed}?", yes=yes)
     if not (leaked and leaked_key.finish_interrupted(loaded)):
         number, secrets = asyncio.run(_rekey(loaded))
         key = key_id(secrets.keys_of_values[0])

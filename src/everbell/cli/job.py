@@ -51,6 +51,7 @@ DETAILS: list[Column] = [
     ("RUN ON", "run_on"),
     ("ACTION", "action"),
     ("REPORT WITH", "report"),
+    ("START URL", "start_url"),
     ("DATA", "data"),
     ("DESCRIPTION", "description"),
     ("CHECK", "check"),
@@ -88,8 +89,8 @@ def job() -> None:
     """Create, edit, run and list jobs."""
 
 
-def show_changed(answer: dict[str, Any], verb: str, *, new_ping_url: bool = False) -> None:
-    """Print what was done with a job, its next run, and the command for a new ping URL."""
+def show_changed(answer: dict[str, Any], verb: str, *, new_url: bool = False) -> None:
+    """Print what was done with a job, its next run, and the command for a new ping or start URL."""
     for text in answer.get("notes") or ():
         note(text)
     if state().form != "table":
@@ -99,8 +100,10 @@ def show_changed(answer: dict[str, Any], verb: str, *, new_ping_url: bool = Fals
     next_run = local_time(str(data["next_run"] or ""), data["timezone"])
     following = f", next run {next_run}" if next_run else ""
     click.echo(f"job {data['id']} `{data['name']}` {verb}{following}")
-    if new_ping_url and (command := _ping_command(data)):
+    if new_url and (command := _ping_command(data)):
         say(f"report its end with: {command}")
+    if new_url and data.get("start_url"):
+        say(f"start it with: curl -fsS -X POST {data['start_url']}")
 
 
 def _ping_command(job: dict[str, Any]) -> str | None:

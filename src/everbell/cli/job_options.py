@@ -158,6 +158,11 @@ _POLICIES = (
         multiple=True,
         help="Share a limit with other jobs (`everbell limit set`). Repeatable.",
     ),
+    click.option(
+        "--start-url/--no-start-url",
+        default=None,
+        help="Give it a secret URL at which a webhook starts it, or remove that URL.",
+    ),
     click.option("--description"),
     click.option(
         "--timeout", type=DURATION, help="Stop a run after this time (commands: no limit)."
@@ -277,14 +282,14 @@ def create(
     if api.is_local:
         use_full_paths(body)
     copied = _with_schedule(api, body, project, {})
-    show_changed(api.call("jobs_create", body=body), "created", new_ping_url=True)
+    show_changed(api.call("jobs_create", body=body), "created", new_url=True)
     if copied:
         note(copied)
     program = (body["action"].get("argv") or [""])[0]
     if api.is_local and program and not shutil.which(program):
         where = "an executable file here" if "/" in program else "in this shell's PATH"
         note(f"`{program}` is not {where}; make sure that the node finds it")
-    if "schedule" not in body and not given["external"]:
+    if "schedule" not in body and not given["start_url"] and not given["external"]:
         say(f"no schedule; start it with `everbell job run {name}`")
     if not given["external"]:
         note_if_no_node(api)
@@ -303,6 +308,7 @@ def create(
 @click.option("--no-needs", is_flag=True, help="Wait for no other jobs.")
 @click.option("--no-limit", is_flag=True, help="Share no limits.")
 @click.option("--new-ping-url", is_flag=True, help="Replace the ping URL of an external job.")
+@click.option("--new-start-url", is_flag=True, help="Replace the start URL.")
 @definition_options
 def edit(
     key: str,
@@ -312,7 +318,9 @@ def edit(
     **given: Any,
 ) -> None:
     """Change the given settings of a job. All others stay as they are."""
-    if not (command or new_name or any(value not in (None, (), False) for value in given.values())):
+    is_off = any(given[name] is False for name in ("start_url", "once", "keep_background"))
+    is_given = any(value is not False and value not in (None, ()) for value in given.values())
+    if not (command or new_name or is_off or is_given):
         raise UsageError("nothing to change", hint="see `everbell job edit --help`")
     api = connect(state())
     found = get_job(api, key, project)
@@ -329,11 +337,16 @@ def edit(
         if "ping_url" not in found:
             raise UsageError(f"job `{found['name']}` has no ping URL")
         body.setdefault("action", {})["url_number"] = found["action"]["url_number"] + 1
+    if given["new_start_url"]:
+        if not body.get("start_by_url", found.get("start_by_url")):
+            raise UsageError(f"job `{found['name']}` has no start URL", hint="add --start-url")
+        body["start_url_number"] = found.get("start_url_number", 1) + 1
     if api.is_local and not found["action"].get("cwd"):
         use_full_paths(body)
     copied = _with_schedule(api, body, found["project_id"], found)
     changed = api.call("jobs_change", found["id"], body=body)
-    show_changed(changed, "changed", new_ping_url=given["new_ping_url"] or given["external"])
+    with_url = ("new_ping_url", "external", "new_start_url", "start_url")
+    show_changed(changed, "changed", new_url=any(given[name] for name in with_url))
     if copied:
         note(copied)
 
@@ -374,6 +387,7 @@ _FIELDS = {
     "park_after": "on_failure.park_after",
     "delivery": "delivery",
     "run_on": "run_on",
+    "start_url": "start_by_url",
     "needs": "needs.jobs",
     "needs_wait": "needs.wait",
     "limits": "limits",

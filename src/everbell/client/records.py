@@ -114,6 +114,8 @@ class JobIn(Record, frozen=True, kw_only=True):
     tags: Sequence[str] | UnsetType = UNSET
     owner: str | UnsetType = UNSET
     run_on: str | UnsetType = UNSET
+    start_by_url: bool | UnsetType = UNSET
+    start_url_number: int | UnsetType = UNSET
     needs: Needs | Fields | UnsetType | None = UNSET
 
 
@@ -313,8 +315,9 @@ class Needs(Record, frozen=True, kw_only=True):
 class Job(Record, frozen=True, kw_only=True):
     """A job. ``spec`` is ``schedule`` under its name in Scheduler0.
 
-    ``ping_url``: the address to which an ``external`` job reports. ``copy_of``: the id of the
-    job that this one runs on one machine.
+    ``ping_url``: the address to which an ``external`` job reports. ``start_url``: the address
+    at which a POST starts the job. ``copy_of``: the id of the job that this one runs on one
+    machine.
 
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
     median of the last ten successful runs; ``held_by``; ``overdue``, as in the status.
@@ -339,6 +342,7 @@ class Job(Record, frozen=True, kw_only=True):
     callback_url: str | None = None
     frequency: float | None = None
     ping_url: str | None = None
+    start_url: str | None = None
     copy_of: int | None = None
     schedule_words: str | None = None
     last: Run | None = None
@@ -368,6 +372,8 @@ class Job(Record, frozen=True, kw_only=True):
     tags: tuple[str, ...] = ()
     owner: str = ""
     run_on: str = ""
+    start_by_url: bool = False
+    start_url_number: int = 0
     needs: Needs | None = None
     version: int = 0
     enabled: bool = False
@@ -1210,6 +1216,8 @@ class JobPatch(Record, frozen=True, kw_only=True):
     tags: Sequence[str] | UnsetType | None = UNSET
     owner: str | UnsetType | None = UNSET
     run_on: str | UnsetType | None = UNSET
+    start_by_url: bool | UnsetType | None = UNSET
+    start_url_number: int | UnsetType | None = UNSET
     needs: Needs | Fields | UnsetType | None = UNSET
 
 

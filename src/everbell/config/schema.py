@@ -48,7 +48,7 @@ class Server(Record, frozen=True):
     """Port to listen on; 0 chooses a free port."""
     public_url: Annotated[str, Meta(pattern=r"^(https?://[^\s?#]+)?$")] = ""
     """Address at which other machines reach the API, such as `https://cron.example.com`; empty =
-    `host` and `port`. It is part of the ping URLs of jobs that run elsewhere."""
+    `host` and `port`. It is part of the ping URLs and start URLs of jobs."""
     name: Annotated[str, Meta(max_length=40)] = ""
     """Name of this installation in the dashboard, such as `production`."""
     timezone: str = "UTC"

@@ -300,6 +300,8 @@ class Definition(Record, frozen=True):
     tags: Annotated[tuple[Annotated[str, TAG], ...], Rule(max_length=32)] = ()
     owner: Annotated[str, OWNER] = ""
     run_on: Annotated[str, MACHINES] = ""
+    start_by_url: Annotated[bool, Rule("Whether a POST to its `start_url` starts it")] = False
+    start_url_number: Annotated[int, Rule("A higher one replaces that URL", ge=1, le=10**9)] = 1
     needs: Needs | None = None
 
     @property
@@ -316,6 +318,11 @@ class Definition(Record, frozen=True):
         if self.run_on and self.on_each:
             return None
         return self.schedule if self.override is None else self.override
+
+    @property
+    def may_have_start_url(self) -> bool:
+        """Whether a request with data can start one run of it."""
+        return not (self.on_each or isinstance(self.action, ExternalAction | NotifyAction))
 
     @property
     def on_each(self) -> bool:

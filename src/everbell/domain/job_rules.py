@@ -69,6 +69,9 @@ def _policies(job: Definition) -> Iterator[FieldProblem]:
     if job.check is not None and isinstance(job.action, ExternalAction):
         hint = "the other machine decides whether there is anything to do"
         yield FieldProblem("/check", "can't be used with an external action", hint=hint)
+    if job.start_by_url and not job.may_have_start_url:
+        message = "can't be used with alerts, or jobs that run elsewhere or on each machine"
+        yield FieldProblem("/start_by_url", message, hint="leave it out")
     for index, tag in enumerate(job.tags):
         if not tag.isprintable():
             yield FieldProblem(f"/tags/{index}", "has characters that can't be printed")

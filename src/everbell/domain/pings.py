@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 from collections.abc import Iterable, Sequence
 from math import inf
 from typing import Literal, NamedTuple
 
 import msgspec
 
-from everbell.domain.job import US, Definition, ExternalAction, Job, Record
+from everbell.domain.job import US, Record
 from everbell.domain.run import PLANNED, RunKey, Trigger
 
 EARLY_US = 60 * US
@@ -133,29 +131,3 @@ def decode_pings(found: Iterable[tuple[str, str, bytes]]) -> dict[str, list[Ping
     for those in pings.values():
         those.sort(key=lambda ping: (ping.at_us, ping.kind in ENDS))
     return pings
-
-
-_CONTEXT = b"everbell/ping/v1/"
-
-
-def ping_token(secret_key: bytes, job: Job) -> str:
-    """Return the token in the ping URL of an external job: its id, and a part that is secret.
-
-    It is derived, so neither the database nor a backup contains it.
-    """
-    action = job.definition.action
-    number = action.url_number if isinstance(action, ExternalAction) else 0
-    text = _CONTEXT + f"{job.uuid}/{number}".encode()
-    return f"{job.id}-{hmac.new(secret_key, text, hashlib.sha256).hexdigest()[:32]}"
-
-
-def without_revoked_url(new: Definition, stored: Job) -> Definition:
-    """Return a job's new definition with a ``url_number`` that never goes back.
-
-    A job that becomes external may have been so before, with numbers up to its version.
-    """
-    action, old = new.action, stored.definition.action
-    least = old.url_number if isinstance(old, ExternalAction) else stored.version + 1
-    if not isinstance(action, ExternalAction) or action.url_number >= least:
-        return new
-    return msgspec.structs.replace(new, action=msgspec.structs.replace(action, url_number=least))

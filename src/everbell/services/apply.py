@@ -25,8 +25,8 @@ from everbell.domain.errors import (
 )
 from everbell.domain.fields import PLAN_DAYS
 from everbell.domain.job import US, CommandAction, Job, Record, compile_schedule, settle_override
+from everbell.domain.job_urls import without_revoked_url
 from everbell.domain.masking import unmasked
-from everbell.domain.pings import without_revoked_url
 from everbell.domain.records import Project
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule_diff import PLAN_MAX, SLOTS_MAX, Load, Moves, loads, moves

@@ -24,8 +24,8 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Definition, Job, NotifyAction, compile_schedule, settle_override
 from everbell.domain.job_rules import schedule_field, schedule_problem
+from everbell.domain.job_urls import without_revoked_url
 from everbell.domain.masking import unmasked
-from everbell.domain.pings import without_revoked_url
 from everbell.domain.planner import mark_undecided
 from everbell.domain.records import Project
 from everbell.ports.observer import Change

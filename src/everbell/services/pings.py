@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import hmac
-
-from everbell.domain.errors import ConflictError, NotFoundError
-from everbell.domain.job import ExternalAction, Job
+from everbell.domain.errors import ConflictError
+from everbell.domain.job import Job
 from everbell.domain.pings import (
     Kind,
     Ping,
@@ -14,7 +12,6 @@ from everbell.domain.pings import (
     encode_ping,
     match,
     name_of,
-    ping_token,
     scope_of,
 )
 from everbell.domain.run import FINAL, RunKey, State, Trigger
@@ -27,18 +24,6 @@ from everbell.services.ids import short_id
 LATEST = 20
 """How many runs of the job are compared with a ping."""
 PINGS = Actor(name="ping", scopes=("run",))
-
-
-async def find_job(services: Services, token: str) -> Job:
-    """Return the job whose ping URL has this token. Raises NotFoundError."""
-    number = token.partition("-")[0]
-    known = number.isascii() and number.isdigit() and len(number) <= 18
-    for job in await services.store.get_jobs([int(number)] if known else []):
-        expected = ping_token(services.secret_key, job).encode()
-        right = hmac.compare_digest(expected, token.encode())
-        if right and isinstance(job.definition.action, ExternalAction):
-            return job
-    raise NotFoundError("no job has this ping URL", hint="`everbell job get NAME` shows it")
 
 
 async def receive(

@@ -47,7 +47,7 @@ async def restore(
         raise NotFoundError(f"job {job.name!r:.80} has no version {version}", hint=hint)
 
     def edit(current: Job) -> Draft:
-        kept = ("action", "check", "data", "owner")
+        kept = ("action", "check", "data", "owner", "start_by_url")
         now = {name: getattr(current.definition, name) for name in kept}
         return Draft(definition=replace(found[0].definition, **now), enabled=current.enabled)
 

@@ -8,12 +8,11 @@ import msgspec
 
 from everbell import compat
 from everbell.domain.audit import AuditEntry
-from everbell.domain.job import ExternalAction, Job
+from everbell.domain.job import Job
 from everbell.domain.long_run import LongRun
 from everbell.domain.marks import planned_us
 from everbell.domain.masking import masked
 from everbell.domain.needs import Need
-from everbell.domain.pings import ping_token
 from everbell.domain.records import Credential, Hold, Project
 from everbell.domain.replication import Replication
 from everbell.domain.run import Attempt, Run
@@ -24,6 +23,7 @@ from everbell.domain.why import reason_text
 from everbell.services.backfill import Filled
 from everbell.services.context import Actor, Services
 from everbell.services.explain_run import SlotOutcome, Why
+from everbell.services.job_urls import url_of
 from everbell.services.nodes import ClusterStatus, NodeStatus
 from everbell.services.preview import Preview
 from everbell.services.projects import by_ids
@@ -95,17 +95,18 @@ async def jobs(services: Services, actor: Actor, stored: Sequence[Job]) -> list[
     ]
     pairs = zip(shown, stored, strict=True)
     return [
-        _with_ping_url(services, one, job) if actor.may_change(job.definition) else masked_job(one)
+        _with_urls(services, one, job) if actor.may_change(job.definition) else masked_job(one)
         for one, job in pairs
     ]
 
 
-def _with_ping_url(services: Services, shown: JobOut, it: Job) -> JobOut:
-    """Show where an external job reports, to callers that can change the job."""
-    if not isinstance(it.definition.action, ExternalAction) or not services.secret_key:
-        return shown  # a backup has no key
-    url = f"{services.settings.server.url}/ping/{ping_token(services.secret_key, it)}"
-    return msgspec.structs.replace(shown, ping_url=url)
+def _with_urls(services: Services, shown: JobOut, it: Job) -> JobOut:
+    """Show a job's ping URL or start URL, to callers that can change the job."""
+    return msgspec.structs.replace(
+        shown,
+        ping_url=url_of(services, it, "ping") or msgspec.UNSET,
+        start_url=url_of(services, it, "start") or msgspec.UNSET,
+    )
 
 
 def masked_job(it: JobOut) -> JobOut:

@@ -32,8 +32,8 @@ class JobIn(In, frozen=True, kw_only=True):
 class JobOut(Out, frozen=True, kw_only=True):
     """A job. ``spec`` is ``schedule`` under its name in Scheduler0.
 
-    ``ping_url``: the address to which an ``external`` job reports. ``copy_of``: the id of the job
-    that this one runs on one machine.
+    ``ping_url``: the address to which an ``external`` job reports. ``start_url``: the address at
+    which a POST starts the job. ``copy_of``: the id of the job that this one runs on one machine.
 
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
     median of the last ten successful runs; ``held_by``; ``overdue``, as in the status.
@@ -57,6 +57,7 @@ class JobOut(Out, frozen=True, kw_only=True):
     callback_url: str | msgspec.UnsetType = msgspec.UNSET
     frequency: float | msgspec.UnsetType = msgspec.UNSET
     ping_url: str | msgspec.UnsetType = msgspec.UNSET
+    start_url: str | msgspec.UnsetType = msgspec.UNSET
     copy_of: int | msgspec.UnsetType = msgspec.UNSET
     schedule_words: str | msgspec.UnsetType | None = msgspec.UNSET
     last: RunOut | msgspec.UnsetType | None = msgspec.UNSET

@@ -150,6 +150,38 @@ async def replace_ping_url(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, words), renew)
 
 
+@Route("GET POST", "jobs/{id}/start-url")
+async def renew_start_url(visit: Visit) -> Response:
+    """Give a job a start URL, which replaces its current one."""
+    job = await visit.job()
+
+    async def renew() -> Response:
+        number = job.definition.start_url_number + 1
+        await _patch(visit, job, {"start_by_url": True, "start_url_number": number})
+        verb = "Replaced" if job.definition.start_by_url else "Created"
+        return visit.done(f"{verb} the start URL", "jobs", job.id)
+
+    text = "Anyone who has the URL can start the job with any data, without signing in."
+    words = (f"Create a start URL for {job.name}", text, "Create it")
+    if job.definition.start_by_url:
+        text = "The current URL stops working at once. Give the new one to each webhook."
+        words = (f"Replace the start URL of {job.name}", text, "Replace it")
+    return await ask(visit, _sheet(visit, job, words), renew)
+
+
+@Route("GET POST", "jobs/{id}/remove-start-url")
+async def remove_start_url(visit: Visit) -> Response:
+    """Remove a job's start URL."""
+    job = await visit.job()
+
+    async def remove() -> Response:
+        await _patch(visit, job, {"start_by_url": False})
+        return visit.done("Removed the start URL", "jobs", job.id)
+
+    words = (f"Remove the start URL of {job.name}", "It stops working at once.", "Remove it")
+    return await ask(visit, _sheet(visit, job, words), remove)
+
+
 @Route("GET POST", "jobs/{id}/restore")
 async def restore_version(visit: Visit) -> Response:
     """Bring back the schedule and policies of an earlier version."""

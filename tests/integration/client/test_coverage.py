@@ -69,6 +69,8 @@ POLICIES = {
     "limits": ["database"],
     "owner": "jobs.toml",
     "run_on": "host=web1",
+    "start_by_url": True,
+    "start_url_number": 2,
     "needs": Needs(jobs=("first",), wait=60),
     "tags": ["night"],
     "enabled": False,
