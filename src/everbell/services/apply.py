@@ -7,6 +7,7 @@ in between, or another user changes a job, applying the file again does the rest
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Literal
 
@@ -227,7 +228,7 @@ _Key = tuple[int, str]
 async def _stored(
     services: Services, actor: Actor, wanted: ApplyRequest, owners: Sequence[Project]
 ) -> dict[_Key, Job]:
-    """Return the jobs of all affected projects, by project and name."""
+    """Return the jobs of the file and of its owner, and some others, by project and name."""
     ids: tuple[int, ...] | None = tuple({project.id for project in owners})
     if wanted.project is not None:
         ids = ((await projects.find(services, actor, wanted.project)).id,)
@@ -236,13 +237,20 @@ async def _stored(
     found: dict[_Key, Job] = {}
     names = {name for one in wanted.drafts for name in (one.definition.name, one.renamed_from)}
     where = JobFilter(project_ids=ids if actor.project_id is None else actor.project_ids)
+    others = Counter[int]()
     async for job in all_jobs(services.store, where):
-        found[job.project_id, job.name] = job if job.name in names else _outline(job)
+        if job.name in names:
+            found[job.project_id, job.name] = job
+            continue
+        others[job.project_id] += 1
+        is_owned = wanted.owner and job.definition.owner == wanted.owner
+        if is_owned or others[job.project_id] <= LOAD_JOBS_MAX:  # the rest only counts for the load
+            found[job.project_id, job.name] = _outline(job)
     return found
 
 
 def _outline(job: Job) -> Job:
-    """Return a job without its large fields, because all jobs of a project are kept in memory."""
+    """Return a job without its large fields, because many jobs are kept in memory."""
     definition = msgspec.structs.replace(
         job.definition, action=CommandAction(argv=()), description="", data=None, check=None
     )

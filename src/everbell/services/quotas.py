@@ -100,7 +100,9 @@ async def count_bytes(services: Services, actor: Actor, definitions: Sequence[De
     A changed job counts as much as a new one, because it is written completely.
     """
     if actor.project_id is not None:
-        size = await services.offload.run(lambda: sum(len(encode(one)) for one in definitions))
+        # The long form: the short one alone is less than the rows and indexes of a small job.
+        sizes = (len(encode(one, for_older=True)) for one in definitions)
+        size = await services.offload.run(lambda: sum(sizes))
         await count_size(services, actor.project_id, size)
 
 
