@@ -51,12 +51,10 @@ DETAILS: list[Column] = [
     ("RUN ON", "run_on"),
     ("ACTION", "action"),
     ("REPORT WITH", "report"),
-    ("START URL", "start_url"),
     ("DATA", "data"),
     ("DESCRIPTION", "description"),
     ("CHECK", "check"),
     ("LAST SKIPPED", "last_skipped"),
-    ("NEEDS", "needs"),
     ("THEN", "then"),
     ("LIMITS", "limits"),
     ("OVERLAP", "overlap"),
@@ -70,6 +68,8 @@ DETAILS: list[Column] = [
     ("UUID", "uuid"),
     ("CREATED", "created_at"),
     ("UPDATED", "updated_at"),
+    ("NEEDS", "needs"),
+    ("START URL", "start_url"),
 ]
 LAZY = {
     "create": ("everbell.cli.job_options:create", "Create a job."),

@@ -17,13 +17,18 @@ from everbell.domain.pings import (
 from everbell.domain.run import FINAL, RunKey, State, Trigger
 from everbell.domain.run_rules import may_plan
 from everbell.ports.store import RunFilter
-from everbell.services import runs
+from everbell.services import job_urls, runs
 from everbell.services.context import Actor, Services
 from everbell.services.ids import short_id
 
 LATEST = 20
 """How many runs of the job are compared with a ping."""
 PINGS = Actor(name="ping", scopes=("run",))
+
+
+async def find_job(services: Services, token: str) -> Job:
+    """Return the job whose ping URL has this token. Raises NotFoundError."""
+    return await job_urls.find_job(services, token, "ping")
 
 
 async def receive(

@@ -11,7 +11,6 @@ from everbell.executors.external import ExternalExecutor
 from everbell.services import jobs, pings
 from everbell.services.context import LOCAL
 from everbell.services.explain_run import why
-from everbell.services.job_urls import find_job
 from everbell.shapes.job import Draft
 from support.engine_bench import make_job, passes
 from support.sim.cluster import SECRET
@@ -40,7 +39,7 @@ async def make(small, name="backup", *, grace_s=20.0, **given):
 
 async def ping(small, job, kind="success", **more):
     """Report as another machine does."""
-    found = await find_job(small.services, ping_token(SECRET, job), "ping")
+    found = await pings.find_job(small.services, ping_token(SECRET, job))
     return await pings.receive(small.services, found, kind, **more)
 
 
