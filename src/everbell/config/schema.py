@@ -381,7 +381,7 @@ class Smtp(Record, frozen=True):
     """The mail server that alerts use."""
 
     host: str = ""
-    """Name or address of the mail server; empty = use `/usr/sbin/sendmail`, if it exists."""
+    """Host of the mail server, without a port; empty = use `/usr/sbin/sendmail`, if it exists."""
     port: Port = 587
     """Port of the mail server."""
     encryption: Literal["starttls", "tls", "none"] = "starttls"

@@ -102,7 +102,7 @@ def summarize(run: Run, definition: Definition) -> Summary:
         return Summary("missed", f": {reason}; {_misfire_text(definition)}{slots}")
     origin = _ORIGIN[run.trigger]
     if run.state == "running" or (run.state == "claimed" and run.started_us):
-        return Summary("running", f"{origin}{_lateness_text(run)}")
+        return Summary("running", f"{origin}{_lateness_text(run, definition)}")
     because = f": {reason}" if reason and run.state != "succeeded" else ""
     if run.state in {*UNFINISHED, "skipped", "cancelled", "lost"}:
         return Summary(run.state, f"{origin}{because}{slots}")
@@ -110,7 +110,7 @@ def summarize(run: Run, definition: Definition) -> Summary:
     code = ""
     if run.state != "succeeded" and run.code is not None and str(run.code) not in reason:
         code = f" (code {run.code})"
-    return Summary(run.state, f"{attempts}{code}{origin}{_lateness_text(run)}{because}")
+    return Summary(run.state, f"{attempts}{code}{origin}{_lateness_text(run, definition)}{because}")
 
 
 def _misfire_text(definition: Definition) -> str:
@@ -124,7 +124,7 @@ def _misfire_text(definition: Definition) -> str:
     }[misfire.policy]
 
 
-def _lateness_text(run: Run) -> str:
+def _lateness_text(run: Run, definition: Definition) -> str:
     """Return how late a planned run started and why, if it was over a second late, or early."""
     if run.started_us is None or run.key.trigger_id:
         return ""
@@ -136,6 +136,8 @@ def _lateness_text(run: Run) -> str:
         waited_s = (at_us - run.key.slot_us) // US if has_needs and run.attempt == 1 else 0
         return f", after waiting {duration_text(waited_s)} for other jobs" if waited_s else ""
     waited_for = "" if has_needs else _waited_for(run)
+    if definition.run_on and waited_for == _WAITS_FOR["worker"]:
+        waited_for = "its machine, or a free worker there"  # the run doesn't record which
     reason = f" (waited for {waited_for})" if waited_for else ""
     late_s = (run.started_us - at_us) / US
     return f", {f'{late_s:.1f} s' if late_s < 60 else duration_text(int(late_s))} late{reason}"

@@ -130,8 +130,9 @@ class HttpLink:
             async with asyncio.timeout(limit_s):
                 answer = await asyncio.wrap_future(result)
         except BaseException:
-            with contextlib.suppress(OSError, AttributeError):  # it may not be connected
-                socket.socket.shutdown(connection.sock, socket.SHUT_RDWR)
+            if (connected := connection.sock) is not None:
+                with contextlib.suppress(OSError):
+                    socket.socket.shutdown(connected, socket.SHUT_RDWR)  # ends the thread's wait
             result.add_done_callback(lambda _: connection.close())
             raise
         self._idle.append(connection)

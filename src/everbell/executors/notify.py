@@ -268,6 +268,9 @@ class NotifyExecutor:
         except smtplib.SMTPResponseException as error:
             text = f"{place} answered {mail.answer(error.smtp_code, error.smtp_error)}"
             return Outcome(state="failed", error=text)
+        except smtplib.SMTPNotSupportedError as error:
+            hint = "check notifications.smtp.encryption and port, then restart the node"
+            return Outcome(state="failed", error=f"{place}: {str(error).rstrip('.')}; {hint}")
         except OSError as error:
             return Outcome(state="failed", error=f"{place}: {str(error) or type(error).__name__}")
         if refused is None:

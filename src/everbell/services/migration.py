@@ -102,7 +102,7 @@ def _in_use(source: Source) -> ConflictError | None:
     if source.users:
         who = f"opened by process {', '.join(map(str, source.users))}"
         if source.nodes:
-            who = f"node {', '.join(source.nodes)} is running; {who}"
+            who = f"node {', '.join(dict.fromkeys(source.nodes))} is running; {who}"
         message = f"{source.where} is in use: {who}"
         return ConflictError(message, hint="stop all nodes first")
     if source.users is None and source.nodes:

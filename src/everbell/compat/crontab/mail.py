@@ -8,6 +8,8 @@ from typing import Any
 from everbell.compat.crontab.names import digest, title
 
 _PREFIX = "cron-mailto-"
+_PER_HOUR = 600
+"""Cron mails every run. With this, only output within 12 seconds shares a summary."""
 
 
 def alert_body(job: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -20,7 +22,13 @@ def alert_body(job: Mapping[str, Any]) -> dict[str, Any] | None:
     return {
         "name": name,
         "description": "Mails the output and failures of crontab lines, as their MAILTO says.",
-        "action": {"kind": "notify", "to": to, "on": ["output", "failure"], "tags": [name]},
+        "action": {
+            "kind": "notify",
+            "to": to,
+            "on": ["output", "failure"],
+            "tags": [name],
+            "per_hour": _PER_HOUR,
+        },
     }
 
 

@@ -134,6 +134,8 @@ async def connect(target: Target, trust: ssl.SSLContext | None, *, is_first: boo
         if not is_first or isinstance(error, ssl.SSLError):
             raise
         hint = "write postgresql://user:password@host:5432/database"
+        if "certificate" in str(error):
+            hint = "add sslrootcert=FILE to the URL, or sslrootcert=system for a public authority"
         raise unusable(str(error).partition("\n")[0], hint) from error
     try:
         async with asyncio.timeout(QUICK_S):

@@ -1,0 +1,34 @@
+"""An agent outlives whatever its server does to a connection."""
+
+import asyncio
+
+import pytest
+
+from everbell.domain.errors import StoreUnavailable
+from everbell.executors.agent_link import HttpLink
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        b"",
+        b"not HTTP\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n{",
+        b"HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n9\r\n{",
+        None,
+    ],
+    ids=["closed", "garbage", "short", "cut chunk", "refused"],
+)
+async def test_a_broken_connection_only_means_that_the_server_is_unavailable(answer):
+    async def serve(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(answer)
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        link = HttpLink(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", "k", "s", "test")
+        if answer is None:
+            server.close()
+        with pytest.raises(StoreUnavailable):
+            await link.wait()
+        await link.aclose()
