@@ -6,7 +6,7 @@ work of a slot (``is_of_slot``) wait, and only these count: manual and chained r
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 
 from everbell.domain.job import US, Needs, Record
@@ -68,10 +68,9 @@ class Need(Record, frozen=True):
     run: Run | None = None
     detail: str = ""
 
-    @property
-    def text(self) -> str:
-        """The job, its slot and its state in words."""
-        slot = "" if self.slot_us is None else f" of {time_text(self.slot_us)}"
+    def text(self, show_time: Callable[[int], str] = time_text) -> str:
+        """Return the job, its slot and its state in words."""
+        slot = "" if self.slot_us is None else f" of {show_time(self.slot_us)}"
         detail = f": {self.detail}" if self.detail else ""
         return f"`{self.job}`{slot}, which {_WHICH[self.state]}{detail}"
 
@@ -153,6 +152,6 @@ def refusal(needs: Sequence[Need]) -> Outcome | None:
     if (found := obstacle(needs)) is None:
         return None
     if found.state == "skipped":
-        return Outcome(state="skipped", reason=NEEDS, error=f"it needs {found.text}")
-    error = f"gave up waiting for {found.text}"
+        return Outcome(state="skipped", reason=NEEDS, error=f"it needs {found.text()}")
+    error = f"gave up waiting for {found.text()}"
     return Outcome(state="failed", reason=NEEDS, error=error, retryable=False)

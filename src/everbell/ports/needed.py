@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job, compile_schedule
-from everbell.domain.needs import Need, deciding_run, latest_slot, state_of
+from everbell.domain.needs import Need, deciding_run, has_given_up, latest_slot, state_of
 from everbell.domain.run import Run, RunKey, is_of_slot
 from everbell.domain.why import reason_text
 from everbell.ports.store import Store
@@ -101,7 +101,7 @@ async def _need(store: Store, job: Job, runs: list[Run], at_us: int) -> Need:
     run = deciding_run(own)
     state = state_of(run)
     detail = reason_text(run) if state in {"failed", "not_run"} else ""
-    detail = " ".join(detail[:DETAIL_MAX].split())
+    detail = "it gave up waiting" if has_given_up(run) else " ".join(detail[:DETAIL_MAX].split())
     return Need(job=job.name, state=state, job_id=job.id, slot_us=slot_us, run=run, detail=detail)
 
 

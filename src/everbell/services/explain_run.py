@@ -62,8 +62,7 @@ async def why_run(services: Services, run: Run, job: Job) -> str:
     if run.cancel_requested or not is_unstarted:
         return reason_text(run)
     if is_waiting(run, now_us):
-        text = await waits_text(store, job, run)
-        return text and f"{text}; it gives up at {time_text(run.due_us)}"
+        return await waits_text(store, job, run, now_us)
     if run.due_us > now_us + SOON_US:
         attempt = f"attempt {run.attempt} " if run.attempt > 1 else ""
         error = await last_error(store, run) if attempt else ""

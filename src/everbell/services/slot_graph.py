@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections import deque
+from datetime import UTC, datetime, tzinfo
+from functools import partial
 from shlex import quote
 from typing import NamedTuple
 
 from everbell.domain.errors import ScheduleError
-from everbell.domain.job import Job, compile_schedule
+from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.needs import Need, deciding_run, has_given_up, must_wait, obstacle
 from everbell.domain.run import FINAL, Run, RunKey, is_of_slot
 from everbell.ports.needed import needs_of, read_needs, read_slots
 from everbell.ports.store import RunFilter, Store
-from everbell.shapes.times import iso
+from everbell.shapes.times import iso, zone_of
 
 STEPS_MAX = 60
 """Maximum steps of a graph, and of the search for a cause."""
@@ -142,8 +144,8 @@ def _next_slot_us(job: Job, after_us: int) -> int | None:
     return None if schedule is None else schedule.next_us(after_us)
 
 
-async def waits_text(store: Store, job: Job, run: Run) -> str:
-    """Return what a waiting run waits for; "" = nothing any more."""
+async def waits_text(store: Store, job: Job, run: Run, now_us: int) -> str:
+    """Return what a waiting run waits for, in its job's time zone; "" = nothing any more."""
     needs = await needs_of(store, job, run.key)
     if not must_wait(needs):
         return ""
@@ -151,7 +153,15 @@ async def waits_text(store: Store, job: Job, run: Run) -> str:
     # A step that needs a person comes before one that only takes time.
     first = min(unmet, key=lambda need: need.state in {"undecided", "queued", "running"})
     others = f" (and for {len(unmet) - 1} more)" if len(unmet) > 1 else ""
-    return f"waits for {first.text}{others}"
+    local = partial(_local_time, zone_of(job.definition.timezone) or UTC, now_us)
+    return f"waits for {first.text(local)}{others}; the wait ends at {local(run.due_us)}"
+
+
+def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:
+    """Return a time such as ``02:00 CET``, with its date unless that is today."""
+    at, now = (datetime.fromtimestamp(it // US, zone) for it in (at_us, now_us))
+    day = "" if at.date() == now.date() else f"{at:%Y-%m-%d} "
+    return f"{day}{at:%H:%M}{f':{at:%S}' if at.second else ''} {at:%Z}"
 
 
 async def repair_hint(store: Store, job: Job, run: Run) -> str:

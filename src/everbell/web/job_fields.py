@@ -155,6 +155,8 @@ FIELDS = {
     "run_on": Field("run_on"),
     "check": Field("check", _check, _check_text),
     "then": Field("then", _followers, lambda found: "\n".join(map(_follower, found))),
+    "needs": Field("needs/jobs", _lines, "\n".join),
+    "needs_wait": Field("needs/wait", str, duration_text),
     "limits": _words("limits"),
     "tags": _words("tags"),
 }
@@ -202,7 +204,8 @@ def changed(body: Body, texts: Mapping[str, str]) -> Body:
             problems.append(FieldProblem(f"/{field.path}", str(error)))
     if problems:
         raise ValidationError("the job can't be stored", problems=tuple(problems))
-    return body | {"retry": body.get("retry") or None}
+    needs = body.get("needs") or {}
+    return body | {"retry": body.get("retry") or None, "needs": needs if "jobs" in needs else None}
 
 
 def field_of(pointer: str) -> str:

@@ -19,6 +19,7 @@ from everbell.domain.times import duration_text, parse_duration
 from everbell.engine.dependencies import job_defaults
 from everbell.ports.store import Page
 from everbell.services import chains, jobs, outlook, preview, projects, runs
+from everbell.services.needs_checks import needs_warnings
 from everbell.services.outlook import MINUTE_US
 from everbell.shapes.forms import show
 from everbell.shapes.job import Draft, JobIn, as_body, to_draft
@@ -143,9 +144,10 @@ async def edit_job(visit: Visit) -> Response:
 
 
 async def _said(visit: Visit, verb: str, job: Job) -> str:
-    """Return what was done, and the followers that don't exist, which may be misspelled."""
+    """Return what was done, and warnings about the jobs that it names: they may be misspelled."""
     missing = await chains.missing_followers(visit.services.store, [job])
-    return "; ".join([f"{verb} {job.name}", *missing])
+    warnings = await needs_warnings(visit.services, [job])
+    return "; ".join([f"{verb} {job.name}", *missing, *(it.replace("`", "") for it in warnings)])
 
 
 def _refuse(visit: Visit, error: UserError) -> None:
@@ -161,7 +163,7 @@ def _refuse(visit: Visit, error: UserError) -> None:
                 if any(repr(it) in error.message for it in secrets):
                     return name
             return job_fields.MAIN.get(visit.text("kind"), "")
-        return "project" if pointer == "/project" else job_fields.field_of(pointer)
+        return pointer[1:] if pointer in {"/project", "/needs"} else job_fields.field_of(pointer)
 
     visit.refuse(error, field_of)
 

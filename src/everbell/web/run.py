@@ -16,16 +16,19 @@ from everbell.domain.run_input import decode_input
 from everbell.ports.store import RunFilter
 from everbell.services import explain_run, holds, jobs, nodes, output_lines, runs, views
 from everbell.services.long_runs import recent_durations
+from everbell.services.slot_graph import downstream_of, graph_of
 from everbell.web import log
+from everbell.web.graph import draw
 from everbell.web.jobs import row
 from everbell.web.render import page
 from everbell.web.rows import run_row
 from everbell.web.sheets import Sheet, ask
 from everbell.web.visit import Route, Visit
-from everbell.web.words import sentence, span
+from everbell.web.words import count, sentence, span
 
 ATTEMPTS, FOLLOWERS = 10, 16
 PARAMETERS_LENGTH = 2000
+NAMED_JOBS = 20
 _ORIGINS = {
     "schedule": "Its schedule",
     "catch_up": "Its schedule, caught up",
@@ -88,6 +91,7 @@ async def show_run(visit: Visit) -> Response:
         origin=_ORIGINS[run.trigger],
         parameters=given and msgspec.json.encode(given).decode()[:PARAMETERS_LENGTH],
         followers=await _followers(visit, run, job),
+        graph=draw(await graph_of(services.store, job, run.key)),
         near=await row(visit, job, held),
     )
 
@@ -160,6 +164,31 @@ async def retry_run(visit: Visit) -> Response:
     """Start a run again, with its slot and parameters."""
     run = await runs.retry(visit.services, visit.actor, visit.key)
     return visit.done("Started the run again", "runs", run.id)
+
+
+@Route("GET POST", "runs/{id}/repair")
+async def repair_run(visit: Visit) -> Response:
+    """Retry a run and those that gave up waiting for it, after listing them."""
+    services, actor = visit.services, visit.actor
+    run = await runs.get(services, actor, visit.key)
+    job = await jobs.get(services, actor, run.key.job_id)
+
+    async def repair() -> Response:
+        done = await runs.retry_downstream(services, actor, run.id)
+        said = f"Retrying {job.name:.80}, and {count(len(done.downstream), 'run')} after it"
+        more = "; more have given up, so retry it again" if done.has_more else ""
+        return visit.done(said + more, "runs", done.run.id)
+
+    found = await downstream_of(services.store, job, run.key)
+    names = list(dict.fromkeys(f"{other.name:.80}" for _, other in found.runs))
+    listed = ", ".join(names[:NAMED_JOBS]) + (" and others" if len(names) > NAMED_JOBS else "")
+    text = "It runs again for the same slot. Runs that wait for it continue when it succeeds."
+    if names:
+        text += (
+            f" This also retries {count(len(found.runs), 'run')} that gave up waiting: {listed}."
+        )
+    sheet = Sheet(f"Retry from {job.name:.80}?", text, "Retry", visit.url("runs", run.id))
+    return await ask(visit, sheet, repair)
 
 
 @Route("GET POST", "runs/{id}/cancel")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from everbell.domain.job import Action, Definition
+from everbell.domain.job import Action, Definition, needed_names
 from everbell.domain.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
 from everbell.web.job_fields import command_text
 from everbell.web.words import count, span
@@ -75,6 +75,7 @@ def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
     """Return the settings that a job has: a label, a value to show as code, and words."""
     kind, said = kind_of(it.action), policies(it, defaults)
     fields = msgspec.structs.asdict(it.action)
+    waits = f"waits up to {span(it.needs.wait_s)}" if it.needs else ""
     found = [
         ("Runs", target(it.action)[:SHOWN], KINDS.get(kind, kind)),
         ("Directory", fields.get("cwd") or "", ""),
@@ -87,6 +88,7 @@ def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
         ("Override", it.override or "", ""),
         ("Leaves out", ", ".join(it.exclude)[:SHOWN], ""),
         ("Machines", it.run_on, ""),
+        ("Needs", ", ".join(needed_names(it))[:SHOWN], waits),
         ("Check first", target(it.check)[:SHOWN] if it.check else "", ""),
         ("Previous run still active", "", said["overlap"]),
         ("No node was up", "", said["misfire"]),

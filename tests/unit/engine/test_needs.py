@@ -189,7 +189,7 @@ def test_enabling_a_job_does_not_let_an_older_run_count_for_the_slot_that_it_was
         assert "`source`, which is disabled" in (await why(small.services, report)).verdict.text
         await jobs.set_enabled(small.services, LOCAL, source.id, True)
         await passes(3)
-        assert "08:01:02Z, which has no run" in (await why(small.services, report)).verdict.text
+        assert "08:01:02 UTC, which has no run" in (await why(small.services, report)).verdict.text
 
     story(tell)
 

@@ -20,7 +20,8 @@ NEEDS = {
         totals.totals versions.history crontabs.convert deliveries.covering deliveries.last
         deliveries.recent limits.open_runs secrets.users holds.pausing job_details.show
         status.overdue status.status agents.list_all nodes.replication""",
-    "run": "backfill.backfill runs.cancel runs.retry runs.trigger stopping.stop_runs",
+    "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
+        stopping.stop_runs""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip

@@ -1,0 +1,121 @@
+"""Lays out the graph of a slot in rows: each step is below the steps that it needs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import accumulate
+from statistics import fmean
+from typing import NamedTuple
+
+from everbell.domain.marks import Mark
+from everbell.domain.needs import Need, NeedState, has_given_up, has_waited
+from everbell.services.slot_graph import Graph, Step, StepKey
+from everbell.web.rows import run_row
+
+TEXT_LENGTH = 120
+STEP_WIDTH = 5
+"""How many times wider a step is than a line that passes through its row; as in the stylesheet."""
+_WITHOUT_RUN: dict[NeedState, tuple[Mark, str]] = {
+    "undecided": ("planned", "Not started yet"),
+    "no_run": ("missed", "No run for this time"),
+    "no_schedule": ("missed", "Has no schedule"),
+    "disabled": ("held", "Disabled"),
+    "no_job": ("unaccounted", "No such job"),
+}
+
+
+class Cell(NamedTuple):
+    """A step with its mark and words; without ``need``, a line that passes through the row."""
+
+    need: Need | None = None
+    mark: Mark = "planned"
+    says: str = ""
+    needs: tuple[str, ...] = ()
+
+
+class Line(NamedTuple):
+    """A line from the row above, in percent of the width; ``is_met``: its step has succeeded."""
+
+    from_x: float
+    to_x: float
+    is_met: bool
+
+
+class Row(NamedTuple):
+    """The lines that lead into a row, and its cells."""
+
+    lines: list[Line]
+    cells: list[Cell]
+
+
+class Drawing(NamedTuple):
+    """The rows of a graph; ``has_given_up``: one of its steps gave up waiting."""
+
+    rows: list[Row]
+    is_complete: bool
+    has_given_up: bool
+
+
+def draw(graph: Graph) -> Drawing | None:
+    """Return the rows of a graph; None if no step needs another one."""
+    steps = graph.steps
+    if len(steps) < 2:
+        return None
+    depths = _depths(steps)
+    sources = {
+        key: [it for it in step.needs if it in steps and depths[it] < depths[key]]
+        for key, step in steps.items()
+    }
+    rows: list[Row] = []
+    above: dict[StepKey, float] = {}
+    for depth in range(max(depths.values()) + 1):
+        own = {key: sources[key] for key in steps if depths[key] == depth}
+        # A step that is needed further down is carried through this row.
+        later = {it for key in steps if depths[key] > depth for it in sources[key]}
+        parents = own | {key: [key] for key in above if key in later}
+        order = sorted(
+            parents, key=lambda key: (fmean([above[it] for it in parents[key]] or [0]), key[0])
+        )
+        widths = [STEP_WIDTH if key in own else 1 for key in order]
+        places = {
+            key: round((end - width / 2) / sum(widths) * 100, 2)
+            for key, width, end in zip(order, widths, accumulate(widths), strict=True)
+        }
+        lines = [
+            Line(above[it], places[key], steps[it].need.state == "succeeded")
+            for key in order
+            for it in parents[key]
+        ]
+        rows.append(Row(lines, [_cell(steps[key], is_own=key in own) for key in order]))
+        above = places
+    runs = (step.need.run for step in steps.values())
+    return Drawing(rows, graph.is_complete, any(it and has_given_up(it) for it in runs))
+
+
+def _depths(steps: Mapping[StepKey, Step]) -> dict[StepKey, int]:
+    """Return the row of each step. A cycle, which simultaneous edits can create, is cut."""
+    depths: dict[StepKey, int] = {}
+
+    def depth(key: StepKey) -> int:
+        if key not in depths:
+            depths[key] = -1
+            depths[key] = 1 + max((depth(it) for it in steps[key].needs if it in steps), default=-1)
+        return depths[key]
+
+    for key in steps:
+        depth(key)
+    return depths
+
+
+def _cell(step: Step, *, is_own: bool) -> Cell:
+    need, names = step.need, tuple(name for name, _ in step.needs)
+    if not is_own:
+        return Cell(mark="ran" if need.state == "succeeded" else "planned")
+    if need.run is None:
+        return Cell(need, *_WITHOUT_RUN[need.state], names)
+    row = run_row(need.run, None, length=TEXT_LENGTH)
+    # The lines show what it waits for.
+    says = "Gave up waiting" if has_given_up(need.run) else row.says
+    if need.state in {"queued", "skipped"} and has_waited(need.run):
+        says = "Waiting" if need.state == "queued" else "Skipped with a job that it needs"
+    return Cell(need, row.mark, says, names)
