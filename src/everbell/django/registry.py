@@ -32,7 +32,7 @@ from everbell.django import calls, conf
 from everbell.django.declared import DECLARED
 from everbell.domain.alerts import OUTPUT_TAG
 from everbell.domain.errors import EverbellError, ValidationError
-from everbell.domain.job import PythonAction, Record
+from everbell.domain.job import PythonAction, Record, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
 from everbell.integrations.declare import function_name
@@ -57,6 +57,7 @@ ATTRIBUTES: dict[str, tuple[Callable[[Any], bool], str]] = {
     "internal": (lambda value: isinstance(value, int), "True or False"),
     "should_run": (callable, "a class method"),
     "trigger_next_jobs": (lambda value: _has_only(str, value), "a string or a list of strings"),
+    "needs": (lambda value: _has_only(str, value), "a string or a list of strings"),
     "default_notify_on_success": (lambda value: isinstance(value, int), "True or False"),
     "timeout": (lambda value: isinstance(value, int | float), "a number of minutes"),
 }
@@ -105,6 +106,11 @@ class ProjectJobs(Everbell):
         broken = {source.job for source in sources if not self._declare(source)}
         # A job that can't be imported right now must not be disabled.
         self._retire = lambda name: broken.isdisjoint((name, None))
+        while unmet := self._impossible_need():
+            # Without its needs it would run too early, so it counts as a job that can't be read.
+            self.problems.append(unmet)
+            broken.add(unmet.source)
+            del self.jobs[unmet.source]
         self._check_followers()
 
     def _declare(self, source: Source) -> bool:
@@ -119,6 +125,19 @@ class ProjectJobs(Everbell):
             return True
         self.problems.append(Problem(source=source.place, message=message, hint=hint))
         return False
+
+    def _impossible_need(self) -> Problem | None:
+        """Return the problem of a job that needs one without a schedule, or is part of a cycle."""
+        links = {name: needed_names(job.draft.definition) for name, job in self.jobs.items()}
+        for name, needed in links.items():
+            for other in needed:
+                if other in self.jobs and self.jobs[other].draft.definition.schedule is None:
+                    message = f"it needs {other!r}, which has no schedule"
+                    return Problem(source=name, message=message, hint="give that job a schedule")
+        if cycle := find_cycle(links):
+            message = f"the jobs wait in a cycle: {' needs '.join([*cycle, cycle[0]])}"
+            return Problem(source=cycle[0], message=message, hint="none of them could start")
+        return None
 
     def _check_followers(self) -> None:
         """Drop followers that don't exist, or that would start a chain without an end."""
@@ -266,8 +285,6 @@ def _add_command(app: str, name: str, to: ProjectJobs) -> None:
             raise ValidationError(f"ScheduledJob.{attribute} must be {expected}, not {value!r}")
     is_internal = getattr(declared, "internal", False)
     minutes = getattr(declared, "timeout", TIMEOUT_MINUTES)
-    followers = getattr(declared, "trigger_next_jobs", None) or ()
-    followers = [followers] if isinstance(followers, str) else followers
     to.add(
         calls.run_command,
         _schedule(declared),
@@ -277,9 +294,16 @@ def _add_command(app: str, name: str, to: ProjectJobs) -> None:
         check=_check(declared, name),
         description=command.help,
         timeout=None if is_internal or minutes is None else minutes * 60,
-        then=[{"job": one.rpartition(".")[2], "on": "always"} for one in followers],
+        then=[{"job": one, "on": "always"} for one in _job_names(declared, "trigger_next_jobs")],
+        needs=_job_names(declared, "needs"),
         tags=[OUTPUT_TAG] if getattr(declared, "default_notify_on_success", False) else [],
     )
+
+
+def _job_names(declared: Any, attribute: str) -> list[str]:
+    """Return the jobs in an attribute, which names commands with or without their application."""
+    names = getattr(declared, attribute, None) or ()
+    return [one.rpartition(".")[2] for one in ([names] if isinstance(names, str) else names)]
 
 
 def _has_only(kind: type, value: Any) -> bool:

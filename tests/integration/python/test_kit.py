@@ -179,3 +179,24 @@ def test_the_same_program_twice(app):
             time.advance(days=1)
             time.assert_ran("backup", times=1)
     assert app.node is None
+
+
+def test_a_function_waits_for_the_jobs_that_it_needs():
+    app, calls = Everbell("shop"), []
+
+    @app.job("0 2 * * *")
+    async def stock():
+        await asyncio.sleep(3600)
+        calls.append("stock")
+
+    app.add(lambda: calls.append("report"), "0 2 * * *", name="report", needs=stock)
+    app.add(
+        lambda: calls.append("early"),
+        "0 2 * * *",
+        name="early",
+        needs={"jobs": [stock], "wait": "10m"},
+    )
+    with freeze(app, "2026-03-01T00:00:00Z") as time:
+        time.advance(days=2)
+        assert calls == ["stock", "report"] * 2
+        assert (time.last("early").state, time.last("early").reason) == ("failed", "needs")

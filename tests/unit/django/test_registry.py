@@ -194,3 +194,21 @@ def test_a_should_run_that_hangs_does_not_block_a_manual_run(monkeypatch, capsys
     assert calls._may_run("by_hand")
     leave.set()
     assert "should_run failed, so the job runs: no answer after 0.01 s" in capsys.readouterr().err
+
+
+def test_a_command_can_need_others(monkeypatch):
+    options = {"schedule": "@daily", "needs": "billing.invoices"}
+    monkeypatch.setattr("everbell.django.registry.load_command_class", command_with(**options))
+    assert definition(declared(), "send_orders").needs.jobs == ("invoices",)
+
+
+@pytest.mark.parametrize(
+    ("other", "message"),
+    [({"schedule": "@daily", "needs": "a"}, "wait in a cycle"), ({}, "which has no schedule")],
+)
+def test_a_job_with_impossible_needs_is_a_problem_and_does_not_run_without_them(other, message):
+    add = {"function": "support.shop.tasks.add"}
+    jobs = declared(a={**add, "schedule": "@daily", "needs": "b"}, b={**add, **other})
+    [problem] = jobs.problems
+    assert message in problem.message
+    assert {"a", "b"} - set(jobs.jobs) == {problem.source}
