@@ -14,8 +14,8 @@ SLOW = (48, 175, 365, 633, 2388, 2916, 4100, 5378, 6135, 77551) if EFFORT > 1 el
 
 @pytest.mark.parametrize("seed", [*FOUND_BUGS, *SLOW])
 def test_all_promises_hold_in_simulated_clusters(seed):
-    broken = simulate(draw(seed, minutes=1.5, agents=0)).violations
-    assert not broken, f"make sim SEED={seed} ARGS='--minutes 1.5 --agents 0'"
+    broken = simulate(draw(seed, minutes=1.5, agents=0, needs=False)).violations
+    assert not broken, f"make sim SEED={seed} ARGS='--minutes 1.5 --agents 0 --no-needs'"
 
 
 def test_a_seed_is_one_history_with_either_store():

@@ -19,6 +19,10 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--store", default="", choices=["", "memory", "sqlite"])
     parser.add_argument("--minutes", type=float, default=0, help="virtual minutes with faults")
     parser.add_argument("--agents", type=int, help="number of agents (default: by the seed)")
+    choice = argparse.BooleanOptionalAction
+    parser.add_argument(
+        "--needs", action=choice, help="jobs wait for others (default: by the seed)"
+    )
     parser.add_argument("--verbose", action="store_true", help="show the nodes' logs")
     given = parser.parse_args(arguments)
     logging.basicConfig(level=logging.DEBUG if given.verbose else logging.CRITICAL)
@@ -26,7 +30,8 @@ def main(arguments: list[str] | None = None) -> int:
     seeds = range(int(first), int(last or first) + 1) if first else [given.seed]
     bad = 0
     for seed in seeds:
-        result = simulate(draw(seed, store=given.store, minutes=given.minutes, agents=given.agents))
+        chosen = {name: getattr(given, name) for name in ("store", "minutes", "agents", "needs")}
+        result = simulate(draw(seed, **chosen))
         bad += bool(result.violations)
         _show(result, brief=len(seeds) > 1)
     if len(seeds) > 1:

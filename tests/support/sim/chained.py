@@ -21,8 +21,8 @@ from support.sim.history import (
 
 
 def ended_after_start(row: Run) -> bool:
-    """Return whether a run has an end that others follow: it started, or was lost with its node."""
-    return row.state == "lost" or (
+    """Return whether a run has an end that others follow: it started, gave up, or was lost."""
+    return row.state in {"lost", "failed"} or (
         row.started_us is not None and row.state not in {"skipped", "missed"}
     )
 

@@ -21,6 +21,7 @@ from support.sim.history import (
     Start,
     Violation,
 )
+from support.sim.needed import needs_come_first
 
 PLANNED = frozenset({"schedule", "catch_up"})
 
@@ -345,5 +346,6 @@ CHECKERS: tuple[Callable[[History], Iterator[Violation]], ...] = (
     chains_complete,
     limits_respected,
     checked_first,
+    needs_come_first,
     nothing_stuck,
 )

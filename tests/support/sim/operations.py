@@ -17,6 +17,7 @@ from everbell.domain.job import (
     HttpAction,
     Job,
     Misfire,
+    Needs,
     OnFailure,
     Retry,
     Then,
@@ -58,7 +59,11 @@ class Operator:
         chance: random.Random,
         clock: SimClock,
         labels: Sequence[str] = (),
+        *,
+        needs: bool = False,
     ) -> None:
+        self._has_needs = needs
+        self._schedules: dict[str, dict[str, Any]] = {}
         self._labels = labels
         self._services = services
         self._cluster = cluster
@@ -71,7 +76,10 @@ class Operator:
         drafts = []
         for _ in range(count):
             self._made += 1
-            drafts.append(Draft(definition=self._definition(f"job-{self._made}")))
+            definition = self._definition(f"job-{self._made}")
+            drafts.append(
+                Draft(definition=self._in_graph(definition) if self._has_needs else definition)
+            )
         await jobs.create(self._services, LOCAL, drafts)
 
     async def act(self) -> None:
@@ -85,6 +93,14 @@ class Operator:
             await self._chance.choice(deeds)()
         except (NotFoundError, ConflictError, LimitError):
             return
+
+    async def repair(self) -> None:
+        """Retry a run that failed, with or without those that gave up waiting for it."""
+        where = RunFilter(states=("failed", "timed_out", "lost"), to_us=self._clock.now_us())
+        if found := await self._services.store.list_runs(where, 10):
+            retry = self._chance.choice((runs.retry, runs.retry_downstream))
+            with contextlib.suppress(NotFoundError, ConflictError):
+                await retry(self._services, LOCAL, self._chance.choice(found).id)
 
     async def drain(self, name: str) -> bool:
         """Drain a node; return False if no node with this name has joined yet."""
@@ -115,9 +131,11 @@ class Operator:
 
     async def unschedule_all(self) -> None:
         """Remove all schedules, so that unfinished runs can end."""
+        # Jobs in a graph must have one.
+        schedule = "0 0 0 1 1 * 2090" if self._has_needs else None
         for job in await self._jobs():
             await jobs.change(
-                self._services, LOCAL, job.id, lambda old: self._draft(old, schedule=None)
+                self._services, LOCAL, job.id, lambda old: self._draft(old, schedule=schedule)
             )
 
     def _definition(self, name: str) -> Definition:
@@ -152,6 +170,26 @@ class Operator:
             bound = {"action": CommandAction(argv=("true",)), "run_on": chance.choice(self._labels)}
             return msgspec.structs.replace(definition, **bound)
         return definition
+
+    def _in_graph(self, definition: Definition) -> Definition:
+        """Let most jobs need some that were created before, often with the same schedule."""
+        chance, earlier = self._chance, list(self._schedules)
+        times = {name: getattr(definition, name) for name in ("schedule", "timezone", "jitter_s")}
+        # Most jobs must run often, have time to wait, and succeed, or few graphs get to their end.
+        if chance.random() < 0.9:
+            times |= {"schedule": chance.choice(("@every 20s", "0,30 * * * * *")), "jitter_s": 0.0}
+        if chance.random() < 0.9:
+            retry = Retry(max=2, delay_s=0.5)
+            definition = msgspec.structs.replace(
+                definition, timeout_s=None, limits=(), retry=retry, delivery="at_least_once"
+            )
+        needs = None
+        if earlier and chance.random() < 0.7:
+            names = chance.sample(earlier, min(chance.choice([1, 1, 2, 3]), len(earlier)))
+            needs = Needs(jobs=tuple(names), wait_s=chance.choice([3.0, 120.0, 120.0, 120.0]))
+            times = self._schedules[names[0]] if chance.random() < 0.7 else times
+        self._schedules[definition.name] = times
+        return msgspec.structs.replace(definition, needs=needs, **times)
 
     def _then(self) -> tuple[Then, ...]:
         """Choose followers among the jobs created before, so that there are no cycles."""

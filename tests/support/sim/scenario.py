@@ -12,6 +12,7 @@ import msgspec
 
 from everbell.config.schema import Agents, Engine, Execution, NodeSettings, Role, Settings
 from everbell.domain.job import US
+from everbell.domain.needs import has_waited
 from everbell.domain.run import Run
 from everbell.engine.node_clock import CONFIRM_S
 from everbell.ports.store import JobFilter, Page, RunFilter
@@ -62,6 +63,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     layout: str = "split"
     sees_deaths: bool = False
     agents: int = 0
+    needs: bool = False
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,7 +76,14 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     virtual_s: float
 
 
-def draw(seed: int, *, store: str = "", minutes: float = 0, agents: int | None = None) -> Options:
+def draw(
+    seed: int,
+    *,
+    store: str = "",
+    minutes: float = 0,
+    agents: int | None = None,
+    needs: bool | None = None,
+) -> Options:
     """Choose the options of a seed. Each kind of fault is enabled in about half of the seeds."""
     chance = random.Random(f"{seed}/options")
     faults = tuple(kind for kind in KINDS if chance.random() < 0.5)
@@ -109,6 +118,8 @@ def draw(seed: int, *, store: str = "", minutes: float = 0, agents: int | None =
     if chance.random() < 0.5:
         drawn = msgspec.structs.replace(drawn, sees_deaths=True)
     drawn = _with_agents(drawn, agents)
+    has_needs = random.Random(f"{seed}/needs").random() < 0.35 if needs is None else needs
+    drawn = msgspec.structs.replace(drawn, needs=has_needs)
     if store:
         drawn = msgspec.structs.replace(drawn, store=store)
     return msgspec.structs.replace(drawn, minutes=minutes) if minutes else drawn
@@ -189,6 +200,7 @@ class _Simulation:
             random.Random(f"{options.seed}/operator"),
             self.clock,
             self.fleet.labels,
+            needs=options.needs,
         )
 
     async def run(self) -> Result:
@@ -250,6 +262,7 @@ class _Simulation:
             if kind in on
         ]
         actions += [self.fleet.disturb] * (2 if self.options.agents else 0)
+        actions += [self.operator.repair] * (2 if self.options.needs else 0)
         busy: set[asyncio.Task[Any]] = set()
         while self.loop.time() < end:
             await asyncio.sleep(self.chance.expovariate(1 / 8))
@@ -371,7 +384,9 @@ class _Simulation:
         await self.operator.unschedule_all()
         for run in await self._open():
             # A replacement keeps the time that its user chose, even if the clock was days ahead.
-            if run.key.trigger_id.startswith("i") and run.due_us > self.clock.now_us() + 600 * US:
+            # So does the end of a wait for other jobs.
+            is_kept = run.key.trigger_id.startswith("i") or has_waited(run)
+            if is_kept and run.due_us > self.clock.now_us() + 600 * US:
                 await self.store.request_cancel(run.key, self.clock.now_us())
         for life in (*self.cluster.lives.values(), *self.fleet.lives.values()):
             life.executor.brisk = True

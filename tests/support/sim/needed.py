@@ -1,0 +1,50 @@
+"""Checks that no action starts before the runs that it needs have succeeded.
+
+It judges by what the targets saw, and shares no code with the rule that nodes apply.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterator
+
+from everbell.domain.run import Run, RunKey
+from support.sim.history import Checked, End, History, Start, Violation
+
+
+def is_for_a_slot(key: RunKey) -> bool:
+    """Return whether a run is planned or retries such a run; the simulation has no backfills."""
+    return not key.trigger_id or (key.trigger_id[0] == "r" and key.trigger_id[-1] != "m")
+
+
+def needs_come_first(history: History) -> Iterator[Violation]:
+    """Before a check or an action starts, the latest slot of each needed job has succeeded.
+
+    The simulation never edits ``needs``. Deleted jobs are left out, because their slots are gone.
+    """
+    ids = {job.name: job.id for job in history.jobs}
+    needs = {job.id: job.definition.needs.jobs for job in history.jobs if job.definition.needs}
+    planned: dict[int, list[Run]] = defaultdict(list)
+    for row in sorted(history.rows, key=lambda row: row.key):
+        if not row.key.trigger_id:
+            planned[row.key.job_id].append(row)
+    succeeded: set[tuple[int, int]] = set()
+    for event in history.events:
+        if not isinstance(event, Start | Checked | End) or not is_for_a_slot(event.key):
+            continue
+        job_id, slot_us = event.key.job_id, event.key.slot_us
+        if isinstance(event, End):
+            if event.outcome == "succeeded":
+                succeeded.add((job_id, slot_us))
+            continue
+        for name in (it for it in needs.get(job_id, ()) if it in ids):
+            rows = planned[ids[name]]
+            count = bisect_right(rows, slot_us, key=lambda row: row.key.slot_us)
+            latest = rows[count - 1] if count else None
+            needed_us = latest and latest.key.slot_us
+            if latest is not None and latest.until_us is not None and latest.until_us <= slot_us:
+                needed_us = latest.until_us
+            if (ids[name], needed_us) not in succeeded:
+                detail = f"{event.key.id} on {event.node}: slot {needed_us} of {name}"
+                yield Violation(promise="1", kind="start before its needs", detail=detail)
