@@ -16,7 +16,7 @@ from typing import Any
 
 HERE = Path(__file__).parent
 BENCHES = ("cron", "store", "storm", "python", "peers", "http", "commands", "scale", "django")
-BENCHES += ("agents", "callbacks", "size", "processes")
+BENCHES += ("agents", "callbacks", "size", "processes", "needs")
 QUICK = frozenset(BENCHES) - {"cron", "store"}
 
 
@@ -37,7 +37,8 @@ def table(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
     rows = [*_cron(found["cron"]), *_storms(found), *_python(found), *_precision(found["storm"])]
     rows += [*_callbacks(found["callbacks"]), *_size(found["size"]), _processes(found["processes"])]
     rows += [*_http(found["http"]), _commands(found["commands"])]
-    return [*rows, *_scale(found["scale"]), *_django(found["django"]), *_agents(found["agents"])]
+    rows += [*_scale(found["scale"]), *_django(found["django"]), *_agents(found["agents"])]
+    return [*rows, *_needs(found["needs"])]
 
 
 def _cron(cron: dict[str, Any]) -> list[tuple[str, str, str, str]]:
@@ -200,6 +201,24 @@ def _agents(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
             f"p99 {found['p99_ms']} ms, agent and launcher {found['rss_mb']} MB",
             f"on the node {found['node_p99_ms']} ms",
             "targets: under 1000 ms and 50 MB",
+        ),
+    ]
+
+
+def _needs(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
+    figures = "{cpu_percent} % of a core, {rss_mb} MB, lateness of others {p99_ms} ms (p99)"
+    return [
+        (
+            "start after the last run that it needs",
+            f"{found['without']['gap_ms']} ms (median)",
+            f"beside {found['waiting']} waiting runs {found['with']['gap_ms']} ms",
+            "target: under 100 ms",
+        ),
+        (
+            f"node with {found['waiting']} waiting runs",
+            figures.format(**found["with"]),
+            figures.format(**found["without"]),
+            f"targets: +10 %, +50 MB, +100 ms; while they are queued {found['burst_ms']} ms",
         ),
     ]
 
