@@ -42,7 +42,6 @@ COLUMNS: list[Column] = [
 DETAILS: list[Column] = [
     *COLUMNS,
     ("PARENT", "parent"),
-    ("NEEDS", "needs"),
     ("THEN", "then"),
     ("INPUT", "input"),
     ("ATTEMPT", "attempt"),
@@ -54,6 +53,7 @@ DETAILS: list[Column] = [
     ("TRUNCATED", "truncated"),
     ("UNTIL", "until"),
     ("COUNT", "count"),
+    ("NEEDS", "needs"),
 ]
 _run_id = click.argument("run_id", metavar="[ID]", required=False)
 _job = click.option("--job", "job_key", metavar="JOB", help="The latest run of this job.")
