@@ -10,6 +10,7 @@ from playwright.sync_api import expect
 
 from everbell.web.table import ROUTES
 from support.browser import Demo
+from support.nodes import until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900), pytest.mark.xdist_group("dashboard")]
 expect.set_options(timeout=120_000)  # other tests use the machine
@@ -76,11 +77,17 @@ def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, tmp_path)
     demo.cli("alert", "create", "ops", "--to", demo.url, "--on", "parked", "-p", "demo")
     demo.cli("job", "create", "elsewhere", "--external", "--every", "1h")
     demo.cli("job", "create", "long-" + "x" * 150, "--", "sleep", "600")
+    demo.cli("job", "create", "hooked", "--start-url", "--every", "1s", "--once", "--", "false")
+    after = ("--needs", "hooked", "--needs-wait", "1s", "--every", "2s", "--once")
+    demo.cli("job", "create", "after", *after, "--", "true")
+    failed = ("run", "list", "--job", "after", "--state", "failed", "-o", "name")
+    gave_up = until(lambda: demo.cli(*failed).strip(), 120, "the end of the wait")
     demo.cli("job", "edit", "elsewhere", "--description", "changed")
     waiting = demo.cli("job", "run", "long-" + "x" * 150, "-o", "name").strip()
     demo.cli("hold", "project", "demo", "--reason", "maintenance")
     page, seen, findings = visit(), set(NOT_VISITED), {}
-    first = ("", "jobs/1", "jobs/elsewhere", f"runs/{waiting}", "jobs/nightly", "none", "sign-in")
+    jobs = [f"jobs/{it}" for it in ("1", "elsewhere", "hooked", "nightly")]
+    first = ("", *jobs, f"runs/{waiting}", f"runs/{gave_up}", "none", "sign-in")
     queue = [demo.url + path for path in first]
     try:
         for number, url in enumerate(queue):

@@ -81,7 +81,10 @@ def schema_breaks(old, new, at="", names=0):
             elif names or key not in {*WIDER, "pattern", "enum"}:
                 yield f"{at}/{key} is gone"
         if not names:
-            yield from (f"{at}/{key} is new" for key in sorted(new.keys() - old.keys() - TEXTS))
+            added = new.keys() - old.keys() - TEXTS
+            if new.get("requestBody", {}).get("required") is False:
+                added.discard("requestBody")
+            yield from (f"{at}/{key} is new" for key in sorted(added))
     elif isinstance(old, list) and isinstance(new, list):
         lost = [one for one in old if all(list(schema_breaks(one, other)) for other in new)]
         yield from (f"{at} lost {json.dumps(one)[:100]}" for one in lost)
@@ -98,6 +101,8 @@ def test_the_comparisons_find_what_breaks_a_program():
         '/properties/b/enum lost "y"',
         "/properties/b/maxLength is tighter",
     ]
+    assert list(schema_breaks({}, {"requestBody": {"required": False}})) == []
+    assert list(schema_breaks({}, {"requestBody": {"required": True}})) == ["/requestBody is new"]
     a, b = (("a", "POSITIONAL_OR_KEYWORD", False), ("b", "POSITIONAL_OR_KEYWORD", True))
     assert list(call_breaks([a], [a, b])) == []
     assert list(call_breaks([b], [a, b])) == ["b has moved", "needs a"]

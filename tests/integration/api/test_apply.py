@@ -209,7 +209,7 @@ async def test_a_key_bound_to_a_project_sees_and_removes_nothing_elsewhere(world
 async def test_an_interrupted_apply_is_reported_and_completed_by_the_next_one(world, monkeypatch):
     await apply(world, DAILY, owner="shop")
 
-    async def broken(*args):
+    async def broken(*args, **options):
         raise StoreUnavailable("the disk is full", hint="make room")
 
     with monkeypatch.context() as patched:

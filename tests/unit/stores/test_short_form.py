@@ -26,7 +26,8 @@ DEFAULTS = {
         "dst": job.Dst(), "week_start": "monday", "misfire": job.Misfire(), "overlap": "skip",
         "max_running": 1, "retry": None, "timeout_s": None, "on_failure": job.OnFailure(),
         "delivery": "at_least_once", "data": None, "check": None, "then": (), "limits": (),
-        "tags": (), "owner": "", "run_on": "",
+        "tags": (), "owner": "", "run_on": "", "needs": None, "start_by_url": False,
+        "start_url_number": 1,
     },
     job.HttpAction: {
         "method": "POST", "headers": {}, "success": ("2xx",), "batch": False,
@@ -49,6 +50,7 @@ DEFAULTS = {
     job.Dst: {"gap": "run_after", "overlap": "first"},
     job.OnFailure: {"park_after": 0},
     job.Then: {"on": "success", "delay_s": 0},
+    job.Needs: {"wait_s": 21_600},
 }  # fmt: skip
 
 
