@@ -89,7 +89,8 @@ def _planned_jobs(planned: Planned) -> list[Job]:
             new = NewJob(
                 uuid=step.uuid, project_id=project_id, definition=definition, next_slot_us=None
             )
-            found.append(replace(step.job or new.stored(0, planned.now_us), definition=definition))
+            job = step.job or new.stored(0, planned.now_us)
+            found.append(replace(job, definition=definition, enabled=step.draft.enabled))
     return found
 
 

@@ -25,6 +25,8 @@ class CalendarFiles:
         """Return exclusions with the dates of each ``@FILE`` in its place. Raises UsageError."""
         files = [it for it in exclude if isinstance(it, str) and it.startswith("@")]
         own = [it for it in exclude if it not in files]
+        if name := next((it for it in own if str(it).lower().endswith(".ics")), None):
+            raise UsageError(f"`{name}` is not a date", hint=f"to read a calendar, write @{name}")
         dates = {entry for file in files for entry in self._read(file[1:])}
         found = own + [entry for entry in sorted(dates) if entry not in own]
         if files and len(found) > MAX_EXCLUSIONS:

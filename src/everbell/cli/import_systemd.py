@@ -86,6 +86,7 @@ def systemd(timers: tuple[str, ...], project: str | None, **given: Any) -> int |
         return None
     importing.show_jobs(answer, bodies, fields=True)
     _warn_about_former_parts(bodies, stored, owner)
+    _warn_about_renamed(bodies, stored, owner)
     if answer["data"]["applied"] and answer["data"]["added"]:
         for flag in {" --user" if timer.units.is_user else "" for timer in read}:
             names = shlex.join(it.name for it in read if it.units.is_user == bool(flag))
@@ -176,3 +177,21 @@ def _warn_about_former_parts(
         is_part = first in names and number.isdigit() and job["owner"] == owner
         if is_part and name not in names and job["enabled"]:
             say(f"warning: `{name}` still runs; if it came from the same timer, delete it")
+
+
+def _warn_about_renamed(
+    bodies: Sequence[dict[str, Any]], stored: Mapping[str, Any], owner: str
+) -> None:
+    """Warn about jobs of earlier imports that a new job repeats."""
+
+    def work(job: Mapping[str, Any]) -> str:
+        return repr([job["schedule"], *map(job["action"].get, ("argv", "text"))])
+
+    added = {work(body): body["name"] for body in bodies if body["name"] not in stored}
+    names = {body["name"] for body in bodies}
+    for name, job in stored.items():
+        if job["owner"] == owner and name not in names and (new := added.get(work(job))):
+            say(
+                f"warning: `{name}` has the same command and schedule as `{new}`; if it came from"
+                " the same timer, delete one of them"
+            )

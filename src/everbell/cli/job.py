@@ -227,7 +227,10 @@ def delete(key: str, project: str | None, *, yes: bool) -> None:
         for one in api.pages("jobs_list", {"refers_to": found["uuid"]}, 100)["data"]:
             is_alert = found["name"] in one["action"].get("jobs", ())
             loss = "reports this job" if is_alert else "starts this job"
-            say(f"warning: `{one['name']}` {loss}, and will refer to a job that doesn't exist")
+            result = "refer to a job that doesn't exist"
+            if found["name"] in (one.get("needs") or {}).get("jobs", ()):
+                loss, result = "needs this job", "wait and fail without it"
+            say(f"warning: `{one['name']}` {loss}, and will {result}")
     confirm(f"Delete {what} and all its runs?", yes=yes)
     api.call("jobs_delete", found["id"])
     say(f"{what} deleted")

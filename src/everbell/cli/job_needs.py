@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from string import ascii_letters
 from typing import TYPE_CHECKING, Any
 
 from everbell.cli.messages import UsageError
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> str:
     """Add the schedule to ``body``, with what else decides its slots; return a note about that.
 
-    Options that were given stay. Raises UsageError if there is no schedule to copy.
+    Options that were given stay. Raises UsageError if no schedule can be copied.
     """
     name = body["needs"]["jobs"][0]
     listed = api.call("jobs_list", query={"name": name, "project": project})["data"]
@@ -26,11 +27,26 @@ def copy_schedule(api: Api, body: dict[str, Any], project: str | int | None) -> 
         hint = "a job with --needs has its own schedule: add --cron or --every"
         raise UsageError(f"can't copy the schedule of `{name}`: it {problem}", hint=hint)
     other = same[0]
-    copied = {field: other[field] for field in ("timezone", "dst", "week_start", "exclude")}
+    if other["jitter"] or _depends_on_job(schedule):
+        message = f"can't copy the schedule of `{name}`: H, ~ or jitter gives each job other times"
+        hint = f"add --cron with a time at or after its own, which `everbell job get {name}` shows"
+        raise UsageError(message, hint=hint)
+    copied = {field: other[field] for field in ("timezone", "dst", "week_start")}
+    body["exclude"] = list(dict.fromkeys([*other["exclude"], *(body.get("exclude") or ())]))
     if _is_interval(schedule):
         copied["anchor_at"] = other["anchor_at"] or other["start_at"] or other["created_at"]
     body |= {"schedule": schedule, **copied, **body}
     return f"uses the schedule of `{name}`: {schedule} ({body['timezone']})"
+
+
+def _depends_on_job(schedule: str) -> bool:
+    try:
+        first, *others = (
+            parse_schedule(schedule, "UTC", hash_key=it).rule() for it in ascii_letters
+        )
+    except ScheduleError:
+        return False
+    return any(it != first for it in others)
 
 
 def _is_interval(schedule: str) -> bool:

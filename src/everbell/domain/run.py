@@ -24,6 +24,8 @@ State = Literal[
 ]
 Trigger = Literal["schedule", "catch_up", "manual", "retry", "chain", "backfill"]
 
+START_URL = "start URL"
+"""Reason (or its first words) of a run that a request to a start URL added."""
 BY_HAND = "by_hand"
 """Reason (or its first word) of a slot that a user skipped, possibly in advance."""
 

@@ -10,7 +10,7 @@ from everbell.domain.job import US, Definition, Job
 from everbell.domain.marks import planned_us
 from everbell.domain.needs import NEEDS, NEEDS_MET, has_waited
 from everbell.domain.records import Hold, Node
-from everbell.domain.run import BY_HAND, PLANNED, UNFINISHED, Run
+from everbell.domain.run import BY_HAND, PLANNED, START_URL, UNFINISHED, Run
 from everbell.domain.times import duration_text, time_text
 
 NO_NODE = "no node is up"
@@ -101,6 +101,8 @@ def summarize(run: Run, definition: Definition) -> Summary:
     if run.state == "missed":
         return Summary("missed", f": {reason}; {_misfire_text(definition)}{slots}")
     origin = _ORIGIN[run.trigger]
+    if run.trigger == "manual" and run.reason.partition(": ")[0] == START_URL:
+        origin = ", started by its start URL"
     if run.state == "running" or (run.state == "claimed" and run.started_us):
         return Summary("running", f"{origin}{_lateness_text(run, definition)}")
     because = f": {reason}" if reason and run.state != "succeeded" else ""

@@ -78,7 +78,8 @@ class ProcessRunner:
             try:
                 launch = self._launcher.start(self._order(spawn), sink)
             except OSError as error:
-                return _not_started(spawn, "start", error.errno or errno.EINVAL)
+                own = f"the node's {error.filename}" if error.filename else ""
+                return _not_started(spawn, "start", error.errno or errno.EINVAL, own)
             except ValueError:  # text that the system's encoding lacks
                 return _not_started(spawn, "start", errno.EILSEQ)
             deadline = Deadline(cancel, timeout_s, self._later)
@@ -182,9 +183,9 @@ def _signal_name(number: int) -> str:
         return f"signal {number}"
 
 
-def _not_started(spawn: Spawn, step: str, number: int) -> Outcome:
+def _not_started(spawn: Spawn, step: str, number: int, program: str = "") -> Outcome:
     reason = NOT_A_PROGRAM if number == errno.ENOEXEC else os.strerror(number).lower()
-    error = f"{spawn.argv[0]} can't be started: {reason}"
+    error = f"{program or spawn.argv[0]} can't be started: {reason}"
     if step == "enter":
         why = f" as {spawn.user.name}" if spawn.user else f": {reason}"
         error = f"can't enter the working directory {spawn.cwd}{why}"

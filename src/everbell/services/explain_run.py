@@ -290,17 +290,17 @@ class _Explainer:
             node = f" on node {names.get(run.node, run.node)}" if run.node else ""
             attempt = f", attempt {run.attempt}" if run.attempt > 1 else ""
             facts.append(f"run {run.id}{node}{attempt}")
-        slot_us = run.key.slot_us
-        where = RunFilter(job_id=self._job.id, from_us=slot_us, to_us=slot_us)
-        facts += [
-            f"it was retried as run {other.id} ({other.state})"
-            for other in await self._store.list_runs(where, 1)
-            if other.key != run.key and is_retry(other.key)
-        ]
+        if retry := await self._retry_of(run):
+            facts.append(f"it was retried as run {retry.id} ({retry.state})")
         if run.reason == "project_limit":
             most = self._services.settings.engine.max_project_runs
             facts.append(f"a node runs at most {most} runs of one project at the same time")
         return facts
+
+    async def _retry_of(self, run: Run) -> Run | None:
+        where = RunFilter(job_id=self._job.id, from_us=run.key.slot_us, to_us=run.key.slot_us)
+        found = await self._store.list_runs(where, 1)
+        return next((it for it in found if it.key != run.key and is_retry(it.key)), None)
 
     def _version_facts(self, version: JobVersion, at_us: int) -> list[str]:
         newer = sum(one.since_us >= at_us for one in self._versions)
@@ -316,6 +316,9 @@ class _Explainer:
         """Return the command that helps most; "" = none does."""
         name = quote(self._job.name)
         if run is not None and (has_given_up(run) or is_waiting(run, self._now_us)):
+            retry = await self._retry_of(run)
+            if retry is not None and not has_given_up(retry):
+                return ""
             return await repair_hint(self._store, self._job, run)
         if state in {"undecided", "queued"} and not is_blocked:
             is_down = no_node_text(await self._store.list_nodes(), self._now_us) == NO_NODE

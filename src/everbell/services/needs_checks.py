@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 from collections.abc import Collection, Iterator, Sequence
 
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
@@ -16,6 +18,7 @@ from everbell.shapes.job import Draft
 NEAR_SHARE = 4
 """A needed job runs shortly after a slot if it does so within a quarter of its interval."""
 WARNINGS_MAX = 20
+_DATE = re.compile(r"\d{4}-\d\d-\d\d")
 
 Changes = Sequence[tuple[Draft, Job | None]]
 """Drafts of one project, each with the stored job that it replaces."""
@@ -82,8 +85,9 @@ def _refusal(draft: Draft, pointer: str, message: str, hint: str) -> ValidationE
 
 
 async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
-    """Return what may surprise about the ``needs`` of jobs, which needn't be stored yet."""
-    pairs = [(job, name) for job in jobs for name in needed_names(job.definition)][:LOOKUPS_MAX]
+    """Return what may surprise about jobs that need or are needed. They needn't be stored yet."""
+    pairs = [(job, name) for job in jobs for name in needed_names(job.definition)]
+    pairs = [*pairs, *await _needing(services, jobs)][:LOOKUPS_MAX]
     if not pairs:
         return []
     stored = await services.store.named_jobs([(job.project_id, name) for job, name in pairs])
@@ -100,10 +104,31 @@ async def needs_warnings(services: Services, jobs: Sequence[Job]) -> list[str]:
     return (await services.offload.run(warnings))[:WARNINGS_MAX]
 
 
+async def _needing(services: Services, jobs: Sequence[Job]) -> list[tuple[Job, str]]:
+    """Return other jobs that need one of these, each with the name of that one."""
+    names, ids = {(job.project_id, job.name) for job in jobs}, {job.id for job in jobs}
+    only = jobs[0].name if len(jobs) == 1 else None
+    return [
+        (other, name)
+        for project_id in sorted({job.project_id for job in jobs})
+        for other in await services.store.needing_jobs(project_id, only, LOOKUPS_MAX)
+        if other.id not in ids and not other.copy_of
+        for name in needed_names(other.definition)
+        if (project_id, name) in names
+    ]
+
+
 def _warnings(job: Job, name: str, needed: Job | None, now_us: int, days: float) -> Iterator[str]:
     if needed is None:
         yield f"job `{name:.80}`, which `{job.name:.80}` needs, doesn't exist yet"
         return
+    if job.enabled and not needed.enabled:
+        yield f"`{job.name:.80}` needs `{name:.80}`, which is disabled, so it will wait and fail"
+    if more := _more_excluded(needed, job, now_us):
+        yield (
+            f"`{name:.80}` excludes {more:.80}, but `{job.name:.80}` doesn't; if it runs then, it"
+            f" uses an earlier run of `{name:.80}`"
+        )
     own, other = _schedule(job), _schedule(needed)
     if own is None or other is None or (slot_us := own.next_us(now_us)) is None:
         return
@@ -115,14 +140,21 @@ def _warnings(job: Job, name: str, needed: Job | None, now_us: int, days: float)
         used = f"the run of {time_text(before_us)}" if before_us else "an earlier run"
         yield (
             f"`{job.name:.80}` at {time_text(slot_us)} will use {used} of `{name:.80}`, which runs"
-            f" again {duration_text((after_us - slot_us) / US)} later; schedule `{job.name:.80}`"
-            " at or after that time"
+            f" again {duration_text(math.ceil((after_us - slot_us) / US))} later; schedule"
+            f" `{job.name:.80}` at or after that time"
         )
     if gap_us > days * DAY_S * US:
         yield (
             f"the runs of `{name:.80}` are further apart than they are kept ({days:g} days, setting"
             f" engine.history_days), so `{job.name:.80}` will fail when the last one is deleted"
         )
+
+
+def _more_excluded(needed: Job, job: Job, now_us: int) -> str:
+    """Return an exclusion that only ``needed`` has, and that isn't over; "" = there is none."""
+    own, today = set(job.definition.exclude), time_text(now_us)[:10]
+    more = (it for it in needed.definition.exclude if it not in own)
+    return next((it for it in more if max(_DATE.findall(it), default=today) >= today), "")
 
 
 def _schedule(job: Job) -> Schedule | None:

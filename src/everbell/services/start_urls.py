@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Job
-from everbell.domain.run import Run, RunKey
+from everbell.domain.run import START_URL, Run, RunKey
 from everbell.domain.run_input import RunInput, encode_input
 from everbell.ports.store import RunFilter
 from everbell.services import idempotency, runs
@@ -41,11 +41,11 @@ async def start(services: Services, actor: Actor, job: Job, delivery: Delivery) 
     encode_input(given)
     await _refuse_stopped(services, job)
     # The token stands for the rights of the user who gave the job its URL.
-    actor = replace(actor, name="start URL", scopes=("run", "exec"))
+    actor = replace(actor, name=START_URL, scopes=("run", "exec"))
     request = idempotency.KeyedRequest(f"POST /start/{job.uuid}", delivery.id)
     plan = await idempotency.plan(services, actor, request, delivery.body, 0)
     key = RunKey(plan.slot_us, job.id, plan.trigger_id)
-    reason = f"start URL: {delivery.event}" if delivery.event else "start URL"
+    reason = f"{START_URL}: {delivery.event}" if delivery.event else START_URL
     run = await runs.trigger(services, job, key, reason=reason, given=given, actor=actor)
     return run, plan.replayed
 

@@ -159,7 +159,10 @@ def _problem(message: str, pointer: str, kind: Any) -> FieldProblem:
         return _out_of_bounds(pointer, bound)
     if message.startswith("Expected `str` matching"):
         return FieldProblem(pointer, "has an invalid format", hint=_pattern_in_words(kind))
-    hint = _choices(_type_at(kind, steps)) or _words(message)
+    wanted = _type_at(kind, steps)
+    hint = _choices(wanted) or _words(message)
+    if message.startswith("Expected `object") and len(structs_in(wanted)) == 1:
+        hint = f"an object with the fields {', '.join(_names_below(wanted))}"
     return FieldProblem(pointer, message[:1].lower() + message[1:200], hint=hint)
 
 

@@ -240,6 +240,13 @@ async def test_what_is_missing_is_said_before_it_is_started(command, tmp_path):
         assert (outcome.state, outcome.error, outcome.retryable) == ("failed", words, False)
 
 
+async def test_a_python_that_can_not_start_the_launcher_is_named(command, tmp_path, monkeypatch):
+    (tmp_path / "python").touch(0o644)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
+    outcome = await go(command, CommandAction(argv=("true",)))
+    assert outcome.error == f"the node's {tmp_path}/python can't be started: permission denied"
+
+
 @pytest.mark.parametrize("text", ["#!/no/such/interpreter\n", "\x7fELF broken", "echo hi"])
 async def test_a_file_that_the_kernel_refuses(command, tmp_path, text):
     broken = tmp_path / "broken"

@@ -2,6 +2,7 @@
 
 import pytest
 
+from support.contracts.making import end
 from support.diamond import HOURLY, failed_diamond, job_body
 
 
@@ -125,3 +126,38 @@ async def test_a_simulation_says_that_it_ignores_needs(world):
     await world.local.post("/jobs", job_body("b", "a", schedule=HOURLY))
     [job] = (await world.local.get("/simulate?down=02:50-03:10")).data["jobs"]
     assert job["note"] == "ignores that it waits for other jobs"
+
+
+@pytest.mark.parametrize(
+    ("change", "warning"),
+    [
+        ({"schedule": "7 2 * * *"}, "which runs again 7m later"),
+        ({"exclude": ["2999-12-24"]}, "`stock` excludes 2999-12-24, but `report` doesn't"),
+        ({"exclude": ["sun"]}, "`stock` excludes sun, but `report` doesn't"),
+        ({"enabled": False}, "`report` needs `stock`, which is disabled"),
+        ({"exclude": ["2001-12-24"]}, ""),
+        ({"schedule": "0 1 * * *"}, ""),
+    ],
+)
+async def test_changing_a_needed_job_warns_about_those_that_need_it(world, change, warning):
+    stock = job_body("stock", schedule="0 2 * * *")
+    await world.local.post("/jobs", [stock, job_body("report", "stock", schedule="0 2 * * *")])
+    planned = await world.local.post("/apply", {"jobs": [stock | change], "plan": True})
+    for answer in (planned, await world.local.patch("/jobs/stock", change)):
+        assert [warning in it for it in answer.json().get("notes", ())] == [True] * bool(warning)
+
+
+async def test_a_list_of_names_gets_the_fields_of_needs_as_a_hint(world):
+    answer = await world.local.post("/jobs", job_body("b") | {"needs": ["a"]})
+    assert answer.json()["errors"][0]["hint"] == "an object with the fields jobs, wait"
+
+
+async def test_a_repaired_slot_gets_no_advice_to_repair_it(world):
+    ids = await failed_diamond(world, gives_up=True)
+    assert "run retry" in (await world.local.get("/jobs/report/why")).data["hint"]
+    await world.local.post(f"/runs/{ids['stock']}/retry", {"downstream": True})
+    store, now_us = world.store, world.clock.us
+    await store.advance([it.key for it in await store.waiting_runs(now_us, 9)], now_us)
+    retries = await store.take_queued("n1", now_us, 2)
+    await store.finish([end(it, started_us=now_us, finished_us=now_us) for it in retries], now_us)
+    assert (await world.local.get("/jobs/report/why")).data["hint"] == ""

@@ -161,3 +161,9 @@ async def test_jobs_that_a_request_can_not_start_get_no_url(world, fields):
     body = {"name": "a", "action": COMMAND, "start_by_url": True} | fields
     answer = await world.local.post("/jobs", body)
     assert (answer.status, "/start_by_url" in answer.text) == (422, True)
+
+
+async def test_the_explanation_of_a_run_names_the_start_url(world):
+    await deliver(world, await with_url(world))
+    verdict = (await world.local.get("/jobs/1/why")).data["verdict"]
+    assert "started by its start URL" in verdict

@@ -76,3 +76,8 @@ def test_only_a_list_of_holidays_runs_out():
 
 def test_earlier_releases_get_no_more_exclusions_than_they_can_read():
     assert [len(list(new_parts(job(*["sun"] * count)))) for count in (200, 201)] == [0, 1]
+
+
+def test_a_calendar_without_its_at_sign_gets_a_hint(ready):
+    assert ready("job", "create", "pay", "--cron", "@daily", "--exclude", "h.ics", "--", "x") == 2
+    assert "@h.ics" in ready.err

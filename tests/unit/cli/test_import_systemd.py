@@ -179,3 +179,16 @@ def test_a_bad_timer_stops_the_import_unless_it_is_skipped(ready, timer, service
     assert said in ready.err
     assert ready("job", "get", "good") != 0
     assert list(imported(ready, "units", "--skip-bad")[0]) == ["good"]
+
+
+def test_importing_a_renamed_job_again_warns_that_it_runs_twice(ready):
+    units()
+    imported(ready)
+    assert ready("job", "edit", "dump", "--name", "nightly") == 0
+    assert "`nightly` has the same command and schedule as `dump`" in imported(ready)[1]
+
+
+def test_a_timer_without_a_time_names_its_unknown_settings(ready):
+    units("OnCalender=daily")
+    assert ready("import", "systemd", "units") == 2
+    assert "not understood: OnCalender=" in ready.err

@@ -113,7 +113,9 @@ def _schedules(timer: Unit, zone: str, warnings: list[str]) -> list[dict[str, An
         found[0]["tags"] = [AT_BOOT]
         warnings.append(f"{starts[0]}= becomes a run at each boot, without the delay")
     if not found:
-        raise NotImported("it has no OnCalendar= or other time")
+        unknown = ", ".join(f"{key}=" for key in timer.unread() if key.startswith("On"))
+        more = f"; not understood: {unknown}" if unknown else ""
+        raise NotImported(f"it has no OnCalendar= or other time{more}")
     if jitter_s := syntax.seconds(timer.last("RandomizedDelaySec") or "0"):
         if jitter_s > DAY_S:
             warnings.append("RandomizedDelaySec= is shortened to one day")
