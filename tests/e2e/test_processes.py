@@ -1,6 +1,8 @@
 """`everbell start --processes`: several nodes on one port that act as one machine."""
 
 import os
+import subprocess
+import sys
 from collections import Counter
 
 import psutil
@@ -71,3 +73,25 @@ def test_an_error_at_the_start_is_printed_once(new_node, setting, message):
     assert [line for line in done.stderr.splitlines() if line.startswith("error:")] == [
         next(line for line in done.stderr.splitlines() if message in line)
     ]
+
+
+HANGS = """
+import os, signal, sys
+from everbell.bootstrap import processes
+
+processes.SILENT_S = 1
+member = processes.supervise(1, log_file=False, shutdown_s=1)
+if isinstance(member, int):
+    sys.exit(member)
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+member.reports.notify(*sys.argv[1:])
+os.kill(member.supervisor_pid, signal.SIGTERM)
+signal.pause()
+"""
+
+
+@pytest.mark.parametrize("reports", [[], ["READY=1"], ["READY=1", "STOPPING=1"]])
+def test_a_process_that_hangs_during_a_shutdown_is_killed(reports):
+    words = [sys.executable, "-c", HANGS, *reports]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, "doesn't respond; killing it" in done.stderr) == (137, True)

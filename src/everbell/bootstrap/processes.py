@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import select
 import signal
@@ -39,26 +40,28 @@ class Member(NamedTuple):
 
 @dataclass
 class _Child:
-    """``pid`` 0 = not running; ``heard_s`` is when it last reported, None = it isn't ready."""
+    """``pid`` 0 = not running. It is killed at ``kill_s`` unless it reports before."""
 
     number: int
     pid: int = 0
-    heard_s: float | None = None
+    kill_s: float = math.inf
     was_ready: bool = False
     start_s: float = 0.0
 
 
-def supervise(count: int, *, log_file: bool) -> Member | int:
+def supervise(count: int, *, log_file: bool, shutdown_s: float) -> Member | int:
     """Fork ``count`` processes, and return in each of them. Call it before any thread starts.
 
     In this process, it returns the exit code when all have ended. They report to it as they would
-    to systemd. The first starts alone, so an error in the settings is printed once.
+    to systemd. The first starts alone, so an error in the settings is printed once. A process
+    that shuts down may be silent for ``shutdown_s`` longer.
     """
-    return _Group(count, log_file=log_file).run()
+    return _Group(count, shutdown_s, log_file=log_file).run()
 
 
 class _Group:
-    def __init__(self, count: int, *, log_file: bool) -> None:
+    def __init__(self, count: int, shutdown_s: float, *, log_file: bool) -> None:
+        self._shutdown_s = shutdown_s
         self._children = [_Child(number) for number in range(1, count + 1)]
         self._clock, self._systemd, self._pid = SystemClock(), Supervisor(os.environ), os.getpid()
         self._pairs = [socket.socketpair(type=socket.SOCK_DGRAM) for _ in self._children]
@@ -94,7 +97,7 @@ class _Group:
         try:
             if self._is_stopping:
                 return None
-            child.pid, child.heard_s = os.fork(), None
+            child.pid, child.kill_s = os.fork(), math.inf  # a migration may take long
             if child.pid:
                 return None
             os.setpgid(0, 0)  # Ctrl-C must arrive once, through the supervisor
@@ -112,8 +115,11 @@ class _Group:
         ours = [pair[0] for pair in self._pairs]
         for ready in select.select(ours, [], [], POLL_S)[0]:
             child = self._children[ours.index(ready)]
-            if b"READY=1" in ready.recv(4096) or child.heard_s is not None:
-                child.heard_s, child.was_ready = self._clock.monotonic(), True
+            report = ready.recv(4096)
+            child.was_ready |= b"READY=1" in report
+            if b"READY=1" in report or child.kill_s < math.inf:
+                more_s = self._shutdown_s if b"STOPPING=1" in report else 0
+                child.kill_s = self._clock.monotonic() + SILENT_S + more_s
 
     def _check(self, child: _Child) -> None:
         """Notice the end of a process, or kill one that hangs."""
@@ -122,7 +128,9 @@ class _Group:
         now_s = self._clock.monotonic()
         pid, status = os.waitpid(child.pid, os.WNOHANG)
         if not pid:
-            if not self._is_stopping and now_s - (child.heard_s or now_s) > SILENT_S:
+            if self._is_stopping and child.kill_s == math.inf:
+                child.kill_s = now_s + SILENT_S
+            if now_s > child.kill_s:
                 log.error("process %d doesn't respond; killing it", child.number)
                 os.kill(child.pid, signal.SIGKILL)
             return

@@ -138,7 +138,8 @@ def run_node(
     settings, member = loaded.settings, None
     with listen(settings.server) as listener, bus_listener(settings) as bus:
         if processes > 1:
-            forked = supervise(processes, log_file=bool(settings.log.file))
+            end_s = settings.execution.shutdown_grace + settings.execution.kill_grace
+            forked = supervise(processes, log_file=bool(settings.log.file), shutdown_s=end_s)
             if isinstance(forked, int):
                 return forked
             member = forked
