@@ -73,6 +73,9 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
         raise UsageError(f"{file} is a directory", hint="name a file in it")
     if not target.parent.is_dir():
         raise UsageError(f"{target.parent} doesn't exist", hint="create the directory first")
+    needed = (loaded.path, secrets_path(loaded.directory))
+    if target.resolve() in {Path(it).resolve() for it in needed if it}:
+        raise ConflictError(f"the node needs {target}", hint="name another file")
     config = secrets = None
     copies: dict[Path, Path] = {}
     if loaded.path is not None:
@@ -143,14 +146,18 @@ def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bo
     _show_plan(content, held=held)
     kept = database.exists()
     if kept:
-        say(f"{database.name} is kept as {old.name}")
+        say(f"{database.name} will be kept as {old.name}")
     if dry_run:
         return
     confirm(f"Replace {database.name} with {file}?", yes=yes)
-    with progress("copying the backup"):
-        staged = database_copies.stage(backup, target, released)
     try:
-        _open_once(loaded, secrets, staged, held=held)
+        try:
+            with progress("copying the backup"):
+                staged = database_copies.stage(backup, target, released)
+            _open_once(loaded, secrets, staged, held=held)
+        except KeyboardInterrupt:
+            say(f"{database.name} was not replaced")
+            raise
         with progress("replacing the database"):
             database.replace(staged, old)
     finally:

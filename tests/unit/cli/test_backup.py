@@ -152,3 +152,31 @@ def test_a_damaged_database_is_replaced_too(ready):
     assert cli("job", "list") != 0
     assert cli("restore", "copy.db", "--yes") == 0
     assert names(cli) == ["hello"]
+
+
+@pytest.mark.parametrize(
+    "name", [".everbell", "everbell.toml", "everbell.db-wal", "link/everbell.db-shm"]
+)
+def test_a_backup_never_replaces_a_file_of_the_node(ready, name):
+    Path("link").symlink_to(Path.cwd())
+    before = {it: Path(it).read_bytes() for it in (".everbell", "everbell.toml")}
+    assert ready("backup", "--force", name) != 0
+    assert "name another file" in ready.err
+    assert before == {it: Path(it).read_bytes() for it in before}
+    assert names(ready) == ["hello"]
+
+
+def test_a_cut_off_backup_gets_no_advice_for_the_live_database(ready):
+    Path("cut.db").write_bytes(Path("copy.db").read_bytes()[:9000])
+    assert ready("restore", "cut.db", "--yes") == 1
+    assert "take another backup" in ready.err
+
+
+def test_an_interrupted_restore_says_that_nothing_was_replaced(ready, monkeypatch):
+    def interrupt(*args):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("everbell.stores.sqlite.backup.sync_file", interrupt)
+    assert ready("restore", "copy.db", "--yes") == 130
+    assert "was not replaced" in ready.err
+    assert not list(Path().glob(".*restoring*"))

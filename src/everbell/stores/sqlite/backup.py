@@ -17,7 +17,7 @@ from pathlib import Path
 import apsw
 
 from everbell.config.service import keep_owner
-from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
+from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt, StoreUnavailable
 from everbell.domain.job import Record
 from everbell.stores import rows
 from everbell.stores.sqlite import moved
@@ -73,6 +73,8 @@ def back_up(source: Path, target: Path, *, force: bool = False, now_us: int = 0)
     """
     if not source.exists():
         raise NotFoundError(f"no database {source}", hint="`everbell init` creates one")
+    if target.resolve() in {Path(f"{source.resolve()}-{it}") for it in ("wal", "shm", "journal")}:
+        raise ConflictError(f"{target} belongs to the database", hint="name another file")
     if target.exists() and (not force or target.samefile(source)):
         hint = "--force replaces it" if not target.samefile(source) else "name another file"
         raise ConflictError(f"{target} is already there", hint=hint)
@@ -196,6 +198,9 @@ def _opened(path: Path, busy_ms: int = BUSY_MS) -> Iterator[apsw.Connection]:
 @contextlib.contextmanager
 def _temporary(target: Path) -> Iterator[Path]:
     path = target.with_name(f".{target.name}.{os.getpid()}.tmp")
+    if not os.access(target.parent, os.W_OK | os.X_OK):
+        message = f"this user can't write to {target.parent}"
+        raise StoreUnavailable(message, hint="name a file in another directory")
     remove_database(path)
     os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
     try:
@@ -205,7 +210,10 @@ def _temporary(target: Path) -> Iterator[Path]:
 
 
 def _check(db: apsw.Connection, path: Path) -> None:
-    found = db.execute("PRAGMA integrity_check(1)").get
+    try:
+        found = db.execute("PRAGMA integrity_check(1)").get
+    except apsw.CorruptError as error:
+        found = str(error)
     hint = "this copy can't be used: take another backup"
     if found != "ok":
         what = str(found).removeprefix("*** in database main ***").strip()

@@ -41,7 +41,7 @@ _UNAVAILABLE: tuple[tuple[type[apsw.Error], str, str], ...] = (
     (
         apsw.ReadOnlyError,
         "the database is read-only",
-        "check the owner and the mode of the file and of its directory",
+        "check the owner and the mode of the file, its -wal and -shm files, and its directory",
     ),
     (
         apsw.PermissionsError,
