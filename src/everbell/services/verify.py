@@ -179,16 +179,18 @@ async def _next_jobs(
     services: Services, actor: Actor, request: VerifyRequest, cursor: VerifyCursor | None
 ) -> list[Job]:
     """Return jobs from the cursor on that the actor may see. The cursor is untrusted input."""
-    after = 0
+    after, page = 0, Page(limit=100, max_bytes=PAGE_BYTES)
     if cursor is not None:
         after = cursor.job_id if cursor.from_us is None else cursor.job_id - 1
     if request.job_id is not None:
         found = await services.store.get_jobs([request.job_id]) if after < request.job_id else []
+        if not found:  # then its copies for machines, which have greater ids
+            copies = JobFilter(copy_of=request.job_id, after=after)
+            found, _ = await services.store.list_jobs(copies, page)
         return [job for job in found if actor.sees(job.project_id)]
     if request.project_id is not None and not actor.sees(request.project_id):
         return []
     ids = actor.project_ids if request.project_id is None else (request.project_id,)
-    page = Page(limit=100, max_bytes=PAGE_BYTES)
     return (await services.store.list_jobs(JobFilter(project_ids=ids, after=after), page))[0]
 
 

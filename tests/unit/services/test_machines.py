@@ -190,3 +190,13 @@ async def test_a_node_that_cannot_read_a_job_leaves_its_copies_alone(services, m
             )
             assert await update_copies(services) == []
         assert await listed(services) == before
+
+
+async def test_verifying_a_job_checks_its_copies(services):
+    job = await made(services)
+    await made(services, name="other")
+    await update_copies(services)
+    services.clock.us += 150_000_000
+    found = await verify(services, LOCAL, VerifyRequest(job_id=job.id))
+    assert (found.jobs, found.cursor) == (3, None)
+    assert {it.job.name for it in found.findings} == {"a@db1", "a@web1"}
