@@ -21,6 +21,7 @@ from everbell.cli.output import count, local_time, print_json, print_yaml
 from everbell.cli.progress import progress
 from everbell.cli.values import count_option
 from everbell.client.errors import ApiError
+from everbell.config import schema
 from everbell.domain.fields import FILE_FORMAT, PLAN_DAYS
 
 SHOWN_TIMES = 3
@@ -96,6 +97,10 @@ def send(api: Api, body: dict[str, Any], places: Places) -> dict[str, Any]:
             answer = api.call("jobs_apply", body=body)
     except ApiError as error:
         raise _with_places(error, places) from None
+    except KeyboardInterrupt:
+        if not body.get("plan"):
+            say("some changes may be stored; the same command completes them")
+        raise
     if answer["data"]["applied"] and answer["data"]["added"]:
         note_if_no_node(api)
     return answer
@@ -245,6 +250,8 @@ def export(project: str | None, owner: str | None, form: str | None, *, crontab:
             raise UsageError(str(error), hint="use --format yaml or json") from None
         click.echo(plain_json(text), nl=False)  # TOML has the escapes of JSON
     say(f"exported {count(len(bodies), 'job')}")
+    if len(bodies) > (most := schema.Api().max_batch):
+        note(f"by default, `apply` reads {most:,} jobs from one file; `backup` has no such limit")
 
 
 def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, Any]]:

@@ -27,5 +27,6 @@ def compact() -> None:
         compact_database(path, lambda jobs: report(f"{jobs:,} jobs"))
     shown = {"file": str(path), "bytes_before": before, "bytes": path.stat().st_size}
     print_record(
-        {"data": shown}, [("FILE", "file"), ("BEFORE", "bytes_before"), ("BYTES", "bytes")]
+        {"data": shown},
+        [("FILE", "file"), ("BYTES BEFORE", "bytes_before"), ("BYTES AFTER", "bytes")],
     )

@@ -51,7 +51,10 @@ def import_() -> None:
 @click.option("--system", is_flag=True, help="Lines name a user before the command (/etc/crontab).")
 @project_option
 @click.option("--tz", help="Time zone of the schedules (default: this machine's).")
-@click.option("--prefix", help="Prefix for job names (default in /etc/cron.d: the file's name).")
+@click.option(
+    "--prefix",
+    help="Prefix for job names that don't begin with it (default in /etc/cron.d: the file's name).",
+)
 @click.option("--cwd", metavar="DIR", help="Working directory (default: the home directory).")
 @click.option("--run-on", metavar="LABEL", help="Machines that run the jobs (default: this one).")
 @click.option("--as-node", is_flag=True, help="Run all commands as the node's user.")

@@ -14,13 +14,13 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.apply import summary
 from everbell.cli.base import state
-from everbell.cli.messages import UsageError, note, plain_json
+from everbell.cli.messages import UsageError, note, plain_json, say
 from everbell.cli.output import print_answer
 from everbell.client.errors import NotFound
 from everbell.config.addresses import is_shared
 from everbell.config.agent_file import local_agent
-from everbell.config.service import is_sandboxed
-from everbell.domain.machines import ALONE, commands_user, is_isolated
+from everbell.config.service import USER, is_sandboxed
+from everbell.domain.machines import ALONE, USER_LABEL, commands_user, is_isolated
 
 
 def show_jobs(
@@ -134,6 +134,8 @@ def _keep_user(
         action["user"] = user
     other = "a separate user for each project" if node_user == "per-project" else node_user
     note(f"the jobs run as {user}, like the {source}; with --as-node, they run as {other}")
+    if not any(f"{USER_LABEL}={name}" in labels for name in ("root", USER, user)):
+        say("warning: a node without root's rights can't switch users, so they will fail")
 
 
 def stored_jobs(api: Api, project: str | None) -> list[Any]:

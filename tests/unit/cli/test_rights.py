@@ -6,6 +6,8 @@ import pwd
 import shutil
 from pathlib import Path
 
+import pytest
+
 from everbell.domain.errors import MissingInProcess
 from everbell.executors import users
 
@@ -94,3 +96,11 @@ def test_the_command_line_needs_no_right_to_change_the_user(ready, monkeypatch):
     monkeypatch.setenv("EVERBELL_EXECUTION_USER", "nobody")
     assert ready("job", "create", "one", "--", "true") == 0, ready.err
     assert ready("job", "create", "two", "--user", "daemon", "--", "true") == 0, ready.err
+
+
+@pytest.mark.parametrize(("user", "warns"), [("web", True), ("root", False), ("everbell", False)])
+def test_an_import_warns_if_the_node_can_not_switch_users(ready, monkeypatch, user, warns):
+    monkeypatch.setattr("everbell.bootstrap.storage.user_labels", lambda _: (f"user={user}",))
+    Path("mine").write_text("0 1 * * * true\n")
+    assert ready("import", "crontab", "mine") == 0
+    assert ("can't switch users, so they will fail" in ready.err) == warns
