@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import json
 import re
 import sys
@@ -62,6 +63,7 @@ def apply(
 
     Applying the same file again changes nothing.
     """
+    gc.set_threshold(100_000)  # nearly all objects of a large file stay, so searching them is waste
     # Typing into stdin isn't work.
     with contextlib.nullcontext() if file == "-" else progress("reading the file"):
         read = read_job_file(file)

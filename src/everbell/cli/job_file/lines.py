@@ -6,6 +6,7 @@ import json
 import re
 import tomllib
 from collections.abc import Iterator
+from functools import lru_cache
 
 from everbell.cli.messages import UsageError
 
@@ -38,6 +39,17 @@ def _tokens(text: str) -> Iterator[tuple[str, int]]:
         line += found[0].count("\n")
 
 
+@lru_cache(maxsize=256)
+def _keys(text: str, *, is_json: bool) -> Keys:
+    if is_json:
+        return (json.loads(text),)
+    keys, table = [], tomllib.loads(f"{text} = 0")
+    while table:
+        ((key, table),) = table.items()
+        keys.append(key)
+    return tuple(keys)
+
+
 class _Scanner:
     """Walks through a text that its parser has accepted."""
 
@@ -53,14 +65,7 @@ class _Scanner:
         return token
 
     def _key(self, end: str) -> Keys:
-        text = "".join(iter(self._take, end))
-        if self._is_json:
-            return (json.loads(text),)
-        keys, table = [], tomllib.loads(f"{text} = 0")
-        while table:
-            ((key, table),) = table.items()
-            keys.append(key)
-        return tuple(keys)
+        return _keys("".join(iter(self._take, end)), is_json=self._is_json)
 
     def _pair(self, table: Keys) -> None:
         line = self._line
