@@ -62,7 +62,7 @@ async def through_the_store(url: str, sizes: Sequence[int], instant: int) -> Tap
     connect = asyncpg.connect
 
     async def recorded(*given: Any, **named: Any) -> Any:
-        return await connect(*given, connection_class=Recorded, **named)
+        return await connect(*given, **named | {"connection_class": Recorded})
 
     asyncpg.connect = recorded
     try:
@@ -163,6 +163,8 @@ async def written_rows(url: str, count: int, instant: int) -> float:
 
 
 def _literal(value: Any) -> str:
+    if value is None:
+        return "NULL"
     if isinstance(value, list | tuple):
         inner = ",".join("NULL" if one is None else _quoted(one) for one in value)
         return "'{" + inner.replace("'", "''") + "}'"
