@@ -90,7 +90,7 @@ format: setup ## format the source code
 	$(BIN)/ruff check $(RUFF_FLAGS) --fix-only .
 	$(BIN)/ruff format $(RUFF_FLAGS) .
 
-bench: setup ## benchmark against peers (ARGS=--quick: a minute), or against a commit (BASE=main)
+bench: setup ## benchmark against peers (20 minutes; shorter with ARGS=--quick), or against a commit (BASE=main)
 	$(BIN)/python -m pip install --quiet -r requirements/bench.lock
 	$(BIN)/python bench/$(if $(BASE),versions.py single $(BASE) --pairs $(PAIRS),run.py) $(ARGS)
 
