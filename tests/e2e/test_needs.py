@@ -90,6 +90,7 @@ def test_an_agent_gets_no_run_whose_needs_failed_until_they_are_repaired(tmp_pat
         failed, gave_up = ended(node, "stock", "failed"), ended(node, "report", "failed")
         assert (gave_up["reason"], gave_up["started_at"]) == ("needs", None)
         assert not log.exists()
+        assert node.cli("why", "report").startswith("`report` failed at ")
 
         node.call("PATCH", "/jobs/report", {"needs": {"wait": "1h"}})
         fixed.touch()

@@ -24,6 +24,7 @@ from everbell.cli.output import (
 from everbell.cli.progress import progress
 from everbell.cli.values import DURATION, TIME, count_option, time_in
 from everbell.domain.fields import BACKFILL_RUNS
+from everbell.domain.needs import NEEDS
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -50,7 +51,10 @@ def why(key: str, project: str | None, at: str | None) -> None:
         return
     data = answer["data"]
     zone = data["timezone"]
-    opening = _OPENINGS.get(data["state"], "at {at}: ").format(at=short_time(data["at"], zone))
+    opening = _OPENINGS.get(data["state"], "at {at}: ")
+    if data["state"] == "failed" and data["slot"]["run"]["reason"] == NEEDS:
+        opening = "failed at {at}"  # without having run
+    opening = opening.format(at=short_time(data["at"], zone))
     print_wrapped(f"`{data['job']}` {opening}{data['detail']}")
     for fact in data["facts"]:
         print_wrapped(fact, indent=2)
