@@ -7,7 +7,7 @@ import stat
 import apsw
 import pytest
 
-from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
+from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt, StoreUnavailable
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, NewRun, Page, RunFilter
 from everbell.stores.sqlite import SqliteStore, backup
@@ -198,3 +198,13 @@ async def test_a_directory_that_is_missing_is_not_made(store, tmp_path):
     with pytest.raises(OSError, match="No such file"):
         backup.back_up(tmp_path / "everbell.db", tmp_path / "none" / "copy.db")
     assert not (tmp_path / "none").exists()
+
+
+async def test_a_directory_without_rights_is_named(store, tmp_path, monkeypatch):
+    def refuse(path, *args):
+        raise PermissionError(13, "Permission denied", str(path))
+
+    with monkeypatch.context() as patched:
+        patched.setattr(backup.os, "open", refuse)  # root may write anywhere
+        with pytest.raises(StoreUnavailable, match=r"can't write to .*\d$"):
+            backup.back_up(tmp_path / "everbell.db", tmp_path / "copy.db")

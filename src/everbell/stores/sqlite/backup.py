@@ -198,11 +198,12 @@ def _opened(path: Path, busy_ms: int = BUSY_MS) -> Iterator[apsw.Connection]:
 @contextlib.contextmanager
 def _temporary(target: Path) -> Iterator[Path]:
     path = target.with_name(f".{target.name}.{os.getpid()}.tmp")
-    if not os.access(target.parent, os.W_OK | os.X_OK):
+    try:
+        remove_database(path)
+        os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
+    except PermissionError:
         message = f"this user can't write to {target.parent}"
-        raise StoreUnavailable(message, hint="name a file in another directory")
-    remove_database(path)
-    os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
+        raise StoreUnavailable(message, hint="name a file in another directory") from None
     try:
         yield path
     finally:
