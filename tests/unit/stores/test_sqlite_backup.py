@@ -7,7 +7,7 @@ import stat
 import apsw
 import pytest
 
-from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt, StoreUnavailable
+from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, NewRun, Page, RunFilter
 from everbell.stores.sqlite import SqliteStore, backup
@@ -206,5 +206,6 @@ async def test_a_directory_without_rights_is_named(store, tmp_path, monkeypatch)
 
     with monkeypatch.context() as patched:
         patched.setattr(backup.os, "open", refuse)  # root may write anywhere
-        with pytest.raises(StoreUnavailable, match=r"can't write to .*\d$"):
+        with pytest.raises(PermissionError) as caught:  # scripts expect its exit code, 1
             backup.back_up(tmp_path / "everbell.db", tmp_path / "copy.db")
+    assert caught.value.filename == str(tmp_path)

@@ -17,7 +17,7 @@ from pathlib import Path
 import apsw
 
 from everbell.config.service import keep_owner
-from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt, StoreUnavailable
+from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.domain.job import Record
 from everbell.stores import rows
 from everbell.stores.sqlite import moved
@@ -201,9 +201,8 @@ def _temporary(target: Path) -> Iterator[Path]:
     try:
         remove_database(path)
         os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
-    except PermissionError:
-        message = f"this user can't write to {target.parent}"
-        raise StoreUnavailable(message, hint="name a file in another directory") from None
+    except PermissionError as error:  # the user doesn't know the temporary file
+        raise PermissionError(error.errno, error.strerror, str(target.parent)) from None
     try:
         yield path
     finally:
