@@ -20,9 +20,14 @@ def day_of(at_us: int) -> date:
     return date(1970, 1, 1) + timedelta(days=at_us // US // DAY_S)
 
 
+def last_day(exclusion: str) -> str | None:
+    """Return the last date in an exclusion, as YYYY-MM-DD; None if it has none."""
+    return max(_DATE.findall(exclusion), default=None)
+
+
 def running_out(definition: Definition, today: date) -> date | None:
     """Return the last of a job's holidays if it is near or past, and the job runs after it."""
-    ends = sorted(found[-1] for entry in definition.exclude if (found := _DATE.findall(entry)))
+    ends = sorted(filter(None, map(last_day, definition.exclude)))
     if len(ends) < LEAST_DATES or not (definition.schedule or definition.override):
         return None
     first, last = date.fromisoformat(ends[0]), date.fromisoformat(ends[-1])

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Collection, Iterator, Sequence
 
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.fields import DAY_S
+from everbell.domain.holidays import day_of, last_day
 from everbell.domain.job import US, Definition, Job, compile_schedule, needed_names
 from everbell.domain.schedule import Schedule
 from everbell.domain.times import duration_text, time_text
@@ -18,7 +18,6 @@ from everbell.shapes.job import Draft
 NEAR_SHARE = 4
 """A needed job runs shortly after a slot if it does so within a quarter of its interval."""
 WARNINGS_MAX = 20
-_DATE = re.compile(r"\d{4}-\d\d-\d\d")
 
 Changes = Sequence[tuple[Draft, Job | None]]
 """Drafts of one project, each with the stored job that it replaces."""
@@ -152,9 +151,9 @@ def _warnings(job: Job, name: str, needed: Job | None, now_us: int, days: float)
 
 def _more_excluded(needed: Job, job: Job, now_us: int) -> str:
     """Return an exclusion that only ``needed`` has, and that isn't over; "" = there is none."""
-    own, today = set(job.definition.exclude), time_text(now_us)[:10]
+    own, today = set(job.definition.exclude), day_of(now_us).isoformat()
     more = (it for it in needed.definition.exclude if it not in own)
-    return next((it for it in more if max(_DATE.findall(it), default=today) >= today), "")
+    return next((it for it in more if (last_day(it) or today) >= today), "")
 
 
 def _schedule(job: Job) -> Schedule | None:
