@@ -117,7 +117,7 @@ def _shown(answer: dict[str, Any]) -> dict[str, Any]:
 def release(hold_id: str | None, missed: str) -> None:
     """Release a hold, and decide what to do with the runs missed during it.
 
-    Without ID, it releases the only hold.
+    Without ID, it releases the only hold. Requested runs that waited start, whatever you decide.
     """
     api = connect(state())
     if hold_id is None:
