@@ -18,7 +18,7 @@ from typing import Any
 
 import psutil
 
-from everbell.domain.agents import PROTOCOL, Token
+from everbell.domain.agents.agents import PROTOCOL, Token
 from everbell.engine.agents.attempt import Workplace
 from everbell.engine.agents.loop import AgentEngine, Installation
 from everbell.executors.output import BoundedSink

@@ -21,8 +21,8 @@ import asyncpg
 import uvloop
 from cluster_parts import at, fill, function, now_us, settled
 
-from everbell.domain.decision import Claim, Decision
 from everbell.domain.job import US
+from everbell.domain.ledger.decision import Claim, Decision
 from everbell.domain.run import Run
 from everbell.ports.store import Finish
 from everbell.stores.postgres import PostgresStore

@@ -22,7 +22,7 @@ import uvloop
 from everbell import Context, Everbell
 from everbell.bootstrap import SWITCH_S
 from everbell.bootstrap.running import tune_garbage_collector
-from everbell.core.functions import describe
+from everbell.core.attempts.functions import describe
 
 APP = "bench"
 

@@ -27,8 +27,8 @@ from everbell.config.secrets import require_secrets
 from everbell.domain.job import US, Definition, HttpAction
 from everbell.domain.times import iso
 from everbell.ports.store import NewJob
-from everbell.services import projects
-from everbell.services.context import LOCAL
+from everbell.usecases.context import LOCAL
+from everbell.usecases.projects import projects
 from support.nodes import NodeProcess
 from support.postgres_server import PostgresServer
 

@@ -24,7 +24,7 @@ import uvloop
 from everbell import Everbell, at
 from everbell.bootstrap import SWITCH_S
 from everbell.config.schema import Settings
-from everbell.core.functions import Functions, describe
+from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.job import PythonAction
 from everbell.executors.output import BoundedSink
 from everbell.executors.python.executor import PythonExecutor

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import apsw
 
-from everbell.domain.decision import Claim, Decision
 from everbell.domain.job import CommandAction, Definition
+from everbell.domain.ledger.decision import Claim, Decision
 from everbell.domain.records import Project
 from everbell.ports.store import Finish, NewJob, Store
 from everbell.stores.sqlite import SqliteStore

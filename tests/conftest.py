@@ -92,5 +92,5 @@ def cron_root(tmp_path_factory, monkeypatch):
     """The root of a machine without cron, so that imports don't depend on this one's."""
     root = tmp_path_factory.mktemp("machine")
     monkeypatch.setattr("everbell.compat.crontab.environment.ROOT", root)
-    monkeypatch.setattr("everbell.cli.moving.record.ROOT", root)
+    monkeypatch.setattr("everbell.cli.importing.moving.record.ROOT", root)
     return root

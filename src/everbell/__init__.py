@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from everbell.core.functions import Context, Skip, context, stopping
+    from everbell.core.attempts.functions import Context, Skip, context, stopping
     from everbell.domain.errors import EverbellError, ScheduleError
     from everbell.domain.schedule import Schedule, parse_schedule
     from everbell.domain.schedule.builder import at, cron, every, on
@@ -46,10 +46,10 @@ _HOMES = {
     "on": "everbell.domain.schedule.builder",
     "Everbell": "everbell.integrations.app",
     "EverbellMiddleware": "everbell.integrations.asgi",
-    "Context": "everbell.core.functions",
-    "Skip": "everbell.core.functions",
-    "context": "everbell.core.functions",
-    "stopping": "everbell.core.functions",
+    "Context": "everbell.core.attempts.functions",
+    "Skip": "everbell.core.attempts.functions",
+    "context": "everbell.core.attempts.functions",
+    "stopping": "everbell.core.attempts.functions",
 }
 
 

@@ -1,7 +1,11 @@
 """What belongs in ``ports`` and ``services``, and what the interfaces may use."""
 
 import ast
+import re
+from graphlib import TopologicalSorter
 from pathlib import Path
+
+import grimp
 
 SOURCE = Path(__file__).resolve().parents[2] / "src" / "everbell"
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -13,18 +17,32 @@ def modules(*packages):
             yield path.relative_to(SOURCE), ast.parse(path.read_text(encoding="utf-8"))
 
 
-def test_the_public_names_of_services_grow_only_on_purpose():
-    """Every later release must keep such a name. Begin an internal one with `_`, or use `core`."""
-    lines = Path(__file__).with_name("public_services.txt").read_text().splitlines()
-    listed = {f"{module}.{name}" for module, *names in map(str.split, lines) for name in names}
-    found = {
-        f"{path.stem}.{it.name}"
+def test_services_only_export_names_again():
+    """Every later release must keep such a name. The code belongs in `usecases`."""
+    logic = [
+        f"{path}:{it.lineno}"
         for path, tree in modules("services")
-        if not any(part.startswith("_") for part in path.parts)
-        for it in tree.body
-        if isinstance(it, (*FUNCTIONS, ast.ClassDef)) and not it.name.startswith("_")
-    }
-    assert sorted(found - listed) == []
+        for it in tree.body[1:]
+        if not isinstance(it, ast.ImportFrom) and not ast.unparse(it).startswith("__all__ = ")
+    ]
+    assert logic == []
+
+
+def test_no_modules_import_each_other_in_a_cycle():
+    graph = grimp.build_graph("everbell", cache_dir=None)
+    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
+    assert len(list(TopologicalSorter(imports).static_order())) > 500
+
+
+def test_a_subject_has_one_name_in_every_layer():
+    """A new folder needs a row in the table of subjects, so that no synonym appears."""
+    guide = (SOURCE.parents[1] / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    table = guide.partition("### Subjects")[2].partition("###")[0]
+    layers = ("cli", "core", "domain", "usecases")
+    folders = {it.parent.name for layer in layers for it in SOURCE.glob(f"{layer}/*/__init__.py")}
+    modules = {it.stem for layer in layers for it in SOURCE.glob(f"{layer}/*.py")}
+    subjects = set(re.findall(r"^`(\w+)` \|", table, re.MULTILINE))
+    assert folders <= subjects <= folders | modules
 
 
 def test_ports_hold_only_protocols_and_their_records():

@@ -20,8 +20,9 @@ POSITIONAL = 5
 
 # Nothing imports these: they are where programs begin.
 ENTRY_POINTS = {"everbell.__main__", "everbell.cli.main"}
-# Users of the library import it in their tests; Django finds its modules by their names.
+# Users of the library import the first two; Django finds its modules by their names.
 ENTRY_PACKAGES = (
+    "everbell.services",
     "everbell.testing",
     "everbell.django.admin",
     "everbell.django.apps",
@@ -200,7 +201,7 @@ def imports(path: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize(
-    "package", ["domain", "ports", "core", "services", "config", "cli", "stores"]
+    "package", ["domain", "ports", "core", "usecases", "config", "cli", "stores"]
 )
 def test_except_exception_stays_at_the_borders(package: str) -> None:
     """Service loop, executor boundary, HTTP boundary and the entrance of the command line only."""

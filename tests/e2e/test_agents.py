@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from everbell.domain.agents import Token
+from everbell.domain.agents.agents import Token
 from support import program
 from support.agents import AgentProcess, as_admin
 from support.nodes import STEADY_NODE, NodeProcess, until

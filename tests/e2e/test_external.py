@@ -126,7 +126,8 @@ def test_everbell_ping_runs_a_command_and_reports_it(new_node: Callable[..., Nod
 
 
 def test_everbell_ping_runs_the_command_even_if_the_server_is_down() -> None:
-    program = "from everbell.cli import main, ping; ping.PAUSES_S = (); main.main()"
+    program = "from everbell.cli import main; from everbell.cli.urls import ping\n"
+    program += "ping.PAUSES_S = (); main.main()"
     url = "http://127.0.0.1:1/ping/17-9f86d081884c7d659a2feaa0c55ad015"
     done = subprocess.run(
         [sys.executable, "-c", program, "ping", url, *COMMAND],

@@ -11,7 +11,7 @@ from urllib.request import HTTPCookieProcessor, build_opener
 
 import pytest
 
-from everbell.cli.sign_in import browser_address
+from everbell.cli.rights.sign_in import browser_address
 from everbell.config.schema import Server
 from support.nodes import STEADY_NODE, NodeProcess, until
 

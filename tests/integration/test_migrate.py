@@ -10,6 +10,7 @@ import asyncpg
 import pytest
 
 from everbell.domain.audit import AuditEntry
+from everbell.domain.database.migration import Move, shapes
 from everbell.domain.errors import (
     ConfigError,
     ConflictError,
@@ -17,7 +18,6 @@ from everbell.domain.errors import (
     StoreCorrupt,
     StoreUnavailable,
 )
-from everbell.domain.migration import Move, shapes
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget

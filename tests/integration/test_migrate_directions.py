@@ -12,10 +12,10 @@ from everbell.config.loader import load_settings
 from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import ConfigError, ConflictError, StoreCorrupt, StoreError
 from everbell.ports.store import JobFilter
-from everbell.services.migration import move
 from everbell.stores.rqlite import Client
 from everbell.stores.sqlite.snapshot import SqliteSnapshot
 from everbell.telemetry.clock import SystemClock
+from everbell.usecases.database.migration import move
 from support.contracts import making
 from support.contracts.making import NOW
 from support.moving import DAY, PAGE, fill, nothing, store_contents

@@ -41,7 +41,7 @@ def url(postgres_server):
 KILLED = """
 import asyncio, os, signal, sys
 from pathlib import Path
-from everbell.services.migration import move
+from everbell.usecases.database.migration import move
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget
 from everbell.stores.sqlite.migration_source import SqliteMigrationSource
 from everbell.telemetry.clock import SystemClock

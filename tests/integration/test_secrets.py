@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 
 from everbell.config.schema import Callbacks, Execution, Log, Settings
-from everbell.core.functions import Functions, describe
+from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ConflictError, StoreUnavailable
 from everbell.domain.job import CommandAction, Definition, HttpAction, PythonAction, ScriptAction
 from everbell.domain.run import FINAL, RunKey
@@ -20,14 +20,16 @@ from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
 from everbell.executors.registry import build_executors
 from everbell.ports.store import NewJob, NewRun
-from everbell.services import jobs, projects, secrets
-from everbell.services.context import LOCAL, Services
 from everbell.shapes.job import Draft
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.telemetry.load import SystemLoad
 from everbell.telemetry.logs import set_up
+from everbell.usecases import secrets
+from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import projects
 
 pytestmark = pytest.mark.e2e
 KEY = b"k" * 32

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.core import preparation
+from everbell.core.attempts import preparation
 from support.effort import EFFORT
 from support.sim.history import End, Start
 from support.sim.needed import needs_come_first

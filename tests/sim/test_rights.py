@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.domain.job import Rights
-from everbell.domain.kinds import KINDS
+from everbell.domain.jobs.kinds import KINDS
 from support.effort import EFFORT
 from support.engine_bench import virtually
 from support.random_requests import ACTIONS, ROOT_KINDS, TENANT, Server

@@ -8,8 +8,8 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.job import US
 from everbell.engine import housekeeping
 from everbell.ports.agents import Boot
-from everbell.services import agents
-from everbell.services.context import LOCAL
+from everbell.usecases import agents
+from everbell.usecases.context import LOCAL
 from support.contracts.making import NOW, add_job, claimed, hold, new_run
 from support.sim.agent_story import story
 from support.sim.agents import SHARED_LABEL

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from everbell.core.needed import needs_of
-from everbell.domain.decision import DueJob
+from everbell.core.pipelines.needed import needs_of
 from everbell.domain.job import US, compile_schedule
-from everbell.domain.needs import refusal
-from everbell.domain.planner import PlannerOptions, plan
+from everbell.domain.ledger.decision import DueJob
+from everbell.domain.ledger.planner import PlannerOptions, plan
+from everbell.domain.pipelines.needs import refusal
 from support.contracts.making import end
 
 HOURLY = "0 * * * *"

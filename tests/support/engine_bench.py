@@ -13,7 +13,7 @@ from everbell.config.schema import Callbacks, Engine, Execution, NodeSettings, S
 from everbell.domain.job import US, Action, CommandAction, Definition, Job
 from everbell.domain.records import Hold, Project
 from everbell.domain.run import Outcome, Run, RunKey
-from everbell.domain.run_rules import Moment
+from everbell.domain.runs.run_rules import Moment
 from everbell.engine.dependencies import NodeDependencies, Transports
 from everbell.engine.heartbeat import Heartbeat, Identity
 from everbell.engine.node_clock import NodeClock

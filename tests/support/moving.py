@@ -9,14 +9,14 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import Job, Rights
-from everbell.domain.later import later_key
 from everbell.domain.records import EarlierAction, Limit, Secret
+from everbell.domain.runs.later import later_key
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter, Store, Verdict
-from everbell.services.migration import Moved, move
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.migration_source import SqliteMigrationSource
 from everbell.telemetry.clock import SystemClock
+from everbell.usecases.database.migration import Moved, move
 from support.contracts import making
 from support.contracts.making import NOW, SEC
 

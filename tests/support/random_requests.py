@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from everbell.config.schema import Engine, NodeSettings, Settings, SignIn
 from everbell.core.lookup import all_jobs
 from everbell.domain.errors import UserError
-from everbell.domain.machines import CONTAINERS
+from everbell.domain.machines.machines import CONTAINERS
 from everbell.domain.records import Credential
 from everbell.domain.run import FINAL, Outcome
 from everbell.domain.run_input import RunInput
@@ -31,23 +31,17 @@ from everbell.engine.node import NodeEngine
 from everbell.executors.external import ExternalExecutor
 from everbell.executors.output import BoundedSink
 from everbell.ports.store import JobFilter, RunFilter
-from everbell.services import (
-    _later,
-    apply,
-    holds,
-    job_urls,
-    jobs,
-    pings,
-    projects,
-    runs,
-    start_urls,
-    versions,
-    views,
-)
-from everbell.services.context import LOCAL, Actor, Services
 from everbell.shapes.job import to_change, to_draft
 from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
+from everbell.usecases import holds, views
+from everbell.usecases.context import LOCAL, Actor, Services
+from everbell.usecases.files import apply
+from everbell.usecases.history import versions
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import projects
+from everbell.usecases.runs import future_runs, runs
+from everbell.usecases.urls import job_urls, pings, start_urls
 from support.engine_bench import BASE_US
 
 TEXT = "text-of-the-user"
@@ -341,7 +335,7 @@ class Server:
         job, seconds = await self.job(), self.random.choice((2, 5, 10, 20))
         at_us = self.clock.now_us() + seconds * 1_000_000
         self.note(seconds)
-        await _later.run_at(self.services, USER, job, at_us, given=RunInput(data=TEXT))
+        await future_runs.run_at(self.services, USER, job, at_us, given=RunInput(data=TEXT))
 
     @request(2)
     async def run_all(self):

@@ -89,7 +89,7 @@ def python_names():
                 found |= members(f"{name}.{one}", getattr(module, one))
     for package in PACKAGES:
         for info in pkgutil.iter_modules(importlib.import_module(package).__path__):
-            if info.name in {"core", "transport"}:  # the insides of the client
+            if info.name in {"core", "transport"} or info.name.startswith("_"):  # internal
                 continue
             module = importlib.import_module(f"{package}.{info.name}")
             for one, value in vars(module).items():

@@ -11,10 +11,11 @@ from everbell.domain.job import CommandAction, Definition, HttpAction, Job
 from everbell.domain.run import FINAL, Outcome, Run
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import RunFilter
-from everbell.services import jobs, runs
-from everbell.services.context import LOCAL, Services
 from everbell.shapes.job import Draft
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
+from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import runs
 from support.engine_bench import BASE_US, passes
 from support.memory_store import MemoryStore
 from support.sim.cluster import SECRET, Cluster, Life

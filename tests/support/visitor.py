@@ -6,8 +6,8 @@ from html.parser import HTMLParser
 from http.cookies import SimpleCookie
 from urllib.parse import urlencode, urljoin
 
-from everbell.services import sessions
-from everbell.services.context import LOCAL
+from everbell.usecases.context import LOCAL
+from everbell.usecases.rights import sessions
 from support.asgi import AsgiClient
 
 

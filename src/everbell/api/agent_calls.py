@@ -13,7 +13,7 @@ import msgspec
 from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, answer
-from everbell.domain.agents import Agent, check_protocol
+from everbell.domain.agents.agents import Agent, check_protocol
 from everbell.domain.errors import AuthenticationError, ForbiddenError, LimitError, ValidationError
 from everbell.ports.agents import (
     MAX_PIECES,
@@ -27,12 +27,13 @@ from everbell.ports.agents import (
     Sync,
     Versioned,
 )
-from everbell.services import _containers, _reads, agents, boot
-from everbell.services.context import Services
 from everbell.serving import ENDLESS
 from everbell.serving.auth import address_of, given_credential
 from everbell.serving.bodies import read_body
 from everbell.serving.problems import NotReady
+from everbell.usecases import agents, reads
+from everbell.usecases.context import Services
+from everbell.usecases.machines import boot, container_labels
 
 M = TypeVar("M", bound=Versioned)
 MAX_JOIN_BYTES = 4096
@@ -50,7 +51,7 @@ async def _identify(call: Call, check: Callable[[Services, str, str], Awaitable[
     key, secret = given_credential(call.request)
     if (desk := call.services.agent_desk) is None:
         raise NotReady("this process runs no node, so it can't serve agents")
-    services, address = _reads.for_agents(call.services, desk), address_of(call.request)
+    services, address = reads.for_agents(call.services, desk), address_of(call.request)
     async with state.refusals.turn(address, now_s):
         try:
             agent = await check(services, key, secret)
@@ -100,7 +101,7 @@ async def _labels(call: Call) -> Response:
         hint = "add the agent again with --container-jobs PROJECT, or switch containers.labels off"
         raise ForbiddenError(f"the labels on agent {agent.name} may not create jobs", hint=hint)
     message = await _read(call, Labels, MAX_SYNC_BYTES)
-    await _containers.update(services, agent.name, agent.container_jobs, message.listed)
+    await container_labels.update(services, agent.name, agent.container_jobs, message.listed)
     return answer(Message())
 
 

@@ -25,15 +25,15 @@ from everbell.api.start_urls import START_URLS
 from everbell.api.table import ENDPOINTS
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.ports.observer import LOG_SUBJECT
-from everbell.services.changes import Changes
-from everbell.services.context import LOCAL, Services
-from everbell.services.offload import InPlace, Offload
 from everbell.serving.auth import LOCAL_FLAG, address_of, identify
 from everbell.serving.guesses import Guesses
 from everbell.serving.limits import LARGE_BYTES, RateLimiter
 from everbell.serving.problems import HeadersTooLarge, MethodError, answer_error
 from everbell.serving.refusals import Refusals
 from everbell.shapes.reading import closest
+from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.jobs.changes import Changes
+from everbell.usecases.offload import InPlace, Offload
 
 PREFIXES = ("/api/v1", "/v1", "")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._-]{1,64}\Z")

@@ -16,15 +16,15 @@ from everbell.domain.errors import FieldProblem, UserError, ValidationError
 from everbell.domain.records import ReleaseChoice, Scope
 from everbell.domain.times import parse_time
 from everbell.ports.store import Page
-from everbell.services.context import Actor, Services
-from everbell.services.holds import End
-from everbell.services.idempotency import KeyedRequest
 from everbell.serving.bodies import decode, read, read_body
 from everbell.serving.limits import Share
 from everbell.serving.problems import ParameterError, UnknownParameter
 from everbell.shapes.reading import closest
 from everbell.shapes.records import PageOut
 from everbell.shapes.times import TIME_HINT, zone_of
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.holds import End
+from everbell.usecases.idempotency import KeyedRequest
 
 T = TypeVar("T", bound=msgspec.Struct)
 DEFAULT_LIMIT = 50

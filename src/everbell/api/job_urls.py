@@ -7,8 +7,8 @@ from starlette.requests import Request
 from everbell.api.call import Call, Endpoint
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
-from everbell.services import job_urls
 from everbell.serving.auth import address_of
+from everbell.usecases.urls import job_urls
 
 
 class JobEndpoint(Endpoint):

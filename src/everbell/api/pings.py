@@ -13,9 +13,9 @@ from starlette.responses import PlainTextResponse, Response
 from everbell.api.call import Call, Param
 from everbell.api.job_urls import JobEndpoint, find_job
 from everbell.domain.errors import NotFoundError
-from everbell.domain.pings import MAX_TEXT, Kind
-from everbell.services import pings
+from everbell.domain.urls.pings import MAX_TEXT, Kind
 from everbell.serving.bodies import read_end
+from everbell.usecases.urls import pings
 
 EVENTS: dict[str, Kind] = {"": "success", "start": "start", "fail": "fail", "log": "log"}
 MAX_UNPACKED = 4 * 1024 * 1024

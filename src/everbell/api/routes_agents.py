@@ -5,10 +5,10 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.api.call import PAGED, Call, Endpoint, Param, answer, listing, no_content
-from everbell.domain.agents import agent_of
-from everbell.services import agents
+from everbell.domain.agents.agents import agent_of
 from everbell.shapes.agents import AgentIn, AgentOut
 from everbell.shapes.times import iso
+from everbell.usecases import agents
 
 
 def _shown(it: agents.AgentStatus, token: str | None = None) -> AgentOut:

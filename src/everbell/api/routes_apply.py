@@ -14,10 +14,8 @@ from everbell import compat
 from everbell.api.call import Call, Endpoint, answer
 from everbell.compat.earlier.jobs import with_first_defaults
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.references import escaped
-from everbell.domain.schedule_diff import EditGap, Load, Moves
-from everbell.services import _warnings
-from everbell.services.apply import ApplyRequest, Planned, Step, apply, plan
+from everbell.domain.schedule.diff import EditGap, Load, Moves
+from everbell.domain.secrets.references import escaped
 from everbell.serving.bodies import read_jobs
 from everbell.shapes.changes import field_out
 from everbell.shapes.job import Draft, to_draft
@@ -30,6 +28,8 @@ from everbell.shapes.ledger import (
     StepOut,
 )
 from everbell.shapes.times import iso
+from everbell.usecases.files.apply import ApplyRequest, Planned, Step, apply, plan
+from everbell.usecases.jobs import job_warnings
 
 _STEP_KINDS = ("add", "change", "remove")
 
@@ -64,7 +64,7 @@ async def apply_jobs(call: Call) -> Response:
     )
     do = plan if given.plan else apply
     planned = await do(call.services, call.actor, wanted)
-    notes += await _warnings.of_plan(call.services, call.actor, planned)
+    notes += await job_warnings.of_plan(call.services, call.actor, planned)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer(_shown(planned, given), **extra)
 

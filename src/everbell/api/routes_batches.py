@@ -8,8 +8,9 @@ from everbell.api.call import Call, Endpoint, answer
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
-from everbell.services import batches, views
 from everbell.shapes.overview import BatchResultOut, ChangeManyIn, RunManyIn
+from everbell.usecases import views
+from everbell.usecases.jobs import batches
 
 _RESULTS = list[BatchResultOut]
 

@@ -11,9 +11,6 @@ from starlette.responses import Response
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, no_content
 from everbell.domain.audit import AuditFilter
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.services import _reads, audit, holds, nodes, outlook, overview, views
-from everbell.services.context import as_key, missing
-from everbell.services.preview import PreviewRequest, preview
 from everbell.serving.problems import NotReady
 from everbell.shapes.overview import HeldBackOut, HoldEffectOut
 from everbell.shapes.records import (
@@ -31,6 +28,12 @@ from everbell.shapes.records import (
     ReleaseIn,
 )
 from everbell.shapes.times import TIME_HINT, iso
+from everbell.usecases import audit, holds, reads, views
+from everbell.usecases.cluster import nodes
+from everbell.usecases.context import as_key, missing
+from everbell.usecases.health import overview
+from everbell.usecases.schedule import outlook
+from everbell.usecases.schedule.preview import PreviewRequest, preview
 
 READY_S = 0.8
 """How long the database may take to answer, because probes often only wait for one second."""
@@ -62,7 +65,7 @@ async def create_hold(call: Call) -> Response:
         end=call.hold_end(given.until, given.then),
         pause_retries=given.pause_retries,
     )
-    notes = await _reads.retry_notes(call.services, call.actor, hold)
+    notes = await reads.retry_notes(call.services, call.actor, hold)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer((await views.holds(call.services, [hold]))[0], 201, **extra)
 
@@ -156,8 +159,8 @@ async def show_cluster(call: Call) -> Response:
     """Show how the work is distributed, unusually long runs, and stalled jobs."""
     services = call.services
     survey = await nodes.survey(services, call.actor)
-    long = await views.long_runs(services, await _reads.long_running(services, call.actor))
-    stalled = await views.stalls(services, await _reads.stalled(services, call.actor))
+    long = await views.long_runs(services, await reads.long_running(services, call.actor))
+    stalled = await views.stalls(services, await reads.stalled(services, call.actor))
     copies = await nodes.replication(services, call.actor)
     return answer(views.cluster(survey, long, stalled, copies))
 

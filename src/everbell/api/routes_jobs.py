@@ -25,36 +25,27 @@ from everbell.api.call import (
     some_of,
 )
 from everbell.compat.earlier import routes as earlier_routes
-from everbell.domain import stored
+from everbell.domain.database import stored
 from everbell.domain.errors import (
     ConflictError,
     NotFoundError,
 )
 from everbell.domain.fields import NEXT_SLOTS
-from everbell.domain.holidays import day_of, removed_exclusion_notes
 from everbell.domain.job import Job
+from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
 from everbell.domain.run import RunKey, State
 from everbell.domain.run_input import RunInput
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder
-from everbell.services import (
-    _finding,
-    _later,
-    _reads,
-    _warnings,
-    holds,
-    idempotency,
-    job_details,
-    jobs,
-    projects,
-    runs,
-    views,
-)
-from everbell.services.preview import job_slots
 from everbell.serving.bodies import decode, read_jobs
 from everbell.shapes.earlier_readers import for_reader
 from everbell.shapes.job import Draft, JobIn, JobOut, to_change, to_draft
 from everbell.shapes.ledger import RunNow
 from everbell.shapes.records import HoldOut, JobHoldIn, PageOut, RunOut, SlotOut
+from everbell.usecases import holds, idempotency, reads, views
+from everbell.usecases.jobs import job_details, job_warnings, jobs, text_search
+from everbell.usecases.projects import projects
+from everbell.usecases.runs import future_runs, runs
+from everbell.usecases.schedule.preview import job_slots
 
 REPLAYED = {"idempotent-replayed": "true"}
 
@@ -139,7 +130,7 @@ async def create_jobs(call: Call) -> Response:
     except ConflictError as error:
         raise earlier_routes.name_taken(error) if is_earlier else error from None
     shown = await views.jobs(call.services, call.actor, stored)
-    notes += await _warnings.of_jobs(call.services, call.actor, stored)
+    notes += await job_warnings.of_jobs(call.services, call.actor, stored)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     place = f"/api/v1/jobs/{stored[0].id}" if stored else ""
     if is_earlier and not many:
@@ -203,13 +194,13 @@ async def list_jobs(call: Call) -> Response:
     if (key := call.typed("refers_to")) is not None:
         owner = call.typed("project") or call.typed("projectId")
         target = await jobs.get(call.services, call.actor, key, owner)
-        named = await _reads.referring(call.services, call.actor, target)
+        named = await reads.referring(call.services, call.actor, target)
         part = stored.fitting(named[page.offset :][: page.limit], _stored_bytes, PAGE_BYTES)
         return listing(await _detailed(call, part), page, len(named))
     after = call.integer("cursor", 0, 0, 1 << 53)
     if text := call.typed("text"):
         where = replace(where, after=after)
-        with_lines, rest = await _finding.jobs_with(
+        with_lines, rest = await text_search.jobs_with(
             call.services, call.actor, where, text, page.limit
         )
         part = stored.fitting([job for job, _ in with_lines], _stored_bytes, PAGE_BYTES)
@@ -391,7 +382,7 @@ async def hold_job(call: Call) -> Response:
         end=end,
         pause_retries=given.pause_retries,
     )
-    notes = await _reads.retry_notes(call.services, call.actor, hold)
+    notes = await reads.retry_notes(call.services, call.actor, hold)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer((await views.holds(call.services, [hold]))[0], 201, **extra)
 
@@ -439,14 +430,14 @@ async def run_job(call: Call) -> Response:
         run = await runs.trigger(
             call.services, job, run_key, reason=given.reason, given=received, actor=call.actor
         )
-        notes = await _warnings.of_manual_run(call.services, call.actor, job)
+        notes = await job_warnings.of_manual_run(call.services, call.actor, job)
     else:
         # From the time of the first request, so that `2h` is the same time when it is repeated.
-        at_us = _later.read_time(job, given.at, plan.slot_us)
-        run = await _later.run_at(
+        at_us = future_runs.read_time(job, given.at, plan.slot_us)
+        run = await future_runs.run_at(
             call.services, call.actor, job, at_us, reason=given.reason, given=received, plan=plan
         )
-        notes = _later.notes(job, run, at_us)
+        notes = future_runs.notes(job, run, at_us)
     headers = {"location": f"/api/v1/runs/{run.id}"}
     headers |= REPLAYED if plan.replayed else {}
     extra: dict[str, Any] = {"notes": notes} if notes else {}
@@ -461,7 +452,7 @@ async def job_answer(
     call: Call, job: Job, notes: tuple[str, ...] = (), shown: Any = None
 ) -> Response:
     """Return a job with its ETag, and warnings as notes."""
-    notes += tuple(await _warnings.of_jobs(call.services, call.actor, [job]))
+    notes += tuple(await job_warnings.of_jobs(call.services, call.actor, [job]))
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     shown = shown or (await views.jobs(call.services, call.actor, [job]))[0]
     return answer(shown, headers=etag(job.version), **extra)
@@ -479,8 +470,8 @@ async def _changed(call: Call, *, merge: bool) -> Response:
 
     changed = await jobs.change(call.services, call.actor, job.id, edit, expected)
     is_renamed = changed.name != job.name
-    renamed = await _reads.rename_notes(call.services, call.actor, changed) if is_renamed else []
-    notes = await _warnings.of_change(call.services, job, changed)
+    renamed = await reads.rename_notes(call.services, call.actor, changed) if is_renamed else []
+    notes = await job_warnings.of_change(call.services, job, changed)
     today = day_of(call.services.clock.now_us())
     removed = removed_exclusion_notes(job.definition, changed.definition, today)
     return await job_answer(call, changed, (*notes, *removed, *renamed))

@@ -17,18 +17,6 @@ from everbell.api.call import (
 )
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Job
-from everbell.services import (
-    _reads,
-    backfill,
-    explain_run,
-    jobs,
-    projects,
-    simulate,
-    skipping,
-    verify,
-    views,
-)
-from everbell.services.skipping import SkipRequest
 from everbell.serving.problems import ParameterError
 from everbell.shapes.ledger import (
     BackfillIn,
@@ -41,6 +29,12 @@ from everbell.shapes.ledger import (
     WhyOut,
 )
 from everbell.shapes.times import TIME_HINT
+from everbell.usecases import reads, views
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger import backfill, explain_run, simulate, verify
+from everbell.usecases.projects import projects
+from everbell.usecases.runs import skipping
+from everbell.usecases.runs.skipping import SkipRequest
 
 _ZONE = {"type": "string", "format": "everbell-timezone"}
 _INT = {"type": "integer", "minimum": 0}
@@ -87,9 +81,9 @@ async def verify_ledger(call: Call) -> Response:
     if verified.cursor is not None:
         stalled = []
     elif job is not None:
-        stalled = [it] if (it := await _reads.stall(call.services, call.actor, job)) else []
+        stalled = [it] if (it := await reads.stall(call.services, call.actor, job)) else []
     else:
-        stalled = await _reads.stalled(call.services, call.actor, request.project_id)
+        stalled = await reads.stalled(call.services, call.actor, request.project_id)
     return answer(views.verified(verified, await views.stalls(call.services, stalled)))
 
 

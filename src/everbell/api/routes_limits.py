@@ -20,10 +20,10 @@ from everbell.api.call import (
 )
 from everbell.domain.fields import MAX_SHARED_LIMIT
 from everbell.domain.records import Limit
-from everbell.services import limits
-from everbell.services.context import Services
-from everbell.services.projects import by_ids
 from everbell.shapes.forms import In, Out
+from everbell.usecases.context import Services
+from everbell.usecases.projects import limits
+from everbell.usecases.projects.projects import by_ids
 
 
 class LimitIn(In, frozen=True, kw_only=True):

@@ -8,9 +8,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from everbell.services.context import Services
 from everbell.serving.auth import identify
 from everbell.serving.problems import answer_error
+from everbell.usecases.context import Services
 
 PATH = "/metrics"
 Render = Callable[[str], Awaitable[tuple[bytes, str]]]

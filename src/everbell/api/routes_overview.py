@@ -16,9 +16,6 @@ from everbell.api.routes_jobs import FILTERS, job_filter
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import US, Job
 from everbell.ports.store import PAGE_BYTES, JobFilter
-from everbell.services import doctor, holds, jobs, outlook, overview, status, timeline, totals
-from everbell.services.changes import Changes
-from everbell.services.credentials import check_still_valid
 from everbell.serving import ENDLESS
 from everbell.serving.events import event
 from everbell.serving.problems import ParameterError
@@ -36,6 +33,13 @@ from everbell.shapes.overview import (
     TotalsOut,
 )
 from everbell.shapes.times import iso
+from everbell.usecases import holds
+from everbell.usecases.health import doctor, overview, status
+from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs.changes import Changes
+from everbell.usecases.ledger import timeline, totals
+from everbell.usecases.rights.credentials import check_still_valid
+from everbell.usecases.schedule import outlook
 
 DAY_US = 86_400 * US
 MAX_STEPS, DEFAULT_STEPS, MAX_ROWS = 500, 100, 50

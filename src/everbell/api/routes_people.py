@@ -6,9 +6,9 @@ from starlette.responses import Response
 
 from everbell.api.call import PAGED, Call, Endpoint, Param, answer, listing, no_content
 from everbell.domain.records import Credential
-from everbell.services import _people
 from everbell.shapes.sessions import PersonIn, PersonOut, PersonPatch, SignInLinkOut
 from everbell.shapes.times import iso
+from everbell.usecases.rights import people
 
 _KEY = Param("id", "Id or name of the person.")
 
@@ -17,15 +17,15 @@ def _shown(it: Credential, link: SignInLinkOut | None = None) -> PersonOut:
     return PersonOut(
         id=it.id,
         name=it.name,
-        role=_people.role_of(it),
+        role=people.role_of(it),
         project_id=it.project_id,
         created_at=iso(it.created_us),
-        invited_until=iso(_people.invited_until_us(it)),
+        invited_until=iso(people.invited_until_us(it)),
         link=link,
     )
 
 
-def _with_link(call: Call, invitation: _people.Invitation) -> PersonOut:
+def _with_link(call: Call, invitation: people.Invitation) -> PersonOut:
     person, path = invitation
     url = call.services.settings.server.url + path
     return _shown(person, SignInLinkOut(url=url, path=path, expires_at=iso(person.old_until_us)))
@@ -43,14 +43,14 @@ def _with_link(call: Call, invitation: _people.Invitation) -> PersonOut:
 async def invite_person(call: Call) -> Response:
     """Invite a person, and return the link with which they choose a password."""
     it = await call.body(PersonIn)
-    invitation = await _people.invite(call.services, call.actor, it.name, it.role, it.project)
+    invitation = await people.invite(call.services, call.actor, it.name, it.role, it.project)
     return answer(_with_link(call, invitation), 201)
 
 
 @Endpoint("GET /people", "people_list", "admin", query=PAGED, answer=PersonOut, many=True)
 async def list_people(call: Call) -> Response:
     """List people by name."""
-    page, found = call.page(), await _people.list_all(call.services, call.actor)
+    page, found = call.page(), await people.list_all(call.services, call.actor)
     part = found[page.offset : page.offset + page.limit]
     return listing([_shown(it) for it in part], page, len(found))
 
@@ -67,17 +67,17 @@ async def list_people(call: Call) -> Response:
 async def change_person(call: Call) -> Response:
     """Give a person another role, which ends their sessions."""
     role = (await call.body(PersonPatch)).role
-    return answer(_shown(await _people.set_role(call.services, call.actor, call.key, role)))
+    return answer(_shown(await people.set_role(call.services, call.actor, call.key, role)))
 
 
 @Endpoint("POST /people/{id}/reset", "people_reset", "admin", key=_KEY, answer=PersonOut)
 async def reset_person(call: Call) -> Response:
     """End a person's password and sessions, and return a new link."""
-    return answer(_with_link(call, await _people.reset(call.services, call.actor, call.key)))
+    return answer(_with_link(call, await people.reset(call.services, call.actor, call.key)))
 
 
 @Endpoint("DELETE /people/{id}", "people_remove", "admin", key=_KEY)
 async def remove_person(call: Call) -> Response:
     """Remove a person, which ends their sessions."""
-    await _people.remove(call.services, call.actor, call.key)
+    await people.remove(call.services, call.actor, call.key)
     return no_content()

@@ -22,10 +22,8 @@ from everbell.api.call import (
 from everbell.domain.errors import ConflictError, FieldProblem, NotFoundError, ValidationError
 from everbell.domain.fields import YEAR_S
 from everbell.domain.job import US
-from everbell.domain.job_rules import name_warnings
+from everbell.domain.jobs.job_rules import name_warnings
 from everbell.domain.records import Credential, Project
-from everbell.services import credentials, idempotency, projects, views
-from everbell.services.context import VersionMismatch
 from everbell.serving.bodies import decode
 from everbell.shapes.reading import convert
 from everbell.shapes.records import (
@@ -38,6 +36,10 @@ from everbell.shapes.records import (
     RotateIn,
 )
 from everbell.shapes.times import TIME_HINT
+from everbell.usecases import idempotency, views
+from everbell.usecases.context import VersionMismatch
+from everbell.usecases.projects import projects
+from everbell.usecases.rights import credentials
 
 REPLAYED = {"idempotent-replayed": "true"}
 

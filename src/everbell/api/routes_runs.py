@@ -15,22 +15,16 @@ from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey, State, Trigger
 from everbell.ports.store import RunFilter
-from everbell.services import (
-    _finding,
-    _later,
-    _reads,
-    jobs,
-    nodes,
-    output_lines,
-    projects,
-    runs,
-    views,
-)
-from everbell.services.explain_run import why_run
 from everbell.serving.problems import ParameterError
 from everbell.shapes.overview import LineOut, LinesOut
 from everbell.shapes.records import PageOut, RunOut, RunRetryIn
 from everbell.shapes.times import iso
+from everbell.usecases import reads, views
+from everbell.usecases.cluster import nodes
+from everbell.usecases.jobs import jobs, text_search
+from everbell.usecases.ledger.explain_run import why_run
+from everbell.usecases.projects import projects
+from everbell.usecases.runs import future_runs, output_lines, runs
 
 MAX_OFFSET = 1 << 60
 MAX_LINES, LINES_BYTES = 1000, 500_000
@@ -88,7 +82,7 @@ async def list_runs(call: Call) -> Response:
         return answer([], page=PageOut(limit=limit, next=None))
     before = _cursor(call)
     if text := call.typed("grep"):
-        found, _, rest = await _finding.runs_with(
+        found, _, rest = await text_search.runs_with(
             call.services, call.actor, where, text, limit=limit, before=before
         )
         more = rest.id if rest else None
@@ -98,7 +92,7 @@ async def list_runs(call: Call) -> Response:
     shown = await views.runs(call.services, found[:limit])
     if call.words("include", ("node_name",)):
         shown = await _with_node_names(call, shown)
-    total = await _later.count(call.services, call.actor, where) if where.future else UNSET
+    total = await future_runs.count(call.services, call.actor, where) if where.future else UNSET
     return answer(shown, page=PageOut(limit=limit, next=more, total=total))
 
 
@@ -108,12 +102,12 @@ async def get_run(call: Call) -> Response:
     run = await runs.get(call.services, call.actor, call.key)
     job = await _job(call, run)
     shown = views.run(run, job, await runs.attempts(call.services, run))
-    received = views.run_input(await _reads.run_input(call.services, call.actor, run))
+    received = views.run_input(await reads.run_input(call.services, call.actor, run))
     why = shown.why if job is None else await why_run(call.services, run, job)
-    needs = [] if job is None else await _reads.needs(call.services, call.actor, job, run)
+    needs = [] if job is None else await reads.needs(call.services, call.actor, job, run)
     shown = replace(shown, needs=tuple(map(views.need, needs)))
     if call.flag("downstream") and job is not None:
-        found = await _reads.downstream(call.services, call.actor, job, run)
+        found = await reads.downstream(call.services, call.actor, job, run)
         behind = [it for it, _ in found.runs]
         shown = replace(
             shown, downstream=await views.downstream(call.services, behind, more=found.has_more)
@@ -245,7 +239,7 @@ async def retry_run(call: Call) -> Response:
 
 
 async def _job(call: Call, run: Run) -> Job | None:
-    found = await _reads.jobs_by_id(call.services, call.actor, [run.key.job_id])
+    found = await reads.jobs_by_id(call.services, call.actor, [run.key.job_id])
     return found[0] if found else None
 
 
@@ -280,7 +274,7 @@ async def _nodes(call: Call) -> tuple[str, ...]:
     wanted = {word.strip() for word in (call.typed("node") or "").split(",")} - {""}
     if not wanted:
         return ()
-    return tuple(sorted(wanted | await _reads.node_ids(call.services, call.actor, wanted)))
+    return tuple(sorted(wanted | await reads.node_ids(call.services, call.actor, wanted)))
 
 
 def _cursor(call: Call) -> RunKey | None:

@@ -21,12 +21,12 @@ from everbell.api.call import (
     some_of,
 )
 from everbell.domain.records import Secret
-from everbell.services import secrets
-from everbell.services.context import Services
-from everbell.services.projects import by_ids
-from everbell.services.secrets import MAX_HOSTS, MAX_VALUE
 from everbell.shapes.forms import In, Out, Time
 from everbell.shapes.times import iso
+from everbell.usecases import secrets
+from everbell.usecases.context import Services
+from everbell.usecases.projects.projects import by_ids
+from everbell.usecases.secrets import MAX_HOSTS, MAX_VALUE
 
 Value = Annotated[
     str, Meta(extra_json_schema={"minLength": 1, "maxLength": MAX_VALUE, "pattern": "^[!-~]+$"})

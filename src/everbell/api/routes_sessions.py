@@ -6,10 +6,10 @@ from starlette.responses import Response
 
 from everbell.api.call import PAGED, Call, Endpoint, answer, listing, no_content
 from everbell.domain.job import US
-from everbell.services import sessions
 from everbell.shapes.forms import show
 from everbell.shapes.sessions import SessionOut, SignInLinkOut
 from everbell.shapes.times import iso
+from everbell.usecases.rights import sessions
 
 
 @Endpoint("POST /sign-in-links", "sessions_link", "read", answer=SignInLinkOut, status=201)

@@ -6,8 +6,12 @@ from starlette.responses import Response
 
 from everbell.api.call import PROJECT, Call, Endpoint, answer
 from everbell.domain.job import NotifyAction
-from everbell.services import crontabs, deliveries, jobs, settings, views
 from everbell.shapes.overview import AlertOut, CrontabIn, CrontabOut, RemarkOut, SettingOut
+from everbell.usecases import views
+from everbell.usecases.alerts import deliveries
+from everbell.usecases.importing import crontabs
+from everbell.usecases.jobs import jobs
+from everbell.usecases.server import settings
 
 
 @Endpoint(

@@ -6,11 +6,12 @@ from starlette.responses import Response
 
 from everbell.api.call import LIMIT, PROJECT, Call, Endpoint, Param, answer, if_match, no_content
 from everbell.api.routes_jobs import job_answer
-from everbell.services import _earlier, _history, jobs, versions
 from everbell.shapes.changes import field_out
 from everbell.shapes.job import JobOut
 from everbell.shapes.overview import RestoreIn, VersionOut
 from everbell.shapes.times import iso
+from everbell.usecases.history import earlier_actions, version_entries, versions
+from everbell.usecases.jobs import jobs
 
 _ACTIONS = Param("actions", "Add changes of the action, and authors.", {"type": "boolean"})
 
@@ -26,7 +27,9 @@ async def list_versions(call: Call) -> Response:
     """List the latest versions of a job, newest first."""
     job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
     actions = bool(call.flag("actions"))
-    found = await _history.entries(call.services, call.actor, job, call.limit(), actions=actions)
+    found = await version_entries.entries(
+        call.services, call.actor, job, call.limit(), actions=actions
+    )
     shown = [
         VersionOut(
             version=it.stored.version,
@@ -66,5 +69,5 @@ async def restore_version(call: Call) -> Response:
 async def erase_actions(call: Call) -> Response:
     """Erase the earlier actions, checks and data of a job."""
     job = await jobs.find(call.services, call.actor, call.key, call.typed("project"))
-    await _earlier.erase(call.services, call.actor, job)
+    await earlier_actions.erase(call.services, call.actor, job)
     return no_content()

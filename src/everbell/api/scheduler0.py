@@ -21,8 +21,9 @@ from starlette.types import Receive, Scope, Send
 from everbell.api.call import Call, Endpoint, Param, answer, no_content
 from everbell.api.table import ENDPOINTS as OWN
 from everbell.compat.scheduler0 import jobs, records, requests
-from everbell.services import idempotency, runs
-from everbell.services.idempotency import KeyedRequest
+from everbell.usecases import idempotency
+from everbell.usecases.idempotency import KeyedRequest
+from everbell.usecases.runs import runs
 
 NOT_SUPPORTED = requests.NOT_SUPPORTED
 _HEADER = "x-account-id"

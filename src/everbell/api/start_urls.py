@@ -17,14 +17,14 @@ from starlette.responses import Response
 from everbell.api.call import Call, answer
 from everbell.api.job_urls import JobEndpoint, find_job
 from everbell.api.routes_jobs import REPLAYED
-from everbell.domain.body_text import BodyText
+from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.errors import EverbellError, LimitError
 from everbell.domain.job import Job
 from everbell.domain.run_input import MAX_BYTES
-from everbell.services import start_urls
-from everbell.services._refusals import note_refusal
 from everbell.serving.bodies import decode, read_body
 from everbell.serving.problems import JsonError, MediaTypeError
+from everbell.usecases.urls import start_urls
+from everbell.usecases.urls.refusals import note_refusal
 
 DELIVERY_HEADERS = ("idempotency-key", "webhook-id", "x-github-delivery")
 """Ids that stay the same when a delivery is repeated: GitLab's, Standard Webhooks', GitHub's.

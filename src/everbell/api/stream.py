@@ -10,10 +10,11 @@ from everbell.domain.errors import EverbellError
 from everbell.domain.job import Job
 from everbell.domain.run import FINAL, Run
 from everbell.ports.store import OutputChunk
-from everbell.services import runs, views
-from everbell.services.context import Services
-from everbell.services.credentials import check_still_valid
 from everbell.serving.events import event
+from everbell.usecases import views
+from everbell.usecases.context import Services
+from everbell.usecases.rights.credentials import check_still_valid
+from everbell.usecases.runs import runs
 
 POLL_S = 0.25
 RECHECK_S = 1.0

@@ -26,10 +26,10 @@ from everbell.config.agent_file import (
     write_agent_file,
 )
 from everbell.config.schema import Settings
-from everbell.core.containers import watch_labels
-from everbell.domain.agents import PROTOCOL, Token
+from everbell.core.machines import watch_labels
+from everbell.domain.agents.agents import PROTOCOL, Token
+from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import ConfigError, ConflictError
-from everbell.domain.formats import FORMAT
 from everbell.engine.agents.attempt import Workplace
 from everbell.engine.agents.loop import AgentEngine, Installation
 from everbell.executors.container.executor import ContainerExecutor

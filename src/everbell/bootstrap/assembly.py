@@ -19,8 +19,8 @@ from everbell.config.schema import Settings
 from everbell.config.secrets import (
     Secrets,
 )
-from everbell.core.functions import Functions
-from everbell.domain.machines import ALONE, CONTAINERS, labels_of
+from everbell.core.attempts.functions import Functions
+from everbell.domain.machines.machines import ALONE, CONTAINERS, labels_of
 from everbell.engine.dependencies import NodeDependencies, Transports
 from everbell.engine.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -33,16 +33,16 @@ from everbell.ports.destinations import DestinationMeter
 from everbell.ports.executor import ProgramMail
 from everbell.ports.store import JobFilter, Page, SharedStore
 from everbell.ports.wakeups import HasWakeups
-from everbell.services import _health
-from everbell.services.context import AgentDesk, Services
-from everbell.services.long_runs import long_runs
-from everbell.services.offload import Offload, RequestThreads
 from everbell.telemetry.clock import SystemClock, SystemEntropy, thread_cpu_s
 from everbell.telemetry.instruments import Instruments, open_instruments
 from everbell.telemetry.load import SystemLoad
 from everbell.telemetry.metrics import MAX_JOBS, JobReading, Metrics, Reading
 from everbell.telemetry.traces import Traces
 from everbell.telemetry.zone_rules import rules_version
+from everbell.usecases.context import AgentDesk, Services
+from everbell.usecases.health import job_health
+from everbell.usecases.health.long_runs import long_runs
+from everbell.usecases.offload import Offload, RequestThreads
 from everbell.web.app import routes as dashboard_routes
 
 if TYPE_CHECKING:
@@ -165,10 +165,10 @@ def _create_api(
     async def render(accept: str) -> tuple[bytes, str]:
         store, now_us = services.store, services.clock.now_us()
         long = await long_runs(store, now_us, node=engine.node_id)
-        attention = await _health.search(store, now_us, limit=FAILING)
+        attention = await job_health.search(store, now_us, limit=FAILING)
         failing, _ = await store.list_jobs(JobFilter(failing=True), Page(limit=FAILING))
         by_job = metrics.by_job is not None
-        successes_us = await _health.last_successes(services, MAX_JOBS) if by_job else {}
+        successes_us = await job_health.last_successes(services, MAX_JOBS) if by_job else {}
         ids = {it.id for it in (*failing, *(one.job for one in attention.problems))}
         reading = JobReading(
             now_us=now_us,

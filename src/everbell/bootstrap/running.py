@@ -24,20 +24,14 @@ from everbell.config.schema import Settings
 from everbell.config.secrets import (
     Secrets,
 )
-from everbell.core.containers import watch_labels
+from everbell.core.machines import watch_labels
 from everbell.domain.errors import ConfigError, StoreError
-from everbell.domain.machines import EXPOSED_HINT, exposed_secrets
+from everbell.domain.machines.machines import EXPOSED_HINT, exposed_secrets
 from everbell.engine.node import NodeEngine
 from everbell.executors.launcher.linux import keep_capabilities
 from everbell.executors.process import users
 from everbell.executors.process.environment import remove_leftovers
 from everbell.ports.store import Store
-from everbell.services import _containers, boot
-from everbell.services.alerts import watch as watch_alerts
-from everbell.services.context import Services
-from everbell.services.credentials import with_exec
-from everbell.services.machines import keep_copies
-from everbell.services.secrets import MISSING_KEY_HINT, missing_key
 from everbell.serving.server import (
     UNENCRYPTED_HINT,
     Server,
@@ -53,6 +47,12 @@ from everbell.telemetry.logs import set_up, stop_rotating
 from everbell.telemetry.metrics import Metrics
 from everbell.telemetry.signals import catch_restart, catch_signals
 from everbell.telemetry.systemd import Supervisor
+from everbell.usecases.alerts.alerts import watch as watch_alerts
+from everbell.usecases.context import Services
+from everbell.usecases.machines import boot, container_labels
+from everbell.usecases.machines.machines import keep_copies
+from everbell.usecases.rights.credentials import with_exec
+from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -333,7 +333,7 @@ def _watch(
     settings = services.settings
     if is_first and settings.containers.labels:
         store = partial(
-            _containers.update, services, settings.node.host, settings.containers.project
+            container_labels.update, services, settings.node.host, settings.containers.project
         )
         watches.append(
             loop.create_task(watch_labels(services.clock, label_reader(settings), store))

@@ -18,9 +18,9 @@ from everbell.config.secrets import (
 from everbell.domain.errors import DatabaseMissing, MissingInProcess
 from everbell.domain.job import Action
 from everbell.ports.executor import Executor
-from everbell.services.context import Services
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.usecases.context import Services
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp

@@ -30,15 +30,15 @@ from everbell.config.secrets import (
 )
 from everbell.domain.errors import ConfigError, ConflictError, DatabaseMissing, EverbellError
 from everbell.domain.records import Credential
-from everbell.domain.secrets import key_check
+from everbell.domain.secrets.secrets import key_check
 from everbell.ports.store import Page
-from everbell.services.projects import make_default
-from everbell.services.upgrade import convert_first_jobs
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite import backup as sqlite_backup
 from everbell.stores.sqlite import checkup as sqlite_checkup
 from everbell.stores.sqlite import compact as sqlite_compact
 from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.usecases.database.upgrade import convert_first_jobs
+from everbell.usecases.projects.projects import make_default
 
 if TYPE_CHECKING:
     from everbell.ports.checkup import Checkup

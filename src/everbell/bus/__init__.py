@@ -12,9 +12,9 @@ from everbell.bus.commands import Commands
 from everbell.bus.connections import Connections
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
-from everbell.services.context import Services
 from everbell.serving.server import is_shared, listen
 from everbell.serving.tls import Certificate
+from everbell.usecases.context import Services
 
 if TYPE_CHECKING:
     from starlette.applications import Starlette

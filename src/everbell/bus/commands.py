@@ -18,17 +18,18 @@ from everbell.bus.requests import Caller, ProblemAnswer, call_api
 from everbell.compat import keiji
 from everbell.domain.errors import AuthenticationError, EverbellError, NotFoundError, UserError
 from everbell.domain.job import CommandAction
-from everbell.domain.job_rules import UUID
+from everbell.domain.jobs.job_rules import UUID
 from everbell.domain.run import RunKey
-from everbell.services import _reads, jobs
-from everbell.services.context import LOCAL, Actor, Services
-from everbell.services.credentials import authenticate, check_still_valid
-from everbell.services.events import RunEvents, Subscriber
-from everbell.services.stopping import stop_runs
 from everbell.serving.bodies import decode
 from everbell.serving.limits import RateLimiter
 from everbell.serving.problems import answer_error
 from everbell.serving.refusals import Refusals
+from everbell.usecases import reads
+from everbell.usecases.context import LOCAL, Actor, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.rights.credentials import authenticate, check_still_valid
+from everbell.usecases.runs.events import RunEvents, Subscriber
+from everbell.usecases.runs.stopping import stop_runs
 
 if TYPE_CHECKING:
     from starlette.applications import Starlette
@@ -202,7 +203,7 @@ class Commands:
         now_s = self._services.clock.monotonic()
         async with self._refusals.turn(client.address, now_s):
             try:
-                job = await _reads.job_by_uuid(self._services, uuid if UUID.match(uuid) else "")
+                job = await reads.job_by_uuid(self._services, uuid if UUID.match(uuid) else "")
             except NotFoundError:
                 self._refusals.failed(client.address, now_s)
                 raise NotFoundError("taskID is not the uuid of a job") from None

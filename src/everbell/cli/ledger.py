@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from everbell.cli.base import Command, job_argument, project_option, state, yes_option
+from everbell.cli.cluster import stall_text
 from everbell.cli.connection import connect, get_job
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, confirm, plain, say
-from everbell.cli.node import stall_text
 from everbell.cli.output import (
     Column,
     count,
@@ -24,7 +24,7 @@ from everbell.cli.output import (
 from everbell.cli.progress import progress
 from everbell.cli.values import DURATION, TIME, count_option, time_in
 from everbell.domain.fields import BACKFILL_RUNS
-from everbell.domain.needs import NEEDS
+from everbell.domain.pipelines.needs import NEEDS
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api

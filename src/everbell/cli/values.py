@@ -10,11 +10,11 @@ from zoneinfo import ZoneInfo, available_timezones
 import click
 from msgspec import Struct
 
+from everbell.cli.files.job_file.lines import json_lines
 from everbell.cli.input_files import PART_OF_JOB, read_text
-from everbell.cli.job_file.lines import json_lines
 from everbell.cli.messages import UsageError
 from everbell.config.limited_files import FileKind
-from everbell.core.imports import local_zone
+from everbell.core.importing import local_zone
 from everbell.domain.fields import Count
 from everbell.domain.times import duration_text, parse_duration, parse_time
 from everbell.telemetry.clock import SystemClock

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from everbell.compat import ofelia
-from everbell.domain.containers import GONE_TAG, Container, ContainerList, OfeliaVersion
+from everbell.domain.machines.containers import GONE_TAG, Container, ContainerList, OfeliaVersion
 
 PREFIX = "everbell."
 PREFIXES = (PREFIX, ofelia.PREFIX)

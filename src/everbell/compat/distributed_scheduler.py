@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from everbell.compat.names import JobField
+from everbell.domain.attempts.shebang import read_shebang
 from everbell.domain.errors import ConfigError, FieldProblem
 from everbell.domain.job import Definition
-from everbell.domain.machines import MAX_PORT
-from everbell.domain.shebang import read_shebang
+from everbell.domain.machines.machines import MAX_PORT
 from everbell.domain.times import parse_duration
 
 FLAGS = {

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from everbell.domain.containers import Container, OfeliaVersion
+from everbell.domain.machines.containers import Container, OfeliaVersion
 
 PREFIX = "ofelia."
 CHOICE_HINT = (

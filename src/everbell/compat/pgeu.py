@@ -7,7 +7,7 @@ from datetime import time, timedelta
 from typing import Any
 
 from everbell.compat.names import JobField, Setting
-from everbell.domain.alerts import OUTPUT_TAG
+from everbell.domain.alerts.alerts import OUTPUT_TAG
 from everbell.domain.errors import ConfigError
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from everbell.domain.job import Record
-from everbell.domain.machines import MAX_PORT
+from everbell.domain.machines.machines import MAX_PORT
 
 POSTGRES_PORT = 5432
 REDIS_PORT = 6379

@@ -9,7 +9,7 @@ import msgspec
 
 from everbell.config import service
 from everbell.config.secrets import write_private
-from everbell.domain.agents import NAME
+from everbell.domain.agents.agents import NAME
 from everbell.domain.errors import ConfigError
 
 FILE_NAME = ".everbell-agent"

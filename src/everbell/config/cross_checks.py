@@ -117,7 +117,7 @@ def check_together(into: Collector, settings: Settings) -> None:
 def _check_zone(into: Collector, zone: str) -> None:
     if zone == "UTC":
         return
-    from everbell.domain.job_rules import zone_problem  # slow to import, and rarely needed
+    from everbell.domain.jobs.job_rules import zone_problem  # slow to import, and rarely needed
 
     if problem := zone_problem(zone):
         message = f"{into.origins['server.timezone']}: `server.timezone`: {problem.message}"

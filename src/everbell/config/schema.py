@@ -12,10 +12,10 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from everbell.domain.containers import OfeliaVersion
 from everbell.domain.job import Record
-from everbell.domain.machines import LABEL, MAX_PORT
-from everbell.domain.run_rules import NOTICE_US
+from everbell.domain.machines.containers import OfeliaVersion
+from everbell.domain.machines.machines import LABEL, MAX_PORT
+from everbell.domain.runs.run_rules import NOTICE_US
 
 Port = Annotated[int, Meta(ge=0, le=MAX_PORT)]
 Positive = Annotated[int, Meta(ge=1, le=1_000_000_000)]

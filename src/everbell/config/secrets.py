@@ -19,7 +19,7 @@ from everbell.config.service import SECRETS, keep_owner
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.job import Record
 from everbell.domain.records import Credential
-from everbell.domain.secrets import derive_cluster_secret
+from everbell.domain.secrets.secrets import derive_cluster_secret
 from everbell.domain.times import iso
 
 FILE_NAME = SECRETS

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from everbell.config.fields import Collector
 from everbell.config.schema import Settings
-from everbell.domain.access import parse_rule
+from everbell.domain.rights.access import parse_rule
 
 MIN_SECRET = 16
 _Problem = tuple[str, str, str]

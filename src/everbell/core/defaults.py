@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from everbell.config.schema import Settings
+from everbell.domain.attempts.settle import Defaults
 from everbell.domain.job import Retry
-from everbell.domain.settle import Defaults
 
 
 def job_defaults(settings: Settings) -> Defaults:

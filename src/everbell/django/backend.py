@@ -27,7 +27,7 @@ from django.core.exceptions import ImproperlyConfigured, SuspiciousOperation
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from everbell.core.functions import CAPTURES_LOGS, Failure, context, instant
+from everbell.core.attempts.functions import CAPTURES_LOGS, Failure, context, instant
 from everbell.django import conf
 from everbell.django.calls import fresh_connections, run_function
 from everbell.django.client import services
@@ -53,8 +53,8 @@ except ImportError:  # Django 5.2
     from django_tasks.utils import normalize_json
 
 if TYPE_CHECKING:  # web processes import this module, but seldom need all of Everbell
-    from everbell.services.context import Services
     from everbell.shapes.job import Draft
+    from everbell.usecases.context import Services
 
 PAGE = 1000
 TRACE_CHARS = 20_000

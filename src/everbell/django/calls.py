@@ -24,7 +24,7 @@ from django.core.management import call_command, get_commands, load_command_clas
 from django.db import close_old_connections, connections
 from django.db.models import QuerySet
 
-from everbell.core.functions import Skip, context
+from everbell.core.attempts.functions import Skip, context
 from everbell.domain.run import PLANNED
 
 _asking: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
@@ -54,7 +54,7 @@ def _may_run(name: str) -> bool:
     should_run = getattr(declared, "should_run", None)
     if should_run is None:
         return True
-    from everbell.domain.settle import CHECK_TIMEOUT_S
+    from everbell.domain.attempts.settle import CHECK_TIMEOUT_S
 
     answers: SimpleQueue[bool | str] = SimpleQueue()
 

@@ -34,7 +34,7 @@ from everbell.django import conf
 
 if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program
-    from everbell.services.context import Services
+    from everbell.usecases.context import Services
 
 _secrets: dict[str, Secrets] = {}
 """The secrets of each database that this process has opened."""

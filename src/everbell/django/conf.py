@@ -24,7 +24,7 @@ from everbell.config.loader import Loaded, load_settings
 from everbell.config.secrets import Secrets, load_secrets
 from everbell.domain.errors import ConfigError, DatabaseMissing
 from everbell.domain.job import Record
-from everbell.domain.machines import LABEL
+from everbell.domain.machines.machines import LABEL
 
 WORKERS = 8
 """Maximum jobs at the same time. Each command starts a process that loads the whole project."""

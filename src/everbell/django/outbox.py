@@ -24,7 +24,8 @@ from everbell.domain.run import NewRun, RunKey
 from everbell.integrations.app import Everbell
 from everbell.integrations.sync import synchronize
 from everbell.ports.store import RunFilter
-from everbell.services import jobs, runs
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import runs
 
 log = logging.getLogger(__name__)
 

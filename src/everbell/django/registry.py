@@ -28,18 +28,18 @@ from msgspec.structs import replace
 from everbell.compat import pgeu
 from everbell.config.loader import Loaded
 from everbell.config.secrets import Secrets
-from everbell.core.functions import describe
+from everbell.core.attempts.functions import describe
 from everbell.django import calls, conf
 from everbell.django.declared import DECLARED
-from everbell.domain.alerts import OUTPUT_TAG
+from everbell.domain.alerts.alerts import OUTPUT_TAG
 from everbell.domain.errors import EverbellError, ValidationError
 from everbell.domain.job import PythonAction, Record, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
 from everbell.integrations.declare import function_name
 from everbell.integrations.sync import Report, compare
-from everbell.services.chains import find_cycle
-from everbell.services.context import Services
+from everbell.usecases.context import Services
+from everbell.usecases.pipelines.chains import find_cycle
 
 if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program

@@ -23,7 +23,7 @@ from everbell.domain.fields import (
     Rule,
     duration,
 )
-from everbell.domain.machines import RUN_ON, label_wanted
+from everbell.domain.machines.machines import RUN_ON, label_wanted
 
 if TYPE_CHECKING:
     from everbell.domain.schedule import Schedule

@@ -36,8 +36,8 @@ class Credential(Record, frozen=True):
     """An API key. The secret is shown once; only its keyed hash is stored.
 
     ``project_id`` None = all projects. ``old_hash`` is valid until ``old_until_us`` after a
-    rotation. ``archived`` = revoked. ``origin``: how a session began, see ``services.sessions``;
-    for an agent, its labels.
+    rotation. ``archived`` = revoked. ``origin``: how a session began, see
+    ``usecases.rights.sessions``; for an agent, its labels.
     """
 
     id: int
@@ -151,7 +151,7 @@ class Node(Record, frozen=True):
     its time zone rules; ``schema``: the schema version that it needs.
     ``clock_offset_s``: the store's clock minus its own, None = unknown. ``certain_us``: earliest
     possible time at the last heartbeat, 0 = its clock was never confirmed. ``labels`` bind jobs to
-    its machine. ``format``: what it can read, see ``domain.formats``.
+    its machine. ``format``: what it can read, see ``domain.cluster.formats``.
     """
 
     id: str

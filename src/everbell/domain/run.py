@@ -46,7 +46,7 @@ ACTIVE = tuple(state for state, allowed in TRANSITIONS.items() if "queued" in al
 _OF_SLOT = re.compile(r"|backfill[0-9]+|r[0-9a-f]+")
 
 LATER = "at-"
-"""How the ``trigger_id`` of a run that was requested for a time begins; see ``domain.later``."""
+"""How the ``trigger_id`` of a run that was requested for a time begins (``runs.later``)."""
 
 UNDECIDED_MAX = 1_000_000
 """Maximum undecided slots that one change of a job can mark."""

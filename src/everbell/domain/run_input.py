@@ -13,7 +13,7 @@ from everbell.domain.job import (
     Definition,
     Record,
 )
-from everbell.domain.kinds import kind_of
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import State
 
 MAX_BYTES = 262_144

@@ -9,8 +9,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from everbell.core.expecting import call_expecting
-from everbell.core.outcomes import (
+from everbell.core.attempts.expecting import call_expecting
+from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
     after_check,
     check_request,
@@ -18,14 +18,14 @@ from everbell.core.outcomes import (
     result_of,
     settle_attempt,
 )
-from everbell.core.preparation import Preparation, reads_database
-from everbell.core.redaction import RedactedSink
+from everbell.core.attempts.preparation import Preparation, reads_database
+from everbell.core.secrets.redaction import RedactedSink
+from everbell.domain.attempts.settle import Defaults
 from everbell.domain.errors import Bug
 from everbell.domain.job import Action, Expect, Job
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
-from everbell.domain.secrets import derive_webhook_secret
-from everbell.domain.settle import Defaults
+from everbell.domain.secrets.secrets import derive_webhook_secret
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
 from everbell.engine.finisher import Finisher

@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
+from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreError
 from everbell.domain.job import Job, Record, compile_schedule
+from everbell.domain.projects.sharing import Lane, needs_worker
 from everbell.domain.records import Project
-from everbell.domain.references import has_references
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
-from everbell.domain.sharing import Lane, needs_worker
-from everbell.domain.stored import is_readable
+from everbell.domain.secrets.references import has_references
 from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)

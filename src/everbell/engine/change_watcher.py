@@ -6,7 +6,7 @@ import logging
 import math
 
 from everbell.domain.job import US
-from everbell.domain.run_rules import Moment
+from everbell.domain.runs.run_rules import Moment
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock

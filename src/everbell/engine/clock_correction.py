@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 
 from everbell.domain.job import US
+from everbell.domain.ledger.rewind import LEASE_MAX_US, lease_is_ahead, rewind
 from everbell.domain.records import LIVING
-from everbell.domain.rewind import LEASE_MAX_US, lease_is_ahead, rewind
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from everbell.compat.earlier.jobs import BEFORE_1_0_KEY, with_earlier_leftovers
 from everbell.core.lookup import all_jobs
-from everbell.domain.formats import older_nodes
+from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.job import Job
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock

@@ -12,7 +12,7 @@ from itertools import islice
 from msgspec import Struct
 from msgspec.structs import replace
 
-from everbell.domain.decision import DueJob
+from everbell.domain.ledger.decision import DueJob
 from everbell.domain.run import Run
 from everbell.engine.loads import Loads
 from everbell.engine.service import IDLE_S, Service

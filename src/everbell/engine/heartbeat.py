@@ -9,11 +9,11 @@ from typing import Literal
 from msgspec.structs import replace
 
 from everbell.config.schema import NodeSettings
+from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import StoreError
-from everbell.domain.formats import FORMAT
 from everbell.domain.job import US, Record
+from everbell.domain.ledger.rewind import LEASE_MAX_US
 from everbell.domain.records import FINISHING_ROLE, LIVING, Node
-from everbell.domain.rewind import LEASE_MAX_US
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.node_clock import STEP_S, NodeClock
 from everbell.engine.placement import Placement

@@ -7,13 +7,13 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
-from everbell.domain.agents import is_session_id
+from everbell.domain.agents.agents import is_session_id
+from everbell.domain.attempts.settle import Defaults, recover
+from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.records import LIVING, Node, name_scope
 from everbell.domain.run import Run, RunKey, Settlement
-from everbell.domain.settle import Defaults, recover
-from everbell.domain.stored import is_readable
 from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock

@@ -11,11 +11,11 @@ from itertools import takewhile
 from operator import attrgetter
 from typing import Literal
 
-from everbell.core.redaction import Redaction
+from everbell.core.secrets.redaction import Redaction
 from everbell.domain.job import US
+from everbell.domain.projects.sharing import Capacity, Lane
 from everbell.domain.run import Run, RunKey
-from everbell.domain.run_rules import Moment, is_claim_certain
-from everbell.domain.sharing import Capacity, Lane
+from everbell.domain.runs.run_rules import Moment, is_claim_certain
 from everbell.ports.clock import Clock
 from everbell.ports.executor import CaptureSink
 from everbell.ports.observer import Trace

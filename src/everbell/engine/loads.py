@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from everbell.domain.decision import Decision
+from everbell.domain.cluster.placement import SHARDS, shard_of, weight
 from everbell.domain.job import US
-from everbell.domain.placement import SHARDS, shard_of, weight
+from everbell.domain.ledger.decision import Decision
 from everbell.ports.clock import Clock
 from everbell.ports.store import Finish
 

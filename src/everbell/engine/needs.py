@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
-from everbell.core.needed import read_needs
-from everbell.domain.decision import Decision, DueJob
-from everbell.domain.formats import older_nodes
+from everbell.core.pipelines.needed import read_needs
+from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.job import Job
-from everbell.domain.needs import NEEDS, is_waiting, must_wait, obstacle
-from everbell.domain.planner import QUEUE_MAX
+from everbell.domain.ledger.decision import Decision, DueJob
+from everbell.domain.ledger.planner import QUEUE_MAX
+from everbell.domain.pipelines.needs import NEEDS, is_waiting, must_wait, obstacle
 from everbell.domain.run import RunKey, is_of_slot
 from everbell.engine.catalog import Catalog
 from everbell.engine.service import Service

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from everbell.config.schema import Settings
 from everbell.core.defaults import job_defaults
-from everbell.domain.cluster_warnings import notices
+from everbell.domain.cluster.cluster_warnings import notices
 from everbell.domain.errors import StoreError, StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.records import Node
 from everbell.domain.run import Run

@@ -6,7 +6,7 @@ import logging
 from typing import NamedTuple
 
 from everbell.domain.job import US
-from everbell.domain.rewind import AHEAD_US
+from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.times import duration_text, time_text
 from everbell.ports.clock import Clock
 

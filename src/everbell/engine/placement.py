@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from everbell.domain.placement import SHARDS, NodeCapacity, place, places
+from everbell.domain.cluster.placement import SHARDS, NodeCapacity, place, places
 from everbell.domain.records import LIVING, Node
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service

@@ -9,20 +9,20 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from everbell.core.alerts import enqueue, messages, read_alerts
-from everbell.core.health import keep_in_view
+from everbell.core.alerts.alerts import enqueue, messages, read_alerts
+from everbell.core.health.health import keep_in_view
 from everbell.core.lookup import all_jobs
-from everbell.domain.alerts import AlertEvent, reports
-from everbell.domain.decision import DueJob
+from everbell.domain.alerts.alerts import AlertEvent, reports
+from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreConflict
-from everbell.domain.formats import older_nodes
 from everbell.domain.job import Job, compile_schedule
-from everbell.domain.machines import matches
-from everbell.domain.planner import PLANNING_ERRORS, PlannerOptions, plan, quarantine
+from everbell.domain.ledger.decision import DueJob
+from everbell.domain.ledger.planner import PLANNING_ERRORS, PlannerOptions, plan, quarantine
+from everbell.domain.machines.machines import matches
 from everbell.domain.records import Node
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
-from everbell.domain.stored import is_readable
 from everbell.engine.catalog import Catalog, Entry
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.service import Service

@@ -21,16 +21,16 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Settings
 from everbell.core.defaults import job_defaults
-from everbell.domain.decision import Decision, DueJob
+from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US, ExternalAction, Job
-from everbell.domain.machines import matches
-from everbell.domain.needs import NEEDS
-from everbell.domain.pauses import BLOCKED_S, pause_s
-from everbell.domain.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
+from everbell.domain.ledger.decision import Decision, DueJob
+from everbell.domain.ledger.pauses import BLOCKED_S, pause_s
+from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
+from everbell.domain.machines.machines import matches
+from everbell.domain.pipelines.needs import NEEDS
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import NewRun, Outcome, Run, RunKey
-from everbell.domain.sharing import Capacity
-from everbell.domain.stored import is_readable
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.catalog import Catalog
 from everbell.engine.claims import Claims

@@ -7,15 +7,15 @@ import math
 from collections.abc import Iterable, Sequence
 from itertools import chain
 
-from everbell.core.alerts import enqueue, is_first_late, messages, read_alerts
-from everbell.core.chains import followers
-from everbell.core.durations import ShortRuns
-from everbell.core.health import Examiner, keep_in_view
-from everbell.core.spells import Spells
-from everbell.domain.alerts import AlertEvent, has_event, output_event, reports
-from everbell.domain.chain import FAILED
-from everbell.domain.decision import Decision, SlotDecision
+from everbell.core.alerts.alerts import enqueue, is_first_late, messages, read_alerts
+from everbell.core.alerts.spells import Spells
+from everbell.core.health.durations import ShortRuns
+from everbell.core.health.health import Examiner, keep_in_view
+from everbell.core.pipelines.chains import followers
+from everbell.domain.alerts.alerts import AlertEvent, has_event, output_event, reports
 from everbell.domain.job import AlertOn, Job, NotifyAction
+from everbell.domain.ledger.decision import Decision, SlotDecision
+from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import NewRun, Run, RunKey, Settlement, State
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock

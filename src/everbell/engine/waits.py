@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from everbell.config.schema import NodeSettings
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Job, compile_schedule
-from everbell.domain.needs import wait_us
-from everbell.domain.outage import Outage
+from everbell.domain.ledger.outage import Outage
+from everbell.domain.pipelines.needs import wait_us
 from everbell.domain.records import LIVING
 from everbell.domain.run import RunKey
 from everbell.domain.times import duration_text

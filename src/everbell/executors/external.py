@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import StoreError
 from everbell.domain.job import US, Action, ExternalAction
-from everbell.domain.pings import ENDS, Ping, decode_pings, encode_ping, name_of, scope_of
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Outcome
 from everbell.domain.times import duration_text
+from everbell.domain.urls.pings import ENDS, Ping, decode_pings, encode_ping, name_of, scope_of
 from everbell.executors.deadline import Deadline
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink

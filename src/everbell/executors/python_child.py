@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from everbell.core.functions import CURRENT, Context, Failure, Skip
+from everbell.core.attempts.functions import CURRENT, Context, Failure, Skip
 
 
 class Report(msgspec.Struct):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from everbell.config.schema import Settings
-from everbell.core.functions import Functions
+from everbell.core.attempts.functions import Functions
 from everbell.executors.container.executor import ContainerExecutor
 from everbell.executors.external import ExternalExecutor
 from everbell.executors.http.executor import HttpExecutor

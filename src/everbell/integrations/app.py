@@ -15,7 +15,7 @@ import msgspec
 
 from everbell.config.loader import Loaded, load_settings
 from everbell.config.secrets import Secrets
-from everbell.core.functions import Functions, describe
+from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
 from everbell.domain.job import PythonAction
 from everbell.domain.schedule.builder import When
@@ -23,8 +23,8 @@ from everbell.integrations import declare
 from everbell.integrations.background import Background
 from everbell.integrations.job import AppJob
 from everbell.integrations.sync import MayRetire, Report, synchronize
-from everbell.services.context import Actor, Services
 from everbell.shapes.job import Draft, to_draft
+from everbell.usecases.context import Actor, Services
 
 if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program

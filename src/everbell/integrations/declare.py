@@ -12,7 +12,7 @@ import msgspec
 
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.fields import MAX_TEXT
-from everbell.domain.job_rules import own_problems, read_schedule, schedule_field
+from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
 from everbell.domain.schedule.builder import When
 from everbell.shapes.job import Draft
 

@@ -6,7 +6,7 @@ from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from everbell.services.context import Actor, Services
+from everbell.usecases.context import Actor, Services
 
 if TYPE_CHECKING:
     from everbell.bootstrap.running import Embedded

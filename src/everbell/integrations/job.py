@@ -16,10 +16,11 @@ from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.run_input import RunInput
 from everbell.integrations.host import Host
 from everbell.ports.store import RunFilter
-from everbell.services import _later, jobs, runs
-from everbell.services.context import Services
-from everbell.services.ids import short_id
 from everbell.shapes.job import Draft
+from everbell.usecases.context import Services
+from everbell.usecases.ids import short_id
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import future_runs, runs
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -83,9 +84,9 @@ class AppJob(Generic[P, R]):
         if isinstance(when, timedelta):
             at_us = now_us + when // timedelta(microseconds=1)
         else:
-            at_us = _later.read_time(job, str(when), now_us)
+            at_us = future_runs.read_time(job, str(when), now_us)
         given = RunInput(kwargs=params)
-        run = await _later.run_at(services, self.app.actor, job, at_us, given=given)
+        run = await future_runs.run_at(services, self.app.actor, job, at_us, given=given)
         return RunHandle(self.app, run.key)
 
     def run_at_sync(self, when: datetime | timedelta | str, /, **params: Any) -> RunHandle:

@@ -8,16 +8,17 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from everbell.core.lookup import all_jobs
-from everbell.domain.alerts import OUTPUT_TAG
-from everbell.domain.edits import with_stored_parts
+from everbell.domain.alerts.alerts import OUTPUT_TAG
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
 from everbell.domain.job import Definition, Job, PythonAction
+from everbell.domain.jobs.edits import with_stored_parts
 from everbell.domain.records import Project
 from everbell.ports.store import JobFilter
-from everbell.services import jobs, projects
-from everbell.services.context import Actor, Services
-from everbell.services.needs_checks import refuse_bad_needs
 from everbell.shapes.job import Draft
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
+from everbell.usecases.projects import projects
 
 log = logging.getLogger(__name__)
 

@@ -12,11 +12,11 @@ from typing import Annotated, Any, Literal, Protocol
 import msgspec
 from msgspec import Meta
 
-from everbell.domain.agents import Agent
-from everbell.domain.containers import ContainerList
+from everbell.domain.agents.agents import Agent
+from everbell.domain.cluster.formats import FIRST_AGENT_FORMAT
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.formats import FIRST_AGENT_FORMAT
 from everbell.domain.job import Leftovers
+from everbell.domain.machines.containers import ContainerList
 
 MAX_WORKERS = 256
 MAX_REPORTS = 2000
@@ -113,7 +113,7 @@ class Sync(Versioned, frozen=True, kw_only=True):
     ``instance`` is the same for all processes in one directory of one machine. ``start`` is greater
     for each of their sessions: a later one ends the earlier ones. ``has_project_users``: it runs
     the commands of each project as a separate user. ``boot`` is sent until a sync has succeeded.
-    ``format``: what it understands of a job, see ``domain.formats``.
+    ``format``: what it understands of a job, see ``domain.cluster.formats``.
     """
 
     instance: Annotated[str, Meta(pattern=r"\A[0-9a-f]{8}\Z")]

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from everbell.domain.cluster.replication import Replication
 from everbell.domain.job import Record
 from everbell.domain.records import Node
-from everbell.domain.replication import Replication
 
 __all__ = [
     "UNSEEN_MAX_S",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from everbell.domain.claims import Identity
 from everbell.domain.errors import EverbellError
+from everbell.domain.rights.claims import Identity
 
 
 class ProviderUnavailable(EverbellError):

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
+from everbell.domain.database.migration import Digest, Move, Row, Shape
 from everbell.domain.job import Record
-from everbell.domain.migration import Digest, Move, Row, Shape
 
 Progress = Callable[[str, int, int], None]
 """Called with a table, the number of rows copied so far, and the number of all rows."""

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from typing import Protocol
 
-from everbell.domain.decision import Decision
 from everbell.domain.job import Action, Job, Record
+from everbell.domain.ledger.decision import Decision
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.ports.store import Decided, Finish, Finished

@@ -9,9 +9,9 @@ from everbell.domain.run import State, Trigger
 class RunFilter(Record, frozen=True):
     """Empty tuples and None don't filter, except ``project_ids``: an empty tuple matches nothing.
 
-    Slots are inclusive bounds. ``late``: see ``domain.marks.is_late``. ``parent``: the id of the
+    Slots are inclusive bounds. ``late``: see ``ledger.marks.is_late``. ``parent``: the id of the
     run that they follow. ``without_alerts``: no messages to people. ``future``: False leaves out
-    the runs for which ``domain.later.is_future`` holds at ``now_us``; True selects those of them
+    the runs for which ``runs.later.is_future`` holds at ``now_us``; True selects those of them
     that are queued.
     """
 

@@ -19,9 +19,11 @@ from typing import Literal, Protocol, runtime_checkable
 
 from msgspec.structs import asdict
 
-from everbell.domain.decision import Claim, Decision, DueJob, SlotDecision, UndecidedSlots
 from everbell.domain.job import Definition, Job, JobVersion, Record
-from everbell.domain.marks import RunCount
+from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision, UndecidedSlots
+from everbell.domain.ledger.marks import RunCount
+from everbell.domain.ledger.rewind import AheadJob, Rewind
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import (
     Credential,
     CredentialKind,
@@ -31,9 +33,7 @@ from everbell.domain.records import (
     ReleaseChoice,
 )
 from everbell.domain.remembered import Topic
-from everbell.domain.rewind import AheadJob, Rewind
 from everbell.domain.run import Attempt, NewRun, Run, RunKey, State
-from everbell.domain.sharing import Capacity
 from everbell.ports.audit import AuditStore
 from everbell.ports.cluster import ClusterStore, HeartbeatReply, ShardAssignment, Share
 from everbell.ports.health import HealthStore
@@ -114,7 +114,7 @@ class JobFilter(Record, frozen=True):
 
     ``after``: only jobs with a greater id. ``bound``: only jobs that are bound to machines.
     ``parked``: parked or quarantined. ``failing``: only jobs that count failures, and those with
-    the ids ``also_failing``; ``core.health.with_problems`` finds these.
+    the ids ``also_failing``; ``core.health.health.with_problems`` finds these.
     ``tag``: only jobs that have it. ``without_tag``: only jobs that don't have it.
     ``notifies``: only jobs that send messages to people; ``without_alerts``: only the others.
     ``running``: with a run in that state. ``held``: under a hold. ``last_state``: that of the run
@@ -168,7 +168,7 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
       was stored for it.
     - If ``change_job`` disables a job, its queued runs end as ``skipped`` (``disabled``), except
       manual runs and retries.
-    - A change, disable or hold leaves claims as they are; see ``domain.run_rules``.
+    - A change, disable or hold leaves claims as they are; see ``domain.runs.run_rules``.
     - ``release`` removes the hold, and stores the choice with the time of the hold for the jobs in
       its scope. ``due`` returns it until they have decided the slots before ``now_us``, even after
       further holds.
@@ -417,7 +417,7 @@ class RunStore(Protocol):
     - ``purge`` removes ended runs (with output and attempts) whose slot is before ``before_us``,
       oldest first, and returns how many. It also deletes answers from before then, and releases,
       unless a job that can be planned still has slots for them to decide.
-    - ``ahead_jobs`` finds jobs with rows that were ``decided_too_early`` (``domain.rewind``), and
+    - ``ahead_jobs`` finds jobs with rows that were ``decided_too_early`` (``ledger.rewind``), and
       jobs that were created or changed after ``now_us``, sorted by id.
     - ``rewind`` deletes those rows, sets the cursor (guarded by version and cursor), and moves
       times of jobs, runs and leases after ``now_us`` back to it. Releases store it as

@@ -18,9 +18,9 @@ from urllib.request import getproxies, proxy_bypass
 
 import msgspec
 
-from everbell.domain.agents import PROTOCOL, is_loopback
-from everbell.domain.containers import ContainerList
+from everbell.domain.agents.agents import PROTOCOL, is_loopback
 from everbell.domain.errors import AuthenticationError, ConfigError, ConflictError, StoreUnavailable
+from everbell.domain.machines.containers import ContainerList
 from everbell.ports.agents import (
     MAX_WAIT_S,
     Hint,

@@ -18,9 +18,9 @@ from joserfc.jws import JWSRegistry
 
 from everbell.config.schema import Oidc
 from everbell.config.sign_in import is_protected
-from everbell.domain.claims import Identity, identity_of
 from everbell.domain.errors import AuthenticationError
 from everbell.domain.job import US
+from everbell.domain.rights.claims import Identity, identity_of
 from everbell.ports.clock import Clock
 from everbell.ports.identity import Flow, ProviderUnavailable
 

@@ -1,1 +1,5 @@
-"""Use cases, shared by the API and the command line. Each does one transaction for an actor."""
+"""The use cases that programs may call, under the names that releases gave them.
+
+These modules only re-export ``everbell.usecases``. A name that is listed here stays in every later
+release. Everbell itself doesn't import them.
+"""

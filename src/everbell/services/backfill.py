@@ -1,199 +1,23 @@
 """Runs jobs for past slots that have no successful run."""
 
-from __future__ import annotations
-
-from everbell.domain.errors import (
-    ConflictError,
-    FieldProblem,
-    LimitError,
-    ScheduleError,
-    ValidationError,
+from everbell.usecases.ledger.backfill import (
+    NAME,
+    PAGE_ROWS,
+    SLOTS_MAX,
+    TRIES_MAX,
+    BackfillRequest,
+    Filled,
+    Slot,
+    backfill,
 )
-from everbell.domain.fields import BACKFILL_RUNS
-from everbell.domain.job import US, Job, Record, compile_schedule
-from everbell.domain.reasons import Reason
-from everbell.domain.run import FINAL, PLANNED, Run, RunKey, is_retry
-from everbell.domain.schedule import Schedule
-from everbell.ports.observer import Change
-from everbell.ports.store import NewRun, RunFilter
-from everbell.services.audit import audited_store
-from everbell.services.context import Actor, Services
-from everbell.services.runs import with_wait
 
-NAME = "backfill"
-"""Start of the trigger id of a run; a number follows, so that a repeated request adds no run."""
-SLOTS_MAX = 100_000
-PAGE_ROWS = 1_000
-TRIES_MAX = 100
-
-
-class Slot(Record, frozen=True):
-    """A slot without a successful run; ``before`` is its earlier result, ``run`` the new run."""
-
-    slot_us: int
-    before: str
-    run: Run | None = None
-
-
-class Filled(Record, frozen=True):
-    """The slots without a successful run, oldest first; ``more`` further ones are left out.
-
-    ``done`` slots have a successful run, and ``waiting`` ones a run that has not ended.
-    """
-
-    slots: tuple[Slot, ...]
-    done: int
-    waiting: int
-    more: int
-    started: bool
-
-
-class BackfillRequest(Record, frozen=True):
-    """A time range, both ends included, and the maximum number of runs."""
-
-    from_us: int
-    to_us: int
-    most: int = BACKFILL_RUNS.default
-    dry_run: bool = False
-    reason: str = ""
-
-
-async def backfill(services: Services, actor: Actor, job: Job, request: BackfillRequest) -> Filled:
-    """Queue a run for each slot of the job's current schedule that has no successful run.
-
-    The runs start oldest first, as the overlap policy allows, and get their slot as their planned
-    time. Raises ValidationError for an invalid range, LimitError, ConflictError (job can't run).
-    """
-    actor.require("run")
-    _check_range(services, request)
-    slots = await services.offload.run(_slots, job, request)
-    rows = await _rows(services, job, request)
-    empty, done, waiting = await services.offload.run(_sorted, slots, rows)
-    chosen = empty[: request.most]
-    if not request.dry_run:
-        filled = [
-            await _queue(services, actor, job, slot, (k, request.reason)) for slot, k in chosen
-        ]
-        services.hints.changed(Change())
-    else:
-        filled = [slot for slot, _ in chosen]
-    return Filled(
-        slots=tuple(filled),
-        done=done,
-        waiting=waiting,
-        more=len(empty) - len(chosen),
-        started=not request.dry_run,
-    )
-
-
-def _slots(job: Job, request: BackfillRequest) -> list[int]:
-    """Return the slots of the range. Raises LimitError, ConflictError."""
-    schedule = _checked(job, request)
-    slots = schedule.slots_us(request.from_us - 1, SLOTS_MAX + 1, request.to_us)
-    if len(slots) > SLOTS_MAX:
-        raise LimitError(
-            f"the range has more than {SLOTS_MAX} slots", hint="use several shorter ranges"
-        )
-    return slots
-
-
-def _sorted(
-    slots: list[int], rows: dict[int, dict[str, Run]]
-) -> tuple[list[tuple[Slot, int]], int, int]:
-    """Return the slots to run with the number of the new run, and the counts of the others."""
-    done = waiting = 0
-    empty: list[tuple[Slot, int]] = []
-    for slot_us in slots:
-        found = rows.get(slot_us, {})
-        states = {run.state for run in found.values()}
-        if "succeeded" in states:
-            done += 1
-        elif any(state not in FINAL for state in states):
-            waiting += 1
-        else:
-            empty.append((Slot(slot_us=slot_us, before=_before(found)), _next_try(found)))
-    return empty, done, waiting
-
-
-def _check_range(services: Services, request: BackfillRequest) -> None:
-    now_us = services.clock.now_us()
-    days = services.settings.engine.history_days
-    if request.to_us < request.from_us:
-        problem = FieldProblem("/to", "is before `from`")
-    elif request.to_us > now_us:
-        problem = FieldProblem("/to", "is in the future", hint="use the current time or earlier")
-    elif request.from_us < now_us - int(days * 86_400 * US):
-        hint = "older runs are deleted (setting engine.history_days)"
-        problem = FieldProblem("/from", f"is more than {days:g} days ago", hint=hint)
-    else:
-        return
-    raise ValidationError.of(problem)
-
-
-def _checked(job: Job, request: BackfillRequest) -> Schedule:
-    states = {"disabled": not job.enabled, "parked": job.parked, "quarantined": job.quarantined}
-    if state := next((name for name, on in states.items() if on), ""):
-        hint = f"enable or resolve it first; `everbell why {job.id}` shows the reason"
-        raise ConflictError(f"job {job.id} is {state}", hint=hint)
-    is_one_slot = request.from_us == request.to_us
-    if job.definition.overlap == "replace" and not request.dry_run and not is_one_slot:
-        raise ConflictError(
-            "the overlap policy `replace` would cancel all of these runs but the latest",
-            hint="set it to `queue` or `allow` during the backfill",
-        )
-    try:
-        schedule = compile_schedule(job.definition, job.uuid, job.created_us)
-    except ScheduleError as error:
-        raise ConflictError(f"job {job.id}: {error.message}", hint=error.hint) from error
-    if schedule is None:
-        raise ConflictError(
-            f"job {job.id} has no schedule", hint="only jobs with a schedule have slots"
-        )
-    return schedule
-
-
-async def _rows(
-    services: Services, job: Job, request: BackfillRequest
-) -> dict[int, dict[str, Run]]:
-    """Return the runs of each slot by trigger id: planned ones, backfills and retries."""
-    where = RunFilter(job_id=job.id, from_us=request.from_us, to_us=request.to_us)
-    found: dict[int, dict[str, Run]] = {}
-    before: RunKey | None = None
-    while True:
-        page = await services.store.list_runs(where, PAGE_ROWS, before)
-        for run in page:
-            if run.trigger in {*PLANNED, NAME} or is_retry(run.key):
-                found.setdefault(run.key.slot_us, {})[run.key.trigger_id] = run
-        if len(page) < PAGE_ROWS:
-            return found
-        before = page[-1].key
-
-
-def _before(found: dict[str, Run]) -> str:
-    tried = _next_try(found) - 1
-    last = found.get(f"{NAME}{tried}") or found.get("")
-    if last is None:
-        return "no run"
-    return f"{last.state} ({last.reason})" if last.reason else last.state
-
-
-def _next_try(found: dict[str, Run]) -> int:
-    return next(k for k in range(1, TRIES_MAX + 1) if f"{NAME}{k}" not in found or k == TRIES_MAX)
-
-
-async def _queue(
-    services: Services, actor: Actor, job: Job, slot: Slot, about: tuple[int, str]
-) -> Slot:
-    number, reason = about
-    now_us = services.clock.now_us()
-    new = NewRun(
-        key=RunKey(slot.slot_us, job.id, f"{NAME}{number}"),
-        project_id=job.project_id,
-        version=job.version,
-        trigger="backfill",
-        due_us=now_us,
-        reason=Reason(note=reason or f"was {slot.before}").stored,
-    )
-    new = await with_wait(services.store, job, new)
-    run = await audited_store(services, actor, "run.backfill").enqueue(new, now_us)
-    return Slot(slot_us=slot.slot_us, before=slot.before, run=run)
+__all__ = [
+    "NAME",
+    "PAGE_ROWS",
+    "SLOTS_MAX",
+    "TRIES_MAX",
+    "BackfillRequest",
+    "Filled",
+    "Slot",
+    "backfill",
+]

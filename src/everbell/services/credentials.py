@@ -1,299 +1,35 @@
 """API keys: create, check, rotate, revoke. Secrets are shown once and stored as keyed hashes."""
 
-from __future__ import annotations
-
-import hmac
-from collections.abc import Callable, Collection
-
-import msgspec
-
-from everbell.domain.errors import (
-    AuthenticationError,
-    ConflictError,
-    FieldProblem,
-    NotFoundError,
-    StoreConflict,
-    ValidationError,
-    WrongKey,
+from everbell.usecases.rights.credentials import (
+    ORDINARY,
+    TRIES,
+    accepts,
+    actor_of,
+    authenticate,
+    check_still_valid,
+    create,
+    get,
+    list_all,
+    require_separate_users,
+    revoke,
+    rotate,
+    set_scopes,
+    with_exec,
 )
-from everbell.domain.job import US
-from everbell.domain.job_rules import name_problems
-from everbell.domain.machines import commands_user
-from everbell.domain.records import LIVING, SCOPES, Credential, Scope
-from everbell.domain.secrets import hash_secret
-from everbell.ports.store import Page, Store
-from everbell.services import projects
-from everbell.services.audit import audited_store
-from everbell.services.context import Actor, Services, as_key, missing
-from everbell.services.ids import api_key, api_secret, uuid7
 
-ORDINARY: tuple[Scope, ...] = ("read", "run", "write")
-"""The scopes of a new credential if the request has none."""
-
-TRIES = 5
-"""How many times to try a change that conflicts with other requests."""
-
-_WRONG = "the API key or its secret is wrong"
-_HINT = "send the headers x-api-key and x-secret-key, made by `everbell credential create`"
-
-
-async def create(
-    services: Services,
-    actor: Actor,
-    *,
-    name: str = "",
-    scopes: Collection[Scope] | None = None,
-    project: int | str | None = None,
-    expires_us: int | None = None,
-    given: tuple[str, str] | None = None,
-) -> tuple[Credential, str]:
-    """Return a new credential and its secret, which can't be read again.
-
-    ``given``: the key and secret that programs use already; None = new ones.
-    Without ``scopes`` it can do everything with jobs, but a credential of one project does not get
-    ``exec``. An actor of one project creates credentials of that project. Raises ValidationError,
-    NotFoundError (project), ForbiddenError and ConflictError as ``_check_exec`` does.
-    """
-    actor.require("admin")
-    problems = name_problems(name) if name else ()
-    if scopes is not None:
-        problems += _scope_problems(scopes)
-    now_us = services.clock.now_us()
-    if expires_us is not None and expires_us <= now_us:
-        problems += (FieldProblem("/expires_at", "is in the past"),)
-    if problems:
-        raise ValidationError("the credential can't be stored", problems=problems)
-    project_id = actor.project_id
-    if project is not None:
-        project_id = (await projects.find(services, actor, project)).id
-    if scopes is None:
-        scopes = ORDINARY if project_id is not None else (*ORDINARY, "exec")
-    await _check_exec(services, actor, scopes, project_id)
-    key, secret = given or (api_key(services.entropy), api_secret(services.entropy))
-    credential = Credential(
-        id=0,
-        uuid=uuid7(services.clock, services.entropy),
-        name=name,
-        api_key=key,
-        secret_hash=hash_secret(services.secret_key, secret),
-        scopes=_in_order(scopes),
-        project_id=project_id,
-        created_us=now_us,
-        expires_us=expires_us,
-    )
-    store = audited_store(services, actor, "credential.create")
-    return await store.add_credential(credential), secret
-
-
-async def set_scopes(
-    services: Services, actor: Actor, key: int | str, scopes: Collection[Scope]
-) -> Credential:
-    """Replace the scopes of a credential, from the next request on.
-
-    Raises NotFoundError, ValidationError, ConflictError (revoked), and as ``_check_exec`` does.
-    """
-    actor.require("admin")
-    if problems := _scope_problems(scopes):
-        raise ValidationError("the credential can't be changed", problems=problems)
-
-    await _check_exec(services, actor, scopes, (await get(services, actor, key)).project_id)
-
-    def edit(it: Credential) -> Credential:
-        if it.archived:
-            raise ConflictError("a revoked credential can't be changed", hint="create a new one")
-        return msgspec.structs.replace(it, scopes=_in_order(scopes))
-
-    return await _change(services, actor, "credential.change", key, edit)
-
-
-def _scope_problems(scopes: Collection[Scope]) -> tuple[FieldProblem, ...]:
-    if scopes:
-        return ()
-    return (FieldProblem("/scopes", "is empty", hint=f"some of {', '.join(SCOPES)}"),)
-
-
-def _in_order(scopes: Collection[Scope]) -> tuple[Scope, ...]:
-    return tuple(scope for scope in SCOPES if scope in scopes)
-
-
-async def _check_exec(
-    services: Services, actor: Actor, scopes: Collection[Scope], project_id: int | None
-) -> None:
-    """Raise an error if ``scopes`` include ``exec`` for one project, but must not.
-
-    ForbiddenError: the actor is bound to a project too. ConflictError: commands of this project
-    would run as the same user as those of other projects, and could read their secrets.
-    """
-    if "exec" not in scopes or project_id is None:
-        return
-    actor.require_all_projects("grant the scope 'exec'")
-    await require_separate_users(services)
-
-
-async def require_separate_users(services: Services) -> None:
-    """Raise ConflictError unless all nodes run the commands of each project as its own user."""
-    message = "a credential of one project gets 'exec' only where execution.project_uids is set"
-    if not services.settings.execution.project_uids:
-        hint = "without it, its commands could read the secrets of other projects"
-        raise ConflictError(message, hint=hint)
-    for node in await services.store.list_nodes():
-        apart = commands_user(node.labels) == "per-project" or "worker" not in node.roles
-        if node.state in LIVING and node.labels and not apart and not node.is_agent:
-            hint = f"set it on node {node.name} too, and restart that node"
-            raise ConflictError(message, hint=hint)
-
-
-async def with_exec(store: Store) -> list[str]:
-    """Return the names of credentials of one project that may store commands."""
-    return [
-        one.name or one.api_key
-        for one in await _every(store)
-        if one.project_id is not None and "exec" in one.scopes and not one.archived
-    ]
-
-
-async def _every(store: Store) -> list[Credential]:
-    # The port has no filter, because there are few credentials.
-    _, total = await store.list_credentials(Page(limit=1))
-    found, _ = await store.list_credentials(Page(limit=max(total, 1)))
-    return found
-
-
-async def authenticate(services: Services, key: str, secret: str) -> Actor:
-    """Return the actor that a key and its secret belong to. Raises AuthenticationError.
-
-    An unknown key takes the same time as a wrong secret, and gets the same answer.
-    """
-    credential = await services.store.find_credential(key) if key.isprintable() else None
-    given = hash_secret(services.secret_key, secret)
-    now_us = services.clock.now_us()
-    current = hmac.compare_digest(given, credential.secret_hash if credential else "0" * 64)
-    old = hmac.compare_digest(given, (credential.old_hash if credential else "") or "0" * 64)
-    if credential is None or not (current or (old and now_us < credential.old_until_us)):
-        raise WrongKey(_WRONG, hint=_HINT)
-    if credential.kind == "agent":
-        raise WrongKey("the credential of an agent is not an API key", hint=_HINT)
-    if credential.kind != "key":
-        raise WrongKey(_WRONG, hint=_HINT)
-    _check_usable(credential, now_us)
-    return msgspec.structs.replace(actor_of(services, credential), secret_hash=given)
-
-
-def accepts(credential: Credential, secret_hash: str, now_us: int) -> bool:
-    """Return whether a key is still valid with the secret that has this hash."""
-    is_old = secret_hash == credential.old_hash and now_us < credential.old_until_us
-    is_usable = not credential.archived and now_us < (credential.expires_us or now_us + 1)
-    return is_usable and (secret_hash == credential.secret_hash or is_old)
-
-
-def actor_of(services: Services, credential: Credential) -> Actor:
-    """Return the rights of a credential that has been checked."""
-    scopes = credential.scopes
-    if credential.project_id is not None and not services.settings.execution.project_uids:
-        # The setting may have been removed since ``exec`` was granted (see ``_check_exec``).
-        scopes = tuple(scope for scope in scopes if scope != "exec")
-    return Actor(
-        name=credential.name or credential.api_key,
-        scopes=scopes,
-        project_id=credential.project_id,
-        credential_id=credential.id,
-        is_person=credential.kind != "key",
-    )
-
-
-def _check_usable(credential: Credential, now_us: int) -> None:
-    if credential.archived:
-        raise AuthenticationError("this API key was revoked", hint="ask an admin for a new one")
-    if credential.expires_us is not None and credential.expires_us <= now_us:
-        raise AuthenticationError("this API key has expired", hint="ask an admin for a new one")
-
-
-async def check_still_valid(services: Services, actor: Actor) -> None:
-    """Raise an error if the actor of an open stream could no longer open it.
-
-    AuthenticationError: its key or its secret has ended. ForbiddenError: it has lost ``read``.
-    """
-    if not actor.credential_id:
-        return
-    credential = await services.store.get_credential(actor.credential_id)
-    now_us = services.clock.now_us()
-    _check_usable(credential, now_us)
-    if actor.secret_hash and not accepts(credential, actor.secret_hash, now_us):
-        raise AuthenticationError("the secret of this API key was replaced", hint="use the new one")
-    if actor.has("read"):
-        actor_of(services, credential).require("read")
-
-
-async def get(services: Services, actor: Actor, key: int | str) -> Credential:
-    """Return a credential by id, uuid or api key. Raises NotFoundError."""
-    actor.require("admin")
-    try:
-        credential = await services.store.get_credential(as_key(key))
-    except NotFoundError:
-        raise missing("credential", key) from None
-    if credential.kind != "key" or actor.project_id not in {None, credential.project_id}:
-        raise missing("credential", key)
-    return credential
-
-
-async def list_all(services: Services, actor: Actor, page: Page) -> tuple[list[Credential], int]:
-    """Return a page of the credentials that the actor can see, and their total number."""
-    actor.require("admin")
-    if actor.project_id is None:
-        return await services.store.list_credentials(page)
-    own = [one for one in await _every(services.store) if one.project_id == actor.project_id]
-    return own[page.offset : page.offset + page.limit], len(own)
-
-
-async def rotate(
-    services: Services, actor: Actor, key: int | str, grace_s: float
-) -> tuple[Credential, str]:
-    """Return the credential and its new secret. The old secret is valid for ``grace_s`` more.
-
-    Raises ForbiddenError if the credential may run commands and the actor may not: with the new
-    secret the actor could do so too.
-    """
-    actor.require("admin")
-    secret = api_secret(services.entropy)
-
-    def edit(it: Credential) -> Credential:
-        if it.archived:
-            raise ConflictError("a revoked credential can't be rotated", hint="create a new one")
-        if "exec" in it.scopes:
-            actor.require("exec")
-        return msgspec.structs.replace(
-            it,
-            secret_hash=hash_secret(services.secret_key, secret),
-            old_hash=it.secret_hash if grace_s else "",
-            old_until_us=services.clock.now_us() + int(grace_s * US) if grace_s else 0,
-        )
-
-    return await _change(services, actor, "credential.rotate", key, edit), secret
-
-
-async def revoke(services: Services, actor: Actor, key: int | str) -> Credential:
-    """Archive the credential: its secrets are no longer valid."""
-    actor.require("admin")
-
-    def edit(it: Credential) -> Credential:
-        return msgspec.structs.replace(it, archived=True, old_hash="", old_until_us=0)
-
-    return await _change(services, actor, "credential.revoke", key, edit)
-
-
-async def _change(
-    services: Services,
-    actor: Actor,
-    what: str,
-    key: int | str,
-    edit: Callable[[Credential], Credential],
-) -> Credential:
-    """Store an edited credential; try again if another request changed it first."""
-    for _ in range(TRIES):
-        found = await get(services, actor, key)
-        store = audited_store(services, actor, what, found)
-        try:
-            return await store.change_credential(edit(found), found)
-        except StoreConflict:
-            continue
-    raise ConflictError(f"credential {str(key)[:80]!r} keeps changing", hint="try again")
+__all__ = [
+    "ORDINARY",
+    "TRIES",
+    "accepts",
+    "actor_of",
+    "authenticate",
+    "check_still_valid",
+    "create",
+    "get",
+    "list_all",
+    "require_separate_users",
+    "revoke",
+    "rotate",
+    "set_scopes",
+    "with_exec",
+]

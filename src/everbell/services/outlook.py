@@ -1,105 +1,14 @@
 """The coming slots of all jobs: how many start when, and which minutes are busy."""
 
-from __future__ import annotations
+from everbell.usecases.schedule.outlook import (
+    AROUND,
+    COUNTED,
+    MINUTE_US,
+    PAGE,
+    Herd,
+    Outlook,
+    herd,
+    outlook,
+)
 
-from collections import Counter, defaultdict
-from collections.abc import Sequence
-from dataclasses import dataclass, field
-
-from everbell.domain.job import US, Job
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page
-from everbell.services.context import Actor, Services
-from everbell.services.recent import Pause
-from everbell.services.timeline import count_slots, schedule_of
-
-MINUTE_US = 60 * US
-COUNTED = 8
-"""Slots of a job that are counted in one step; if it has more, their number is estimated."""
-PAGE = Page(limit=200, max_bytes=PAGE_BYTES, most_counted=201)
-AROUND = 15
-"""How many minutes before and after a time ``herd`` looks at."""
-
-
-@dataclass(slots=True)
-class Outlook:
-    """``slots``: their number by project id and step. ``starts``: jobs by minute; both from 1970.
-
-    ``starts`` leaves out a job with several slots in a minute or many in a step: it adds to
-    every minute alike.
-    """
-
-    step_us: int
-    slots: dict[int, Counter[int]] = field(default_factory=lambda: defaultdict(Counter))
-    starts: Counter[int] = field(default_factory=Counter)
-
-    def peak(self, after_us: int) -> tuple[int, int] | None:
-        """Return the first minute (us) in which the most jobs start, and their number."""
-        coming = ((jobs, -at) for at, jobs in self.starts.items() if at * MINUTE_US > after_us)
-        jobs, minute = max(coming, default=(0, 0))
-        return (-minute * MINUTE_US, jobs) if jobs else None
-
-    def add(self, jobs: Sequence[Job], after_us: int, until_us: int) -> None:
-        """Count the slots of jobs in a time range."""
-        for job in jobs:
-            schedule = schedule_of(job)
-            at_us = None if schedule is None else schedule.next_us(after_us)
-            while schedule is not None and at_us is not None and at_us <= until_us:
-                step = at_us // self.step_us
-                end_us = min(until_us, (step + 1) * self.step_us - 1)
-                found = schedule.slots_us(at_us - 1, COUNTED, end_us)
-                slots = len(found)
-                if slots == COUNTED:
-                    slots = count_slots(schedule, at_us - 1, end_us, COUNTED)
-                elif len(minutes := {slot // MINUTE_US for slot in found}) == slots:
-                    self.starts.update(minutes)
-                self.slots[job.project_id][step] += slots
-                at_us = schedule.next_us(end_us)
-
-
-async def outlook(
-    services: Services, actor: Actor, times: tuple[int, int], step_us: int, pause: Pause
-) -> Outlook:
-    """Count the slots of enabled jobs after one time and up to another. Raises ForbiddenError."""
-    actor.require("read")
-    found, after = Outlook(step_us), 0
-    while True:
-        where = JobFilter(project_ids=actor.project_ids, enabled=True, parked=False, after=after)
-        jobs, total = await services.store.list_jobs(where, PAGE)
-        await services.background().run(found.add, jobs, *times)
-        if len(jobs) >= total:
-            return found
-        after = jobs[-1].id
-        await pause()
-
-
-@dataclass(frozen=True, slots=True)
-class Herd:
-    """How many jobs start in each minute from ``first_us`` on; the middle one was requested."""
-
-    first_us: int
-    starts: tuple[int, ...]
-
-    @property
-    def others(self) -> int:
-        """The jobs that start in the requested minute."""
-        return self.starts[AROUND]
-
-    @property
-    def quietest_us(self) -> int:
-        """The nearest minute with the fewest starts; a later one is preferred."""
-        best = min(range(len(self.starts)), key=lambda i: (self.starts[i], abs(i - AROUND), -i))
-        return self.first_us + best * MINUTE_US
-
-
-async def herd(services: Services, actor: Actor, at_us: int) -> Herd | None:
-    """Return the starts around a time; None = they are being counted. Raises ForbiddenError."""
-    actor.require("read")
-    first = at_us // MINUTE_US - AROUND
-    minutes = range(first, first + 2 * AROUND + 1)
-
-    async def compute(pause: Pause) -> Herd:
-        times = (first * MINUTE_US - 1, minutes.stop * MINUTE_US - 1)
-        starts = (await outlook(services, actor, times, MINUTE_US, pause)).starts
-        return Herd(first * MINUTE_US, tuple(starts[minute] for minute in minutes))
-
-    return await services.recent.get(services.clock, ("herd", actor.project_id, first), compute)
+__all__ = ["AROUND", "COUNTED", "MINUTE_US", "PAGE", "Herd", "Outlook", "herd", "outlook"]

@@ -1,117 +1,29 @@
 """Limits the number of jobs and alerts per project, and the job data that it stores per day."""
 
-from __future__ import annotations
+from everbell.usecases.projects.quotas import (
+    ALERTS_MAX,
+    CHEAP_COUNT,
+    MIB,
+    NEAR,
+    PACE_BYTES,
+    RECOUNT_S,
+    check_bytes,
+    check_count,
+    count_bytes,
+    count_size,
+    room_for_alerts,
+)
 
-import math
-from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager
-
-from everbell.domain.errors import LimitError, too_many_jobs
-from everbell.domain.job import Definition, NotifyAction
-from everbell.domain.stored import encode
-from everbell.domain.times import duration_text
-from everbell.ports.store import JobFilter, NewJob, Page
-from everbell.services.context import Actor, Services
-
-CHEAP_COUNT = 10_000
-NEAR = 0.9
-RECOUNT_S = 10.0
-"""How long the number of jobs of a project is cached, in seconds."""
-ALERTS_MAX = 1000
-"""Jobs of one project that notify. Nodes read them regularly, and ending runs wait for that."""
-
-MIB = 1_048_576
-PACE_BYTES = 4 * MIB
-"""Bytes of jobs that the credentials of one project can store per second.
-
-Without this limit, large jobs would keep the disk so busy that runs start late on SQLite.
-"""
-
-
-async def check_count(services: Services, new: Sequence[NewJob]) -> int | None:
-    """Raise LimitError if a project would have too many jobs.
-
-    Return the limit if the store must count again when it adds the jobs: if counting is cheap, or
-    if other processes could exceed the limit before the next count here.
-    """
-    most = services.settings.api.max_jobs
-    exact = most <= CHEAP_COUNT
-    adding = Counter(job.project_id for job in new)
-    now_s = services.clock.monotonic()
-    for project_id, count in adding.items():
-        # Counting a large project is slow, so add the new jobs to the last count for a while.
-        counted_s, known = services.counts.get(project_id, (-math.inf, 0))
-        if now_s - counted_s > RECOUNT_S or known + count > most:
-            where = JobFilter(project_ids=(project_id,))
-            counted_s, known = now_s, (await services.store.list_jobs(where, Page(limit=1)))[1]
-        if known + count > most:
-            raise too_many_jobs(known + count, most)
-        exact = exact or known + count > NEAR * most
-        services.counts[project_id] = (counted_s, known + count)
-    return most if exact else None
-
-
-@asynccontextmanager
-async def room_for_alerts(
-    services: Services, new: Iterable[tuple[int, Definition]]
-) -> AsyncIterator[None]:
-    """Reserve room for the alerts among new (project id, definition) pairs while they are stored.
-
-    Raises LimitError if a project would have too many.
-    """
-    adding = Counter(owner for owner, one in new if isinstance(one.action, NotifyAction))
-    services.new_alerts.update(adding)
-    try:
-        for project_id in adding:
-            reserved = services.new_alerts[project_id]
-            where = JobFilter(project_ids=(project_id,), notifies=True)
-            _, stored = await services.store.list_jobs(where, Page(limit=1))
-            if stored + reserved > ALERTS_MAX:
-                raise LimitError(
-                    f"a project would have more than {ALERTS_MAX} alerts and scheduled messages",
-                    hint="delete some; one alert can cover many jobs, by name or by tag",
-                )
-        yield
-    finally:
-        services.new_alerts.subtract(adding)
-
-
-def check_bytes(services: Services, actor: Actor) -> None:
-    """Raise LimitError if the credentials of a project have stored too much within a day.
-
-    Credentials for all projects have no limit, because they belong to operators of the server.
-    """
-    if actor.project_id is None:
-        return
-    wait_s = services.stored_per_day.excess_s(actor.project_id, services.clock.monotonic())
-    if wait_s >= 0:
-        most = services.settings.api.max_project_definitions
-        wait = duration_text(math.floor(wait_s) + 1)
-        raise LimitError(
-            f"this project has stored more than {most:g} MiB of jobs and changes within a day",
-            hint=f"try again in {wait} (setting api.max_project_definitions)",
-        )
-
-
-async def count_bytes(services: Services, actor: Actor, definitions: Sequence[Definition]) -> None:
-    """Count stored definitions, and wait if the project stores them too fast.
-
-    A changed job counts as much as a new one, because it is written completely.
-    """
-    if actor.project_id is not None:
-        # The long form: the short one alone is less than the rows and indexes of a small job.
-        sizes = (len(encode(one, for_older=True)) for one in definitions)
-        size = await services.offload.run(lambda: sum(sizes))
-        await count_size(services, actor.project_id, size)
-
-
-async def count_size(services: Services, project_id: int, size: int) -> None:
-    """Count stored bytes of a project, and wait if it stores them too fast."""
-    now_s = services.clock.monotonic()
-    if most := services.settings.api.max_project_definitions:
-        services.stored_per_day.add(project_id, size / (most * MIB), now_s)
-    services.stored_per_second.add(project_id, size / PACE_BYTES, now_s)
-    wait_s = services.stored_per_second.excess_s(project_id, now_s)
-    if wait_s > 0:
-        await services.clock.sleep(wait_s)
+__all__ = [
+    "ALERTS_MAX",
+    "CHEAP_COUNT",
+    "MIB",
+    "NEAR",
+    "PACE_BYTES",
+    "RECOUNT_S",
+    "check_bytes",
+    "check_count",
+    "count_bytes",
+    "count_size",
+    "room_for_alerts",
+]

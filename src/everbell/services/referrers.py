@@ -1,98 +1,23 @@
 """Finds the chains, waiting jobs and alerts that refer to a job."""
 
-from __future__ import annotations
+from everbell.usecases.jobs.referrers import (
+    CHECKED_MAX,
+    NEEDING_MAX,
+    NOTES_MAX,
+    broken_references,
+    referrers,
+    removal_notes,
+    rename_note,
+    with_new_name,
+)
 
-from collections.abc import Sequence
-
-from msgspec.structs import replace
-
-from everbell.core.lookup import all_jobs, find_job
-from everbell.domain.job import Definition, Job, NotifyAction, Rights, needed_names
-from everbell.ports.store import JobFilter, Store
-
-CHECKED_MAX = 1000
-"""Maximum references that one search for broken ones looks up."""
-NEEDING_MAX = 100_000
-"""Maximum jobs with ``needs`` that one search reads."""
-NOTES_MAX = 20
-"""Maximum jobs that the response to a rename lists."""
-
-
-async def _referring(store: Store, project_ids: tuple[int, ...] | None) -> list[Job]:
-    """Return all jobs that may name others. Copies for machines follow their original."""
-    where = JobFilter(project_ids=project_ids, without_copies=True)
-    parts = (replace(where, with_followers=True), replace(where, notifies=True))
-    found = {job.id: job for part in parts async for job in all_jobs(store, part)}
-    for project_id in (None,) if project_ids is None else project_ids:
-        needing = await store.needing_jobs(project_id, None, NEEDING_MAX)
-        found |= {job.id: job for job in needing if not job.copy_of}
-    return [found[job_id] for job_id in sorted(found)]
-
-
-def _watched(definition: Definition) -> tuple[str, ...]:
-    """Return the jobs that a job needs or reports on. These are always names."""
-    reported = definition.action.jobs if isinstance(definition.action, NotifyAction) else ()
-    return (*reported, *needed_names(definition))
-
-
-def _refers_to(job: Job, target: Job) -> bool:
-    keys = {target.name, str(target.id), target.uuid}
-    is_follower = any(then.job in keys for then in job.definition.then)
-    is_named = is_follower or target.name in _watched(job.definition)
-    return is_named and job.project_id == target.project_id
-
-
-async def referrers(store: Store, target: Job) -> list[Job]:
-    """Return the jobs that start or need a job, or report on it, by id. Raises StoreError."""
-    return [job for job in await _referring(store, (target.project_id,)) if _refers_to(job, target)]
-
-
-async def removal_notes(store: Store, removed: Sequence[Job], changed: Sequence[Job]) -> list[str]:
-    """Return a sentence for each removed job that others refer to, except ``changed`` ones."""
-    owners, ignored = {job.project_id for job in removed}, {job.id for job in (*removed, *changed)}
-    found = await _referring(store, tuple(owners)) if removed else []
-    others = [job for job in found if job.id not in ignored]
-    return [
-        f"job `{target.name:.80}` is removed, but `{job.name:.80}` still refers to it"
-        for target in removed
-        for job in others
-        if _refers_to(job, target)
-    ]
-
-
-async def broken_references(store: Store) -> list[tuple[Job, str]]:
-    """Return jobs that refer to one that doesn't exist, each with that name. Raises StoreError."""
-    named = [
-        (job, name)
-        for job in await _referring(store, None)
-        for name in (*(then.job for then in job.definition.then), *_watched(job.definition))
-        if job.enabled
-    ]
-    return [
-        (job, name)
-        for job, name in named[:CHECKED_MAX]
-        if await find_job(store, job.project_id, name) is None
-    ]
-
-
-def rename_note(job: Job) -> str:
-    """Return the sentence about a job that refers to a renamed one."""
-    owner = job.definition.owner
-    source = f"; change the name in its source ({owner:.80}) too" if owner else ""
-    return f"`{job.name:.80}` now refers to the renamed job{source}"
-
-
-def with_new_name(job: Job, old: str, new: str) -> Job:
-    """Return a job whose chains, needs and alerts have the new name of another job."""
-    definition, action = job.definition, job.definition.action
-    then = tuple(replace(it, job=new) if it.job == old else it for it in definition.then)
-    if isinstance(action, NotifyAction) and old in action.jobs:
-        names = dict.fromkeys(new if name == old else name for name in action.jobs)
-        action = replace(action, jobs=tuple(names))
-    if (needs := definition.needs) is not None:
-        needs = replace(needs, jobs=tuple({new if it == old else it: None for it in needs.jobs}))
-    rights = dict(definition.then_rights)
-    if old in rights:
-        rights[new] = min(rights.pop(old), rights.get(new, Rights.ANY_USER))
-    changed = replace(definition, then=then, then_rights=rights, action=action, needs=needs)
-    return replace(job, definition=changed)
+__all__ = [
+    "CHECKED_MAX",
+    "NEEDING_MAX",
+    "NOTES_MAX",
+    "broken_references",
+    "referrers",
+    "removal_notes",
+    "rename_note",
+    "with_new_name",
+]

@@ -1,309 +1,35 @@
 """Secrets of projects: stored encrypted, used by jobs, never shown again."""
 
-from __future__ import annotations
-
-import difflib
-import re
-from collections.abc import AsyncIterator, Sequence
-
-from everbell.domain.errors import (
-    ConflictError,
-    FieldProblem,
-    NotFoundError,
-    SecretRefused,
-    ValidationError,
+from everbell.usecases.secrets import (
+    MAX_HOSTS,
+    MAX_SECRETS,
+    MAX_VALUE,
+    MISSING_KEY_HINT,
+    NAMED,
+    change_key,
+    delete,
+    get,
+    list_all,
+    missing_key,
+    put,
+    refuse_unknown,
+    rotate,
+    users,
 )
-from everbell.domain.job import Action, Definition, Job, Rights
-from everbell.domain.records import Project, Secret
-from everbell.domain.references import names_in, recipients, refusal
-from everbell.domain.secrets import NONCE_BYTES, key_id, seal, unseal
-from everbell.ports.clock import Entropy
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
-from everbell.services import _control, _earlier, projects, quotas
-from everbell.services.audit import audited_store
-from everbell.services.context import Actor, Services
-from everbell.services.recent import Pause
-from everbell.shapes.job import Draft
 
-MAX_VALUE = 65_536
-"""Maximum bytes of a value: enough for keys and certificates."""
-MAX_SECRETS = 1_000
-MAX_HOSTS = 50
-NAMED = 5
-"""How many of the jobs that use a secret a message lists."""
-_NAME = re.compile(r"[A-Za-z0-9._-]{1,64}\Z")
-_HOST = re.compile(r"([a-z0-9_-]+(\.[a-z0-9_-]+)*|\[[0-9a-f:.]+\])(:[0-9]{1,5})?\Z")
-
-
-async def list_all(
-    services: Services, actor: Actor, page: Page, project: int | str | None = None
-) -> tuple[list[Secret], int]:
-    """Return a page of the actor's secrets, by project and name, and their total number.
-
-    Raises NotFoundError (project).
-    """
-    actor.require("read")
-    ids = await projects.visible_project_ids(services, actor, project)
-    found = await services.store.list_secrets(ids)
-    return found[page.offset : page.offset + page.limit], len(found)
-
-
-async def get(
-    services: Services, actor: Actor, name: str, project: int | str | None = None
-) -> Secret:
-    """Return a secret without its value. Raises NotFoundError."""
-    actor.require("read")
-    return (await _find(services, actor, name, project))[1]
-
-
-async def put(
-    services: Services,
-    actor: Actor,
-    name: str,
-    value: str,
-    hosts: Sequence[str] | None = None,
-    *,
-    project: int | str | None = None,
-) -> Secret:
-    """Store a new secret, or replace the value of an existing one.
-
-    ``hosts`` None keeps the hosts of an existing secret. Raises ValidationError, LimitError,
-    NotFoundError (project).
-    """
-    actor.require("write")
-    owner = await projects.named_or_default(services, actor, project)
-    hosts = None if hosts is None else tuple(dict.fromkeys(host.lower() for host in hosts))
-    _check(name, value, hosts or ())
-    known = {one.name: one for one in await services.store.list_secrets((owner.id,))}
-    found, given = (owner, known.get(name)), (name, value, hosts)
-    return await _store(services, actor, found, given, "secret.set")
-
-
-async def rotate(
-    services: Services, actor: Actor, name: str, value: str, project: int | str | None = None
-) -> Secret:
-    """Replace the value of a secret that exists. Raises NotFoundError, ValidationError."""
-    actor.require("write")
-    found = await _find(services, actor, name, project)
-    _check(name, value, ())
-    return await _store(services, actor, found, (name, value, None), "secret.rotate")
-
-
-async def delete(
-    services: Services,
-    actor: Actor,
-    name: str,
-    project: int | str | None = None,
-    *,
-    force: bool = False,
-) -> None:
-    """Delete a secret. Raises NotFoundError, ConflictError if jobs use it and not ``force``."""
-    actor.require("write")
-    owner, before = await _find(services, actor, name, project)
-    using = [] if force else await _users(services, owner, name)
-    if using:
-        named = ", ".join(f"`{job.name}`" for job in using[:NAMED])
-        more = f" and {len(using) - NAMED} more" if len(using) > NAMED else ""
-        what = "1 job uses" if len(using) == 1 else f"{len(using)} jobs use"
-        raise ConflictError(
-            f"{what} secret {name!r} and would fail: {named}{more}",
-            hint="change the jobs first, or delete it anyway (?force=true)",
-        )
-    store = audited_store(
-        services, actor, "secret.delete", before, target=name, project_id=owner.id
-    )
-    await store.delete_secret(owner.id, name)
-
-
-async def refuse_unknown(
-    services: Services, project_id: int, drafts: Sequence[tuple[Draft, Definition | None]]
-) -> None:
-    """Raise ValidationError if a job would refer to a secret that it can't get.
-
-    Each draft comes with the stored definition, if there is one. References that it already has are
-    not checked here, only when the job runs.
-    """
-    wanted = await services.offload.run(_wanted, drafts)
-    if not wanted:
-        return
-    known = {one.name: one for one in await services.store.list_secrets((project_id,))}
-    refused = [
-        (name, draft.at(problem))
-        for draft, names in wanted
-        for pointer, action, given in recipients(draft.definition)
-        for name in sorted(given & names)
-        if (problem := _problem(pointer, name, known, action)) is not None
-    ]
-    if refused:
-        raise SecretRefused(refused[0][0], tuple(problem for _, problem in refused[:100]))
-
-
-def _wanted(
-    drafts: Sequence[tuple[Draft, Definition | None]],
-) -> list[tuple[Draft, frozenset[str]]]:
-    found = []
-    for draft, old in drafts:
-        names = names_in(draft.definition)
-        if names and old is not None:
-            names -= names_in(old)
-        if names:
-            found.append((draft, names))
-    return found
-
-
-def _problem(
-    pointer: str, name: str, known: dict[str, Secret], action: Action
-) -> FieldProblem | None:
-    if name in known:
-        refused = refusal(known[name], action)
-        return FieldProblem(pointer, refused, hint=_OTHER_HOST) if refused else None
-    close = difflib.get_close_matches(name, known, n=1)
-    hint = f"did you mean {close[0]!r}? Otherwise set it" if close else "set it first"
-    message = f"there is no secret {name!r} in this project"
-    return FieldProblem(pointer, message, hint=f"{hint}: everbell secret set {name}")
-
-
-_OTHER_HOST = "`everbell secret set` with --host changes the hosts, together with the value"
-
-
-async def _find(
-    services: Services, actor: Actor, name: str, key: int | str | None
-) -> tuple[Project, Secret]:
-    """Return a secret and its project; without a key the actor's own, or the default one."""
-    if key is None:
-        key = projects.DEFAULT_PROJECT if actor.project_id is None else actor.project_id
-    owner = await projects.find(services, actor, key)
-    known = {one.name: one for one in await services.store.list_secrets((owner.id,))}
-    if name in known:
-        return owner, known[name]
-    close = tuple(difflib.get_close_matches(name, known, n=3))
-    hint = f"did you mean {close[0]!r}?" if close else "`everbell secret list` shows them"
-    message = f"no secret {name[:80]!r} in project {owner.name!r}"
-    raise NotFoundError(message, hint=hint, suggestions=close)
-
-
-async def _store(
-    services: Services,
-    actor: Actor,
-    found: tuple[Project, Secret | None],
-    given: tuple[str, str, tuple[str, ...] | None],
-    what: str,
-) -> Secret:
-    """Encrypt and store a value. ``given``: name, value, and hosts or None to keep them."""
-    (owner, before), (name, value, hosts) = found, given
-    quotas.check_bytes(services, actor)
-    if actor.rights < Rights.ANY_USER:
-        # The value may be part of a command's text or input, so changing it changes the command.
-        await _control.require(services.store, actor, await _users(services, owner, name))
-    if hosts is None:
-        hosts = () if before is None else before.hosts
-    now_us = services.clock.now_us()
-    new = Secret(project_id=owner.id, name=name, hosts=hosts, created_us=now_us, updated_us=now_us)
-    nonce = services.entropy.token_bytes(NONCE_BYTES)
-    # In a thread: the first call imports the cipher.
-    key = services.keys_of_values[0]
-    sealed = await services.offload.run(seal, key, new, (owner.uuid, value), nonce)
-    store = audited_store(services, actor, what, before, target=name, project_id=owner.id)
-    stored = await store.set_secret(sealed, MAX_SECRETS)
-    if actor.project_id is not None:
-        await quotas.count_size(services, actor.project_id, len(sealed.sealed))
-    return stored
-
-
-async def change_key(store: Store, keys: Sequence[bytes], entropy: Entropy) -> int:
-    """Encrypt all secrets with the first key; return how many changed. The other keys decrypt them.
-
-    Raises RefusedError for a secret that no key decrypts. Secrets before it are already changed.
-    The earlier actions of jobs are encrypted again too, and aren't counted.
-    """
-    await _earlier.change_key(store, keys, entropy)
-    count = 0
-    for secret in await store.list_secrets(None):
-        if secret.key_id != key_id(keys[0]):
-            owner = await store.get_project(secret.project_id)
-            for old in await store.read_secrets(owner.id, [secret.name]):
-                value = unseal(keys, old, owner.uuid)
-                nonce = entropy.token_bytes(NONCE_BYTES)
-                await store.set_secret(seal(keys[0], old, (owner.uuid, value), nonce), MAX_SECRETS)
-                count += 1
-    return count
-
-
-MISSING_KEY_HINT = "copy .everbell from where `everbell secret rekey` ran, or set the secrets again"
-
-
-async def missing_key(store: Store, keys: Sequence[bytes]) -> str:
-    """Return which stored secrets none of the keys decrypts; "" = there are none."""
-    known = {key_id(key) for key in keys}
-    names = [one.name for one in await store.list_secrets(None) if one.key_id not in known]
-    if not names:
-        return ""
-    more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
-    listed = ", ".join(f"`{name}`" for name in names[:NAMED]) + more
-    return f"this machine lacks the key of {listed}, so runs that use these secrets fail here"
-
-
-async def users(
-    services: Services, actor: Actor, project_id: int, pause: Pause | None = None
-) -> dict[str, dict[int, str]]:
-    """Return the names of a project's jobs by id, for each secret that they refer to.
-
-    This reads all jobs of the project, and awaits ``pause`` between their pages.
-    """
-    actor.require("read")
-    found: dict[str, dict[int, str]] = {}
-    await projects.find(services, actor, project_id)
-    async for page in _references(services, project_id):
-        for name, job in page:
-            found.setdefault(name, {})[job.id] = job.name
-        if pause is not None:
-            await pause()
-    return found
-
-
-async def _users(services: Services, owner: Project, name: str) -> list[Job]:
-    """Return the jobs that refer to a secret."""
-    pages = _references(services, owner.id)
-    return [job async for page in pages for used, job in page if used == name]
-
-
-async def _references(services: Services, project_id: int) -> AsyncIterator[list[tuple[str, Job]]]:
-    """Yield the names of secrets with the jobs that refer to them, for each page of jobs."""
-    after = 0
-    while True:
-        where = JobFilter(project_ids=(project_id,), after=after)
-        page = Page(limit=500, max_bytes=PAGE_BYTES, most_counted=1)
-        jobs, _ = await services.store.list_jobs(where, page)
-        if not jobs:
-            return
-        after = jobs[-1].id
-        yield await services.offload.run(_named_in, jobs)
-
-
-def _named_in(jobs: Sequence[Job]) -> list[tuple[str, Job]]:
-    return [(name, job) for job in jobs for name in names_in(job.definition)]
-
-
-def _check(name: str, value: str, hosts: Sequence[str]) -> None:
-    problems = []
-    if not _NAME.match(name):
-        hint = "1 to 64 letters, digits, and . _ -"
-        problems.append(FieldProblem("", f"the name is {name[:40]!r}", hint=hint))
-    if not value.strip():
-        hint = "was a variable empty? nothing was changed"
-        problems.append(FieldProblem("/value", "is empty", hint=hint))
-    elif "\0" in value:
-        problems.append(FieldProblem("/value", "has a NUL character", hint="encode it as base64"))
-    elif len(value.encode("utf-8", "surrogatepass")) > MAX_VALUE:
-        hint = f"at most {MAX_VALUE} bytes; keep larger files on the nodes"
-        problems.append(FieldProblem("/value", f"is {len(value)} characters long", hint=hint))
-    if len(hosts) > MAX_HOSTS:
-        problems.append(
-            FieldProblem("/hosts", f"has {len(hosts)} hosts", hint=f"at most {MAX_HOSTS}")
-        )
-    for index, host in enumerate(hosts[:MAX_HOSTS]):
-        if len(host) > 260 or not _HOST.match(host):
-            hint = "a host as in the URL, such as api.example.com or 10.0.0.5:8080"
-            problems.append(FieldProblem(f"/hosts/{index}", f"is {host[:80]!r}", hint=hint))
-    if problems:
-        raise ValidationError("the secret can't be stored", problems=tuple(problems))
+__all__ = [
+    "MAX_HOSTS",
+    "MAX_SECRETS",
+    "MAX_VALUE",
+    "MISSING_KEY_HINT",
+    "NAMED",
+    "change_key",
+    "delete",
+    "get",
+    "list_all",
+    "missing_key",
+    "put",
+    "refuse_unknown",
+    "rotate",
+    "users",
+]

@@ -1,343 +1,47 @@
 """Browser sessions, and links that start one. Both are credentials that the API doesn't accept."""
 
-from __future__ import annotations
-
-import hmac
-from collections.abc import Sequence
-from typing import NamedTuple
-
-import msgspec
-from msgspec.structs import replace
-
-from everbell.domain.access import ROLES, AccessRule, Person, rules_for
-from everbell.domain.errors import (
-    AuthenticationError,
-    ConflictError,
-    ForbiddenError,
-    NotFoundError,
-    StoreConflict,
+from everbell.usecases.rights.sessions import (
+    LINK_S,
+    PASSWORD,
+    PER_PERSON,
+    PROXY,
+    STAY_S,
+    Origin,
+    Session,
+    check,
+    choices,
+    create_link,
+    end,
+    link_url,
+    list_all,
+    method_of,
+    revoke,
+    start_with_key,
+    start_with_link,
+    start_with_password,
+    start_with_person,
+    switch,
 )
-from everbell.domain.job import US
-from everbell.domain.records import Credential, CredentialKind
-from everbell.domain.secrets import derive_cluster_secret, hash_secret
-from everbell.ports.store import Page
-from everbell.services import credentials
-from everbell.services.audit import audited_store
-from everbell.services.context import Actor, Services, as_key, missing
-from everbell.services.ids import api_key, api_secret, uuid7
 
-LINK_S = 600
-PROXY, PASSWORD = "proxy", "password"
-STAY_S = 30 * 86_400
-PER_PERSON = 20
-"""Maximum sessions of one key or person; a further one ends the oldest."""
-_ALL = Page(limit=1_000_000)
-_KINDS: tuple[CredentialKind, ...] = ("session", "link")
-
-
-class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a session depends on: the API key with the id ``key``, and the hash of its secret.
-
-    Or an access ``rule``, and the ``person`` that an ``issuer`` has identified: the URL of a
-    provider, or ``PROXY``. With the issuer ``PASSWORD``, ``key`` is one of ``_people``, and
-    ``secret_hash`` their stamp; older nodes find no rule for that issuer, and give no rights.
-    """
-
-    key: int = 0
-    secret_hash: str = ""
-    issuer: str = ""
-    person: Person | None = None
-    rule: str = ""
-
-
-class Session(NamedTuple):
-    """A valid session, with the rights that it has now."""
-
-    actor: Actor
-    stored: Credential
-    origin: Origin
-
-
-def _hash(services: Services, secret: str) -> str:
-    # With another key than API secrets: older nodes can't tell a session from an API key.
-    return hash_secret(derive_cluster_secret(services.secret_key, "session"), secret)
-
-
-async def _add(
-    services: Services, person: Actor, kind: CredentialKind, origin: Origin, until_us: int = 0
-) -> str:
-    """Store a session or a link with a person's rights, and return its token."""
-    now_us, secret = services.clock.now_us(), api_secret(services.entropy)
-    lasts_s = LINK_S if kind == "link" else services.settings.sign_in.hours * 3600
-    new = Credential(
-        id=0,
-        uuid=uuid7(services.clock, services.entropy),
-        name=person.name,
-        api_key=api_key(services.entropy),
-        secret_hash=_hash(services, secret),
-        scopes=person.scopes,
-        project_id=person.project_id,
-        created_us=now_us,
-        expires_us=until_us or now_us + int(lasts_s * US),
-        kind=kind,
-        origin=msgspec.json.encode(origin).decode(),
-    )
-    await audited_store(services, person, f"{kind}.create").add_credential(new)
-    found, _ = await services.store.list_credentials(_ALL, kind)
-    own = [it for it in found if not it.archived and _holder(it) == _holder(new)]
-    for old in own[:-PER_PERSON]:
-        await _archive(services, person, old)
-    return f"{new.api_key}.{secret}"
-
-
-def _holder(it: Credential) -> tuple[object, ...]:
-    """Return whose session or link it is. A name says too little, because anyone can choose one."""
-    origin = msgspec.json.decode(it.origin, type=Origin)
-    if origin.person is not None:
-        return origin.issuer, origin.person.subject
-    return (origin.key or it.name,)
-
-
-async def _archive(services: Services, person: Actor, it: Credential) -> bool:
-    """End a session or a link; return False if another request did that first."""
-    store = audited_store(services, person, f"{it.kind}.end", it)
-    try:
-        await store.change_credential(replace(it, archived=True), it)
-    except (StoreConflict, NotFoundError):
-        return False
-    return True
-
-
-async def _find(services: Services, token: str, kind: CredentialKind) -> Credential | None:
-    """Return the session or link of a token, if it is still valid."""
-    key, _, secret = token.partition(".")
-    is_readable = token.isascii() and token.isprintable()
-    found = await services.store.find_credential(key) if is_readable else None
-    if found is None or found.kind != kind or found.archived:
-        return None
-    is_right = hmac.compare_digest(_hash(services, secret), found.secret_hash)
-    return found if is_right and services.clock.now_us() < (found.expires_us or 0) else None
-
-
-async def _person(services: Services, it: Credential) -> Actor | None:
-    """Return the rights that a session or link has now; None = its origin has ended it."""
-    origin = msgspec.json.decode(it.origin, type=Origin)
-    if origin.issuer == PASSWORD:
-        return await _with_password(services, origin)
-    if origin.issuer and origin.rule not in {rule.text for rule in choices(services, origin)}:
-        return None
-    if not origin.key:
-        return await _without_unsafe_exec(services, credentials.actor_of(services, it))
-    key, now_us = await services.store.get_credential(origin.key), services.clock.now_us()
-    if not credentials.accepts(key, origin.secret_hash, now_us):
-        return None
-    return replace(credentials.actor_of(services, key), name=it.name)
-
-
-async def _with_password(services: Services, origin: Origin) -> Actor | None:
-    try:
-        person = await services.store.get_credential(origin.key)
-    except NotFoundError:
-        return None
-    if person.archived or person.old_hash != origin.secret_hash:
-        return None
-    return await _without_unsafe_exec(services, credentials.actor_of(services, person))
-
-
-async def _without_unsafe_exec(services: Services, actor: Actor) -> Actor:
-    """Return the rights without commands, if those of one project could read others' secrets."""
-    if actor.project_id is not None and "exec" in actor.scopes:
-        try:
-            await credentials.require_separate_users(services)
-        except ConflictError:
-            return replace(actor, scopes=tuple(it for it in actor.scopes if it != "exec"))
-    return actor
-
-
-def choices(services: Services, origin: Origin) -> list[AccessRule]:
-    """Return the access rules that match a session's person now, one for each project."""
-    settings = services.settings.sign_in
-    trusted = (settings.oidc.issuer, PROXY if settings.proxy.user_header else "")
-    if origin.person is None or origin.issuer not in trusted:
-        return []
-    return rules_for(settings.access, origin.person)
-
-
-async def start_with_person(
-    services: Services,
-    caller: Actor,
-    issuer: str,
-    person: Person,
-    *,
-    name: str = "",
-    remarks: Sequence[str] = (),
-) -> str:
-    """Return the token of a session for a person that a provider or the proxy has identified.
-
-    ``name`` replaces ``person.name``; ``remarks`` explain a refusal.
-    Raises AuthenticationError, and ForbiddenError if no access rule matches.
-    """
-    if not person.is_readable:
-        message = "the person's name or groups are empty, too long, or have control characters"
-        raise AuthenticationError(message)
-    origin = Origin(issuer=issuer, person=person)
-    groups = ", ".join(person.groups[:50]) or "none"
-    error = ForbiddenError(
-        f"no access rule matches subject `{person.subject}`, verified email"
-        f" `{person.email or 'none'}`, groups `{groups}`" + "".join(f"; {it}" for it in remarks),
-        hint="ask an administrator to add a rule to sign_in.access",
-    )
-    for rule in choices(services, origin):
-        try:
-            return await _start_with_rule(services, caller, origin, rule, name=name or person.name)
-        except ForbiddenError as without_project:
-            error = without_project
-    raise error
-
-
-async def _start_with_rule(
-    services: Services,
-    caller: Actor,
-    origin: Origin,
-    rule: AccessRule,
-    until_us: int = 0,
-    *,
-    name: str,
-) -> str:
-    try:
-        project_id = (await services.store.get_project(rule.project)).id if rule.project else None
-    except NotFoundError:
-        message = f"your access rule names the project `{rule.project}`, which doesn't exist"
-        raise ForbiddenError(message, hint="ask an administrator to create it") from None
-    person = Actor(name=name, scopes=ROLES[rule.role], project_id=project_id)
-    chosen = replace(origin, rule=rule.text)
-    return await _add(services, _from(caller, person), "session", chosen, until_us)
-
-
-async def switch(services: Services, caller: Actor, session: Session, project: str) -> str:
-    """Replace a session by one for another project ("" = all), with the same expiry.
-
-    Return its token. Raises ForbiddenError.
-    """
-    for rule in choices(services, session.origin):
-        if rule.project == project:
-            until_us = session.stored.expires_us or 0
-            token = await _start_with_rule(
-                services, caller, session.origin, rule, until_us, name=session.stored.name
-            )
-            await _archive(services, caller, session.stored)
-            return token
-    raise ForbiddenError("no access rule gives you this project")
-
-
-async def _origin(services: Services, actor: Actor) -> Origin:
-    """Return the origin of what an actor starts, so that it ends with the actor's own rights."""
-    if not actor.credential_id:
-        return Origin()
-    own = await services.store.get_credential(actor.credential_id)
-    if own.kind == "key":
-        return Origin(key=own.id, secret_hash=own.secret_hash)
-    if own.kind == "person":
-        return Origin(issuer=PASSWORD, key=own.id, secret_hash=own.old_hash)
-    return msgspec.json.decode(own.origin, type=Origin)
-
-
-async def start_with_key(services: Services, caller: Actor, key: str, secret: str) -> str:
-    """Return the token of a new session. ``caller`` has the address for the audit log.
-
-    Raises AuthenticationError, and ForbiddenError for a key that can't read.
-    """
-    person = await credentials.authenticate(services, key, secret)
-    person.require("read")
-    origin = Origin(key=person.credential_id, secret_hash=hash_secret(services.secret_key, secret))
-    return await _add(services, _from(caller, person), "session", origin)
-
-
-async def start_with_password(
-    services: Services, caller: Actor, person: Credential, *, stay: bool = False
-) -> str:
-    """Return the token of a session for a person whose password ``_people`` has checked."""
-    origin = Origin(issuer=PASSWORD, key=person.id, secret_hash=person.old_hash)
-    actor = _from(caller, credentials.actor_of(services, person))
-    until_us = services.clock.now_us() + STAY_S * US if stay else 0
-    return await _add(services, actor, "session", origin, until_us)
-
-
-async def create_link(services: Services, actor: Actor) -> str:
-    """Return a token that starts one session with the actor's rights. Raises ForbiddenError."""
-    actor.require("read")
-    return await _add(services, actor, "link", await _origin(services, actor))
-
-
-def link_url(address: str, token: str) -> str:
-    """Return the link for a token, on the server with this address."""
-    return f"{address.rstrip('/')}/ui/sign-in?link={token}"
-
-
-async def start_with_link(services: Services, caller: Actor, token: str) -> str:
-    """Use up a link, and return the token of a new session. Raises AuthenticationError."""
-    link = await _find(services, token, "link")
-    person = None if link is None else await _person(services, link)
-    if link is None or person is None or not await _archive(services, _from(caller, person), link):
-        raise AuthenticationError(
-            "this link was already used, or has expired", hint="`everbell open` prints a new one"
-        )
-    origin = msgspec.json.decode(link.origin, type=Origin)
-    return await _add(services, _from(caller, person), "session", origin)
-
-
-def _from(caller: Actor, person: Actor) -> Actor:
-    return replace(person, address=caller.address, request_id=caller.request_id)
-
-
-async def check(services: Services, token: str) -> Session:
-    """Return the session of a token. Raises AuthenticationError."""
-    session = await _find(services, token, "session")
-    person = None if session is None else await _person(services, session)
-    if session is None or person is None:
-        raise AuthenticationError("your session has ended", hint="sign in again")
-    return Session(person, session, msgspec.json.decode(session.origin, type=Origin))
-
-
-async def end(services: Services, caller: Actor, token: str, only_of: str = "") -> None:
-    """End the session of a token, if it has one; with ``only_of``, if it began with that method."""
-    session = await _find(services, token, "session")
-    if session is not None and only_of in {"", method_of(session)}:
-        await _archive(services, caller, session)
-
-
-async def list_all(services: Services, actor: Actor) -> list[Credential]:
-    """Return the valid sessions and unused links that the actor can see, newest first."""
-    actor.require("admin")
-    now_us = services.clock.now_us()
-    found = [
-        it
-        for kind in _KINDS
-        for it in (await services.store.list_credentials(_ALL, kind))[0]
-        if not it.archived and now_us < (it.expires_us or 0)
-        if actor.project_id in {None, it.project_id}
-    ]
-    valid = [it for it in found if await _person(services, it) is not None]
-    return sorted(valid, key=lambda it: -it.id)
-
-
-async def revoke(services: Services, actor: Actor, key: int | str) -> Credential:
-    """End a session or a link, given by its id or uuid. Raises NotFoundError."""
-    actor.require("admin")
-    try:
-        found = await services.store.get_credential(as_key(key))
-    except NotFoundError:
-        raise missing("session", key) from None
-    if found.kind not in {"session", "link"} or actor.project_id not in {None, found.project_id}:
-        raise missing("session", key)
-    if not found.archived:
-        await _archive(services, actor, found)
-    return found
-
-
-def method_of(it: Credential) -> str:
-    """Return how a session began: ``password``, ``key``, ``oidc``, ``proxy``, or ``local``."""
-    origin = msgspec.json.decode(it.origin, type=Origin)
-    if origin.issuer:
-        return origin.issuer if origin.issuer in {PROXY, PASSWORD} else "oidc"
-    return "key" if origin.key else "local"
+__all__ = [
+    "LINK_S",
+    "PASSWORD",
+    "PER_PERSON",
+    "PROXY",
+    "STAY_S",
+    "Origin",
+    "Session",
+    "check",
+    "choices",
+    "create_link",
+    "end",
+    "link_url",
+    "list_all",
+    "method_of",
+    "revoke",
+    "start_with_key",
+    "start_with_link",
+    "start_with_password",
+    "start_with_person",
+    "switch",
+]

@@ -1,41 +1,5 @@
 """The settings of this node, without their secret values."""
 
-from __future__ import annotations
+from everbell.usecases.server.settings import Setting, visible
 
-import re
-from typing import Any, NamedTuple
-
-from everbell.config.fields import all_fields, shown_value
-from everbell.services.context import Actor, Services
-
-_WITH_TOKENS = frozenset({"notifications.heartbeat_url", "telemetry.traces_endpoint"})
-"""URLs whose path may be a secret."""
-
-
-class Setting(NamedTuple):
-    """A setting with its dotted name."""
-
-    name: str
-    value: Any
-    is_default: bool
-    description: str
-
-
-async def visible(services: Services, actor: Actor) -> list[Setting]:
-    """Return every setting, for an administrator of all projects. Raises ForbiddenError."""
-    actor.require("admin")
-    actor.require_all_projects("read the settings")
-    found = []
-    for name, field in all_fields().items():
-        value = field.of(services.settings)
-        found.append(Setting(name, _shown(name, value), value == field.default, field.doc))
-    return found
-
-
-def _shown(name: str, value: Any) -> Any:
-    value = shown_value(name, value)
-    if not isinstance(value, str) or "://" not in value:
-        return value
-    if name in _WITH_TOKENS:
-        return re.sub(r"://(?:[^/]*@)?([^/?#]*).*", r"://\1/***", value)
-    return re.sub(r"\?.*", "?***", value)  # a query may have a password too
+__all__ = ["Setting", "visible"]

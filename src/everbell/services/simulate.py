@@ -1,182 +1,25 @@
 """Simulates what an outage would do to jobs, with the planner and a virtual clock."""
 
-from __future__ import annotations
+from everbell.usecases.ledger.simulate import (
+    DOWN_MAX,
+    SLOTS_MAX,
+    SPAN,
+    TAKES_MAX_S,
+    JobResult,
+    Simulated,
+    SimulateRequest,
+    SlotResult,
+    simulate,
+)
 
-import re
-from collections import Counter
-from collections.abc import Sequence
-from datetime import UTC, date, datetime, time, timedelta
-from zoneinfo import ZoneInfo
-
-from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
-from everbell.domain.job import US, Job, Record, compile_schedule
-from everbell.domain.job_rules import zone_problem
-from everbell.domain.outage import Outage, OutageSimulation, SimulatedSlot
-from everbell.domain.planner import PlannerOptions
-from everbell.domain.schedule.explain import mark_slots
-from everbell.domain.times import parse_time
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page
-from everbell.services.context import Actor, Services
-
-DOWN_MAX = 20
-SLOTS_MAX = 200
-TAKES_MAX_S = 86_400
-_CLOCK = "([01]?[0-9]|2[0-4]):([0-5][0-9])"
-SPAN = f"{_CLOCK}-{_CLOCK}"
-"""The pattern of an outage: ``22:00-2:00``."""
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_LAST_US = 7_000 * 365 * 86_400 * US
-
-
-class SimulateRequest(Record, frozen=True):
-    """The outages and jobs to simulate.
-
-    ``down`` has times such as ``22:00-02:00`` on ``day`` in ``zone``; they may end on the next day.
-    ``day`` is a text that ``domain.times`` reads, such as ``tomorrow``. Each run lasts ``takes_s``.
-    """
-
-    down: tuple[str, ...]
-    day: str = "today"
-    zone: str = "UTC"
-    takes_s: float = 0.0
-    project_id: int | None = None
-    job: Job | None = None
-    after: int = 0
-    limit: int = 50
-
-
-class SlotResult(Record, frozen=True):
-    """What happens to a slot, with a note if a clock change affects it."""
-
-    outcome: SimulatedSlot
-    note: str = ""
-
-
-class JobResult(Record, frozen=True):
-    """One job: number of slots by outcome, and the outcomes, of which ``more`` are left out."""
-
-    job: Job
-    counts: dict[str, int]
-    outcomes: tuple[SlotResult, ...]
-    more: int = 0
-    note: str = ""
-
-
-class Simulated(Record, frozen=True):
-    """The outages and the jobs; ``after`` is set if there are more jobs."""
-
-    outages: tuple[Outage, ...]
-    zone: str
-    jobs: tuple[JobResult, ...]
-    after: int | None = None
-
-
-async def simulate(services: Services, actor: Actor, request: SimulateRequest) -> Simulated:
-    """Return what would happen to planned runs if no node is running. Raises ValidationError."""
-    actor.require("read")
-    outages = _outages_of(request, services.clock.now_us())
-    engine = services.settings.engine
-    limits = PlannerOptions(
-        look_ahead_us=int(engine.look_ahead * US), grace_us=int(engine.misfire_grace * US)
-    )
-    after = None
-    if request.job is not None:
-        found = [request.job]
-    else:
-        ids = actor.project_ids if request.project_id is None else (request.project_id,)
-        where = JobFilter(project_ids=ids, after=request.after, enabled=True)
-        found, total = await services.store.list_jobs(
-            where, Page(limit=request.limit, max_bytes=PAGE_BYTES)
-        )
-        after = found[-1].id if total > len(found) else None
-    compute, takes_us = services.offload.run, int(request.takes_s * US)
-    results = [await compute(_job, job, outages, limits, takes_us) for job in found]
-    return Simulated(outages=tuple(outages), zone=request.zone, jobs=tuple(results), after=after)
-
-
-def _outages_of(request: SimulateRequest, now_us: int) -> list[Outage]:
-    """Parse the times of the outages. Raises ValidationError."""
-    if zone_problem(request.zone) is not None:
-        raise _invalid("/zone", f"is {request.zone[:40]!r}", "an IANA name, such as Europe/Berlin")
-    zone = ZoneInfo(request.zone)
-    example = "a day, such as 2027-03-28 or tomorrow"
-    try:
-        day_us = parse_time(request.day, now_us, zone)
-    except ValueError:
-        raise _invalid("/date", f"is {request.day[:40]!r}", example) from None
-    if not 0 < day_us < _LAST_US:
-        raise _invalid("/date", f"is {request.day}", example)
-    day = (_EPOCH + timedelta(microseconds=day_us)).astimezone(zone).date()
-    if not 0 < len(request.down) <= DOWN_MAX:
-        raise _invalid("/down", f"has {len(request.down)} outages", f"1 to {DOWN_MAX}")
-    found: list[Outage] = []
-    for text in request.down:
-        parts = re.fullmatch(SPAN, text.strip())
-        if parts is None:
-            raise _invalid("/down", f"is {text[:40]!r}", "a range such as 02:00-05:00")
-        hours = [int(part) for part in parts.groups()]
-        start = _instant(day, hours[0], hours[1], zone, fold=0)
-        later = day if hours[2:] > hours[:2] else day + timedelta(days=1)
-        end = _instant(later, hours[2], hours[3], zone, fold=1)
-        if end > start:
-            found.append(Outage(start, end))
-    if not found:
-        raise _invalid("/down", "is skipped by a clock change on that day", "choose another time")
-    return _merged(sorted(found))
-
-
-def _merged(outages: Sequence[Outage]) -> list[Outage]:
-    merged: list[Outage] = []
-    for one in outages:
-        if merged and one.from_us <= merged[-1].to_us:
-            merged[-1] = Outage(merged[-1].from_us, max(merged[-1].to_us, one.to_us))
-        else:
-            merged.append(one)
-    return merged
-
-
-def _instant(day: date, hour: int, minute: int, zone: ZoneInfo, *, fold: int) -> int:
-    """Convert a local time to UTC; a time skipped by a clock change becomes the end of the gap."""
-    if hour == 24:
-        day, hour, minute = day + timedelta(days=1), 0, 0
-    local = datetime.combine(day, time(hour, minute, fold=fold), zone)
-    instant = local.astimezone(UTC)
-    if instant.astimezone(zone).replace(tzinfo=None) != local.replace(tzinfo=None):
-        instant = local.replace(fold=0).astimezone(UTC)
-    return (instant - _EPOCH) // timedelta(microseconds=1)
-
-
-def _invalid(pointer: str, message: str, hint: str) -> ValidationError:
-    return ValidationError.of(FieldProblem(pointer, message, hint=hint))
-
-
-def _job(job: Job, outages: Sequence[Outage], limits: PlannerOptions, takes_us: int) -> JobResult:
-    try:
-        schedule = compile_schedule(job.definition, job.uuid, job.created_us)
-    except ScheduleError as error:
-        return JobResult(job=job, counts={}, outcomes=(), note=f"invalid schedule: {error.message}")
-    if schedule is None:
-        return JobResult(job=job, counts={}, outcomes=(), note="has no schedule")
-    simulation = OutageSimulation(job.definition, schedule, limits, takes_us)
-    outcomes = simulation.run(outages)
-    counts: Counter[str] = Counter()
-    for outcome in outcomes:
-        counts[outcome.what] += outcome.count
-    slots = sorted({outcome.slot_us for outcome in outcomes[:SLOTS_MAX]})
-    notes = {one.at_us: one.note for one in mark_slots(schedule, slots)}
-    note = "" if simulation.complete else "too many slots; the rest is not simulated"
-    if not job.enabled:
-        note = "is disabled"
-    elif job.parked or job.quarantined:
-        note = "is parked or quarantined"
-    elif job.definition.needs is not None and not note:
-        note = "ignores that it waits for other jobs"
-    return JobResult(
-        job=job,
-        counts=dict(sorted(counts.items())),
-        outcomes=tuple(
-            SlotResult(outcome=one, note=notes[one.slot_us]) for one in outcomes[:SLOTS_MAX]
-        ),
-        more=max(len(outcomes) - SLOTS_MAX, 0),
-        note=note,
-    )
+__all__ = [
+    "DOWN_MAX",
+    "SLOTS_MAX",
+    "SPAN",
+    "TAKES_MAX_S",
+    "JobResult",
+    "SimulateRequest",
+    "Simulated",
+    "SlotResult",
+    "simulate",
+]

@@ -1,46 +1,6 @@
 """The stalled ones among the jobs that need attention: their work is overdue."""
 
-from __future__ import annotations
+from everbell.core.health.health import JUDGED
+from everbell.usecases.health.stalls import SHOWN, stall_of, stalls, stalls_after
 
-from everbell.core.health import JUDGED, Examiner
-from everbell.domain.health import Problem
-from everbell.domain.job import Job
-from everbell.ports.store import Store
-
-SHOWN = 100
-"""How many stalled jobs a list has by default."""
-
-
-async def stalls(
-    store: Store, now_us: int, *, project_ids: tuple[int, ...] | None = None, limit: int = SHOWN
-) -> list[Problem]:
-    """Return up to ``limit`` stalled jobs of projects (None = all), the longest stall first.
-
-    If there are more, those with the lowest ids are returned. Raises StoreError.
-    """
-    found, _ = await stalls_after(store, now_us, 0, project_ids=project_ids, limit=limit)
-    return sorted(found, key=lambda stall: stall.since_us)
-
-
-async def stalls_after(
-    store: Store,
-    now_us: int,
-    after: int,
-    *,
-    project_ids: tuple[int, ...] | None = None,
-    limit: int = JUDGED,
-) -> tuple[list[Problem], int]:
-    """Return stalled jobs with an id above ``after``, and the next ``after``; 0 = no more."""
-    examiner = Examiner(store, now_us)
-    suspects, after = await examiner.suspects(project_ids, after)
-    found: list[Problem] = []
-    for job in suspects:
-        found += [it for it in await examiner.problems(job) if it.is_stall]
-        if len(found) == limit:
-            return found, job.id
-    return found, after
-
-
-async def stall_of(store: Store, job: Job, now_us: int) -> Problem | None:
-    """Return the stall of one job; None = it isn't stalled. Raises StoreError."""
-    return next((it for it in await Examiner(store, now_us).problems(job) if it.is_stall), None)
+__all__ = ["JUDGED", "SHOWN", "stall_of", "stalls", "stalls_after"]

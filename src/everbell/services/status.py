@@ -1,100 +1,13 @@
 """The status of the whole server: nodes, holds, active runs, and jobs that need attention."""
 
-from __future__ import annotations
+from everbell.usecases.health.status import (
+    EXPLAINED,
+    JOBS,
+    OVERDUE_US,
+    RUNS,
+    SEARCHED,
+    overdue,
+    status,
+)
 
-from collections.abc import Sequence
-
-from msgspec.structs import replace
-
-from everbell.domain.alerts import REST
-from everbell.domain.job import US, Job
-from everbell.domain.records import Hold
-from everbell.domain.run import State, is_later
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
-from everbell.services import _health, _later, holds, nodes, views
-from everbell.services.context import Actor, Services
-from everbell.services.explain_run import why_run
-from everbell.services.long_runs import long_runs
-from everbell.shapes.job import JobOut
-from everbell.shapes.overview import StatusOut
-from everbell.shapes.records import RunOut
-
-OVERDUE_US = 300 * US
-RUNS, JOBS, EXPLAINED = 200, 50, 10
-"""The most runs and jobs in a list, and how many waiting runs say exactly what they wait for."""
-SEARCHED = 1000
-"""How many waiting runs, and jobs with the oldest next slot, are searched for overdue ones."""
-
-
-async def status(services: Services, actor: Actor) -> StatusOut:
-    """Return what is going on in the actor's projects. Raises ForbiddenError."""
-    actor.require("read")
-    store, ids, now_us = services.store, actor.project_ids, services.clock.now_us()
-    held = await holds.list_all(services, actor)
-
-    async def jobs(where: JobFilter) -> tuple[JobOut, ...]:
-        found, _ = await store.list_jobs(where, Page(limit=JOBS, max_bytes=PAGE_BYTES))
-        return tuple(await views.jobs(services, actor, found))
-
-    running = await store.list_runs(RunFilter(project_ids=ids, states=("running",)), RUNS)
-    late = await overdue(services, actor, held)
-    attention = await _health.search(store, now_us, ids)
-    return StatusOut(
-        timezone=services.settings.server.timezone,
-        nodes=tuple(map(views.node, (await nodes.survey(services, actor)).members)),
-        holds=tuple(await views.holds(services, held)),
-        running=tuple(await views.runs(services, running)),
-        waiting=await _waiting(services, ids),
-        future_runs=await _later.count(services, actor, RunFilter()),
-        long_runs=await views.long_runs(services, await long_runs(store, now_us, project_ids=ids)),
-        stalled=await views.stalls(services, attention.stalls),
-        failing=await jobs(attention.where),
-        attention=await views.stalls(services, attention.problems),
-        parked=await jobs(JobFilter(project_ids=ids, parked=True)),
-        overdue=tuple(await views.jobs(services, actor, late[:JOBS])),
-    )
-
-
-async def _waiting(services: Services, ids: tuple[int, ...] | None) -> tuple[RunOut, ...]:
-    now_us = services.clock.now_us()
-    where = RunFilter(project_ids=ids, states=("queued",), future=False, now_us=now_us)
-    queued = await services.store.list_runs(where, RUNS)
-    # Summaries of alerts wait on purpose.
-    runs = [run for run in queued if run.key.trigger_id != REST]
-    shown = await views.runs(services, runs)
-    found = await services.store.get_jobs(sorted({run.key.job_id for run in runs[:EXPLAINED]}))
-    jobs = {job.id: job for job in found}
-    for index, run in enumerate(runs[:EXPLAINED]):
-        if job := jobs.get(run.key.job_id):
-            shown[index] = replace(shown[index], why=await why_run(services, run, job))
-    return tuple(shown)
-
-
-async def overdue(
-    services: Services, actor: Actor, held: Sequence[Hold], among: Sequence[Job] | None = None
-) -> list[Job]:
-    """Return jobs that should have started long ago, also those that wait for a worker.
-
-    Jobs that are parked, or under one of the holds, aren't expected to start. ``among``: None = all
-    jobs of the actor. Raises ForbiddenError.
-    """
-    actor.require("read")
-    store, limit_us = services.store, services.clock.now_us() - OVERDUE_US
-    ids = actor.project_ids if among is None else tuple({job.project_id for job in among})
-    states: tuple[State, ...] = ("queued", "claimed")
-    unfinished = RunFilter(project_ids=ids, states=states, future=False, now_us=limit_us)
-    runs = await store.list_runs(unfinished, SEARCHED)
-    old = [run for run in runs if (run.due_us or run.key.slot_us) < limit_us]
-    waiting = {run.key.job_id for run in old}
-    if_disabled = {run.key.job_id for run in old if not is_later(run.key)}
-    if among is None:
-        where = JobFilter(project_ids=ids, enabled=True, parked=False, order="next")
-        first, _ = await store.list_jobs(where, Page(limit=SEARCHED, max_bytes=PAGE_BYTES))
-        among = [*first, *await store.get_jobs(sorted(waiting - {job.id for job in first}))]
-    return [
-        job
-        for job in among
-        if job.id in (waiting if job.enabled else if_disabled)
-        or (job.enabled and (job.next_slot_us or limit_us) < limit_us)
-        if not (job.parked or job.quarantined or holds.held_by(job, held))
-    ]
+__all__ = ["EXPLAINED", "JOBS", "OVERDUE_US", "RUNS", "SEARCHED", "overdue", "status"]

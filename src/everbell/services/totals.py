@@ -1,167 +1,29 @@
 """The sum of the last hour, day, week or month: what happened to every planned slot."""
 
-from __future__ import annotations
+from everbell.usecases.ledger.totals import (
+    FINDINGS,
+    PERIODS_S,
+    STEPS,
+    Check,
+    Counted,
+    Period,
+    Steps,
+    Totals,
+    check,
+    latest_check,
+    totals,
+)
 
-import asyncio
-import dataclasses
-from collections import Counter, defaultdict
-from dataclasses import dataclass, field
-from typing import Literal, NamedTuple
-
-from everbell.domain.job import US
-from everbell.domain.marks import WRONG, Mark, RunCount, mark_of_state
-from everbell.ports.store import RunFilter
-from everbell.services import ledger
-from everbell.services.context import Actor, Services
-from everbell.services.outlook import Outlook, outlook
-from everbell.services.recent import Pause
-from everbell.services.timeline import Stretch
-from everbell.services.verify import JobFinding, Verified, VerifyRequest, verify
-
-Period = Literal["hour", "day", "week", "month"]
-PERIODS_S: dict[Period, int] = {"hour": 3600, "day": 86_400, "week": 604_800, "month": 2_592_000}
-STEPS = 75
-"""Steps in a period. A chart adds a third as many for the future."""
-FINDINGS = 100
-
-
-@dataclass(slots=True)
-class Check:
-    """The result of ``verify`` for all jobs, with the first findings that nothing explains.
-
-    ``marks`` counts the slots that counting rows doesn't find: those without a row, and those of a
-    range that began earlier. ``unaccounted``: by job id. ``others``: unexplained findings that
-    aren't a missing row, such as a slot with two rows.
-    """
-
-    from_us: int = 0
-    to_us: int = 0
-    jobs: int = 0
-    slots: int = 0
-    states: Counter[Mark] = field(default_factory=Counter)
-    marks: Counter[Mark] = field(default_factory=Counter)
-    unaccounted: Counter[int] = field(default_factory=Counter)
-    others: int = 0
-    findings: list[JobFinding] = field(default_factory=list)
-
-    def add(self, part: Verified) -> None:
-        """Add the result for some jobs."""
-        self.from_us, self.to_us = part.from_us, part.to_us
-        self.jobs += part.jobs
-        self.slots += part.slots
-        for counts, into in ((part.states, self.states), (part.resumed, self.marks)):
-            for state, slots in counts.items():
-                into[mark_of_state(state)] += slots
-        self.others += part.unexplained
-        for one in part.findings:
-            finding = one.finding
-            mark: Mark | None = None
-            if not finding.why and finding.kind in {"gap", "undecided"}:
-                mark = "unaccounted"
-                self.unaccounted[one.job.id] += finding.count
-                self.others -= 1
-            elif finding.kind == "undecided":
-                mark = "held" if one.is_blocked else "waiting"
-            if mark is not None:
-                self.marks[mark] += finding.count
-                self.states[mark] += finding.count
-            if not finding.why and len(self.findings) < FINDINGS:
-                self.findings.append(one)
-
-
-class Counted(NamedTuple):
-    """The rows of a period that ended at ``at_us``: by mark, and by project."""
-
-    at_us: int
-    marks: Counter[Mark]
-    projects: dict[int, Steps]
-
-
-@dataclass(slots=True)
-class Steps:
-    """Slots by step of time, from 1970: all, and those that failed or were missed."""
-
-    slots: Counter[int] = field(default_factory=Counter)
-    wrong: Counter[int] = field(default_factory=Counter)
-
-    def add(self, it: RunCount | Stretch, step_us: int) -> None:
-        """Spread slots evenly over their steps: a range of missed slots can be long."""
-        first, steps = it.first_us // step_us, it.last_us // step_us - it.first_us // step_us + 1
-        for number in range(min(steps, 2 * STEPS)):
-            share = it.slots * (number + 1) // steps - it.slots * number // steps
-            step = first + steps - 1 - number
-            self.slots[step] += share
-            self.wrong[step] += share * (it.mark in WRONG)
-
-
-class Totals(NamedTuple):
-    """The latest results for a period, and for a third of it ahead; None = not computed yet."""
-
-    step_us: int
-    counted: Counted | None
-    check: Check | None
-    outlook: Outlook | None
-
-    @property
-    def marks(self) -> Counter[Mark]:
-        """The planned slots by what happened to them."""
-        rows = self.counted.marks if self.counted else Counter[Mark]()
-        return rows + self.check.marks if self.check else rows
-
-
-async def check(services: Services, actor: Actor, request: VerifyRequest, pause: Pause) -> Check:
-    """Verify all jobs of a request, part by part. Raises ForbiddenError."""
-    actor.require("read")
-    found = Check()
-    while True:
-        # Each part has the CPU time of a request.
-        own = dataclasses.replace(services, offload=services.background())
-        part = await verify(own, actor, request)
-        found.add(part)
-        if part.cursor is None:
-            return found
-        request = VerifyRequest(from_us=request.from_us, to_us=part.to_us, cursor=part.cursor)
-        await pause()
-
-
-async def latest_check(services: Services, actor: Actor, period: Period) -> Check | None:
-    """Return the last check of a period; None = the first one runs. Raises ForbiddenError."""
-    actor.require("read")
-    request = VerifyRequest(from_us=services.clock.now_us() - PERIODS_S[period] * US)
-    key = ("check", actor.project_id, period)
-    return await services.recent.get(
-        services.clock, key, lambda pause: check(services, actor, request, pause)
-    )
-
-
-def _counted(at_us: int, counts: list[RunCount], step_us: int) -> Counted:
-    found = Counted(at_us, Counter(), defaultdict(Steps))
-    for one in counts:
-        found.marks[one.mark] += one.slots
-        found.projects[one.project_id].add(one, step_us)
-    return found
-
-
-async def totals(services: Services, actor: Actor, period: Period) -> Totals:
-    """Return what is known about a period within a moment. Raises ForbiddenError."""
-    actor.require("read")
-    clock, length_us = services.clock, PERIODS_S[period] * US
-    now_us, step_us = clock.now_us(), length_us // STEPS
-
-    async def count(pause: Pause) -> Counted:
-        where = RunFilter(from_us=now_us - length_us, to_us=now_us)
-        counts = await ledger.count(services, actor, where, step_us, pause)
-        return await services.background().run(_counted, now_us, counts, step_us)
-
-    async def look_ahead(pause: Pause) -> Outlook:
-        # Further than a chart shows, because the result is used for a while.
-        return await outlook(services, actor, (now_us, now_us + length_us // 2), step_us, pause)
-
-    return Totals(
-        step_us,
-        *await asyncio.gather(
-            services.recent.get(clock, ("counts", actor.project_id, period), count),
-            latest_check(services, actor, period),
-            services.recent.get(clock, ("outlook", actor.project_id, period), look_ahead),
-        ),
-    )
+__all__ = [
+    "FINDINGS",
+    "PERIODS_S",
+    "STEPS",
+    "Check",
+    "Counted",
+    "Period",
+    "Steps",
+    "Totals",
+    "check",
+    "latest_check",
+    "totals",
+]

@@ -1,48 +1,5 @@
 """What each version of a job changed, and bringing an earlier one back."""
 
-from __future__ import annotations
+from everbell.usecases.history.versions import Version, history, restore
 
-from typing import NamedTuple
-
-from everbell.domain.changes import FieldChange
-from everbell.domain.job import Job, JobVersion
-from everbell.services import _history, jobs
-from everbell.services.context import Actor, Services
-from everbell.shapes.job import Draft
-
-
-class Version(NamedTuple):
-    """A version, and how it differs from the one before. ``is_switched``: in ``enabled``."""
-
-    stored: JobVersion
-    fields: tuple[FieldChange, ...]
-    is_switched: bool
-
-
-async def history(services: Services, actor: Actor, job: Job, limit: int) -> list[Version]:
-    """Return a job's latest versions without actions, newest first. Raises ForbiddenError."""
-    found = await _history.entries(services, actor, job, limit, actions=False)
-    return [Version(it.stored, it.fields, it.is_switched) for it in found]
-
-
-async def restore(
-    services: Services,
-    actor: Actor,
-    job: Job,
-    version: int,
-    expected: int | None = None,
-    *,
-    with_action: bool = False,
-) -> Job:
-    """Store the name, schedule and policies of an earlier version. Raises as ``jobs.change``.
-
-    ``with_action``: its action, check and data too; ConflictError if they aren't kept.
-    """
-    actor.require("write")
-    earlier = await _history.restorable(services, actor, job, version, with_action=with_action)
-
-    def edit(current: Job) -> Draft:
-        definition = _history.restored(current.definition, earlier, with_action=with_action)
-        return Draft(definition=definition, enabled=current.enabled)
-
-    return await jobs.change(services, actor, job.id, edit, expected)
+__all__ = ["Version", "history", "restore"]

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from starlette.requests import Request
 
 from everbell.domain.errors import AuthenticationError
-from everbell.services.context import LOCAL, Actor, Services
-from everbell.services.credentials import authenticate
 from everbell.serving.refusals import Refusals
+from everbell.usecases.context import LOCAL, Actor, Services
+from everbell.usecases.rights.credentials import authenticate
 
 LOCAL_FLAG = "everbell.local"
 """Key of the ASGI scope that in-process callers set to True. No header can set it."""

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import msgspec
 from starlette.requests import Request
 
-from everbell.domain.body_text import BodyText
+from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import LimitError, ValidationError
 from everbell.serving.problems import JsonError, MediaTypeError, SlowBody

@@ -6,8 +6,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from everbell.domain.agents import MAX_LABELS, NAME
-from everbell.domain.machines import LABEL
+from everbell.domain.agents.agents import MAX_LABELS, NAME
+from everbell.domain.machines.machines import LABEL
 from everbell.shapes.forms import In, Out, Time
 from everbell.shapes.reading import Key
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from everbell.domain.changes import FieldChange
-from everbell.domain.masking import masked_addresses, masked_values
+from everbell.domain.jobs.changes import FieldChange
+from everbell.domain.rights.masking import masked_addresses, masked_values
 from everbell.shapes.forms import public_name
 from everbell.shapes.ledger import FieldOut
 from everbell.shapes.times import iso

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from everbell.domain.formats import IN_EVERY_ANSWER, fields_of
+from everbell.domain.cluster.formats import IN_EVERY_ANSWER, fields_of
 from everbell.domain.job import Definition, Record
 from everbell.shapes.forms import public_name
 from everbell.shapes.job import JobOut

@@ -17,8 +17,8 @@ from typing import Annotated, Any, TypeVar, Union, cast, get_args, get_origin, g
 import msgspec
 from msgspec import NODEFAULT, Meta, Struct
 
+from everbell.domain.cluster.formats import IN_EVERY_ANSWER, fields_of
 from everbell.domain.fields import Rule
-from everbell.domain.formats import IN_EVERY_ANSWER, fields_of
 from everbell.domain.job import Definition, Record
 from everbell.shapes.times import iso
 

@@ -10,8 +10,8 @@ import msgspec
 from everbell import compat
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.job import Action, Definition, Job
-from everbell.domain.job_rules import own_problems, read_schedule, schedule_field
-from everbell.domain.kinds import default_run_on
+from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
+from everbell.domain.jobs.kinds import default_run_on
 from everbell.domain.run import State
 from everbell.domain.times import parse_duration, parse_time
 from everbell.shapes.forms import In, Out, Time, show, shows, takes

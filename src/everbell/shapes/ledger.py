@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from everbell.domain.fields import BACKFILL_RUNS, FILE_FORMAT, PLAN_DAYS
-from everbell.domain.job_rules import UUID
+from everbell.domain.jobs.job_rules import UUID
 from everbell.shapes.forms import In, Out, Time, TimeIn
 from everbell.shapes.reading import Key
 from everbell.shapes.records import Owner, Reason, RunOut, Seconds, StallOut

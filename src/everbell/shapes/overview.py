@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from everbell.domain.marks import Mark
+from everbell.domain.ledger.marks import Mark
 from everbell.domain.records import ReleaseChoice
 from everbell.shapes.forms import In, Out, Time, TimeIn
 from everbell.shapes.job import JobOut

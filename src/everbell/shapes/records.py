@@ -22,7 +22,7 @@ from everbell.domain.fields import (
     TIMEZONE,
 )
 from everbell.domain.job import Dst, OnDayOff
-from everbell.domain.needs import NeedState
+from everbell.domain.pipelines.needs import NeedState
 from everbell.domain.records import ROTATION_GRACE_S, Credential, Hold, Node, Project, ReleaseChoice
 from everbell.domain.run import Attempt, Run, State
 from everbell.domain.schedule.explain import ClockChange, Slot

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.domain.health import INTENDED
+from everbell.domain.health.health import INTENDED
 from everbell.domain.reasons import BY_HAND, NEEDS
 from everbell.domain.remembered import ATTENTION
 from everbell.ports.health import RECENT_ROWS

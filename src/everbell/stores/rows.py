@@ -14,11 +14,11 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
+from everbell.domain.database.stored import CURRENT, decode, outline
 from everbell.domain.job import Job, JobVersion
-from everbell.domain.marks import LATE_US, RunCount
+from everbell.domain.ledger.marks import LATE_US, RunCount
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, LATER, UNFINISHED, Attempt, Run, RunKey
-from everbell.domain.stored import CURRENT, decode, outline
 from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
 
 MAX_ID = 2**63 - 1

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, cast, get_args
 from urllib.parse import urlsplit
 
 from everbell.compat.earlier.output import RENAMED_SERVICES
-from everbell.domain.alerts import MESSAGES
-from everbell.domain.decision import Decision
-from everbell.domain.health import Problem
+from everbell.domain.alerts.alerts import MESSAGES
+from everbell.domain.health.health import Problem
+from everbell.domain.health.long_run import LongRun
 from everbell.domain.job import US, Action, HttpAction, Record
-from everbell.domain.long_run import LongRun
+from everbell.domain.ledger.decision import Decision
 from everbell.domain.run import FINAL, Outcome, Run, Trigger
 from everbell.ports.destinations import DestinationState
 from everbell.ports.store import Decided, Finish, Finished

@@ -28,7 +28,7 @@ import msgspec
 
 from everbell import __version__
 from everbell.config.schema import Engine, Execution, NodeSettings, Settings
-from everbell.core.functions import instant
+from everbell.core.attempts.functions import instant
 from everbell.domain.errors import UserError
 from everbell.domain.job import US, PythonAction
 from everbell.domain.run import Outcome, Run
@@ -40,10 +40,10 @@ from everbell.executors.python.executor import PythonExecutor
 from everbell.integrations.job import AppJob, read_result, read_text
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.store import RunFilter
-from everbell.services import runs
-from everbell.services.context import LOCAL, Services
 from everbell.stores.sqlite import SqliteStore
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
+from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.runs import runs
 
 if TYPE_CHECKING:
     from everbell.integrations.app import Everbell

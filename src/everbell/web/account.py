@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.services import totals
-from everbell.services.verify import VerifyRequest
+from everbell.usecases.ledger import totals
+from everbell.usecases.ledger.verify import VerifyRequest
 from everbell.web.overview import PERIODS
 from everbell.web.render import page
 from everbell.web.visit import Route, Visit

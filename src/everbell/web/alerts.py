@@ -7,17 +7,20 @@ from typing import Any, NamedTuple
 
 from starlette.responses import Response
 
-from everbell.domain.alerts import REST
+from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.fields import MASK
 from everbell.domain.job import Job, NotifyAction
-from everbell.domain.masking import masked_addresses
+from everbell.domain.rights.masking import masked_addresses
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import JobFilter, Page
-from everbell.services import _reads, deliveries, jobs, runs
-from everbell.services.deliveries import Delivery
-from everbell.services.recent import Pause
 from everbell.shapes.job import Draft, as_body, to_draft
+from everbell.usecases import reads
+from everbell.usecases.alerts import deliveries
+from everbell.usecases.alerts.deliveries import Delivery
+from everbell.usecases.jobs import jobs
+from everbell.usecases.recent import Pause
+from everbell.usecases.runs import runs
 from everbell.web.lists import SHOWN, lines, project_field, project_of, show_list, wanted
 from everbell.web.render import page
 from everbell.web.rows import run_row
@@ -97,9 +100,9 @@ async def show_alert(visit: Visit) -> Response:
 async def _subjects(visit: Visit, messages: list[Run]) -> dict[str, str]:
     """Return the names of the jobs that each message is about, by its id."""
     services, actor = visit.services, visit.actor
-    events = await _reads.reported(services, actor, messages)
+    events = await reads.reported(services, actor, messages)
     causes = {run.key: RunKey.parse(run.parent).job_id for run in messages}
-    known = await _reads.jobs_by_id(services, actor, sorted(set(causes.values())))
+    known = await reads.jobs_by_id(services, actor, sorted(set(causes.values())))
     by_id, found = {it.id: it.name for it in known}, {}
     for run in messages:
         names = sorted({it.job for it in events[run.key]})
@@ -169,7 +172,7 @@ async def create_alert(visit: Visit) -> Response:
             raise invalid("name", error.message) from None
         return visit.done(f"Created {job.name}", "alerts", job.id)
 
-    action = await _reads.new_alert(visit.services, visit.actor)
+    action = await reads.new_alert(visit.services, visit.actor)
     name, *others = _fields("", action, visit.zone)
     fields = (name, await project_field(visit), *others)
     text = "It reports the first event at once, and those that follow closely in one summary."

@@ -26,13 +26,13 @@ from everbell.domain.errors import (
     UserError,
 )
 from everbell.ports.observer import LOG_SUBJECT
-from everbell.services.context import Actor, Services
-from everbell.services.offload import InPlace, Offload
 from everbell.serving.auth import address_of
 from everbell.serving.bodies import read_body
 from everbell.serving.limits import RateLimiter
 from everbell.serving.problems import MethodError, answer_error
 from everbell.shapes.records import Problem
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.offload import InPlace, Offload
 from everbell.web import cookies, live, render, sign_in
 from everbell.web.table import ROUTES
 from everbell.web.visit import Route, Visit

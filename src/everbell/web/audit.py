@@ -6,7 +6,8 @@ from starlette.responses import Response
 
 from everbell.domain.audit import AuditFilter
 from everbell.domain.errors import UserError
-from everbell.services import audit, jobs
+from everbell.usecases import audit
+from everbell.usecases.jobs import jobs
 from everbell.web.changes import described
 from everbell.web.lists import SHOWN, show_list
 from everbell.web.visit import Route, Visit

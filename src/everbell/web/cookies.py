@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote
 from starlette.requests import Request
 from starlette.responses import Response
 
-from everbell.domain.secrets import derive_cluster_secret
+from everbell.domain.secrets.secrets import derive_cluster_secret
 
 ZONE, THEME, SAID = "everbell_zone", "everbell_theme", "everbell_said"
 VISITOR = "everbell_visitor"

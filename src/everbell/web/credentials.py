@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.records import ROTATION_GRACE_S, SCOPES, Scope
-from everbell.services import credentials, sessions
+from everbell.usecases.rights import credentials, sessions
 from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
 from everbell.web.render import bare
 from everbell.web.sheets import Field, Sheet, ask

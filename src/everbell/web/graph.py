@@ -7,9 +7,9 @@ from itertools import accumulate
 from statistics import fmean
 from typing import NamedTuple
 
-from everbell.domain.marks import Mark
-from everbell.domain.needs import Need, NeedState, has_given_up, has_waited
-from everbell.services.slot_graph import Graph, Step, StepKey
+from everbell.domain.ledger.marks import Mark
+from everbell.domain.pipelines.needs import Need, NeedState, has_given_up, has_waited
+from everbell.usecases.pipelines.slot_graph import Graph, Step, StepKey
 from everbell.web.rows import run_row
 
 TEXT_LENGTH = 120

@@ -6,12 +6,13 @@ from collections.abc import Sequence
 
 from starlette.responses import Response
 
-from everbell.domain.changes import FieldChange, difference, field_changes
 from everbell.domain.errors import ConflictError
+from everbell.domain.jobs.changes import FieldChange, difference, field_changes
 from everbell.domain.records import KEPT_ACTIONS
 from everbell.domain.times import duration_text
-from everbell.services import _control, _earlier, _history, versions
 from everbell.shapes.changes import field_out
+from everbell.usecases.history import earlier_actions, version_entries, versions
+from everbell.usecases.rights import control
 from everbell.web.render import page
 from everbell.web.sheets import Sheet, ask, submit
 from everbell.web.visit import Route, Visit
@@ -38,7 +39,7 @@ def _differences(fields: Sequence[FieldChange]) -> list[tuple[str, list[str]]]:
     return found
 
 
-def changed_names(it: _history.Entry) -> list[str]:
+def changed_names(it: version_entries.Entry) -> list[str]:
     """Return the names of what a version changed."""
     return [*map(field_name, it.fields), *(["action or data"] if it.hides_work else [])]
 
@@ -48,7 +49,7 @@ async def show_history(visit: Visit) -> Response:
     """Show the differences between the versions of a job."""
     services, actor, job = visit.services, visit.actor, await visit.job()
     limit = MOST if visit.text("all") else SHOWN
-    found = await _history.entries(services, actor, job, limit)
+    found = await version_entries.entries(services, actor, job, limit)
     return await page(
         visit,
         "history.html",
@@ -57,7 +58,7 @@ async def show_history(visit: Visit) -> Response:
             lambda: [(it, changed_names(it), _differences(it.fields)) for it in found]
         ),
         unknown=next((it.before for it in found if not it.is_whole), 0),
-        is_editable=bool(await _control.controlled(services, actor, [job])) and not job.copy_of,
+        is_editable=bool(await control.controlled(services, actor, [job])) and not job.copy_of,
         has_more=len(found) == SHOWN == limit and found[-1].stored.version > 1,
         kept=KEPT_ACTIONS,
     )
@@ -75,8 +76,10 @@ async def restore_version(visit: Visit) -> Response:
         return visit.done(f"Restored version {version}", "jobs", job.id)
 
     async def changes(*, with_action: bool) -> tuple[FieldChange, ...]:
-        earlier = await _history.restorable(services, actor, job, version, with_action=with_action)
-        new = _history.restored(job.definition, earlier, with_action=with_action)
+        earlier = await version_entries.restorable(
+            services, actor, job, version, with_action=with_action
+        )
+        new = version_entries.restored(job.definition, earlier, with_action=with_action)
         return field_changes(job.definition, new)
 
     if done := await submit(visit, restore, ()):
@@ -105,12 +108,12 @@ async def undo_version(visit: Visit) -> Response:
     job, version = await visit.job(), visit.number("version") or 0
 
     async def undo() -> Response:
-        await _history.undo(services, actor, job, version, visit.number("seen"))
+        await version_entries.undo(services, actor, job, version, visit.number("seen"))
         return visit.done(f"Undid the change of version {version}", "jobs", job.id)
 
     if done := await submit(visit, undo, ()):
         return done
-    new = await _history.without_change(services, actor, job, version)
+    new = await version_entries.without_change(services, actor, job, version)
     return await page(
         visit,
         "restore.html",
@@ -129,7 +132,7 @@ async def erase_actions(visit: Visit) -> Response:
     job = await visit.job()
 
     async def erase() -> Response:
-        await _earlier.erase(visit.services, visit.actor, job)
+        await earlier_actions.erase(visit.services, visit.actor, job)
         return visit.done("Erased the earlier commands and scripts", "jobs", job.id, "history")
 
     text = (

@@ -9,8 +9,11 @@ from starlette.responses import Response
 
 from everbell.domain.job import US
 from everbell.domain.records import ReleaseChoice
-from everbell.services import _reads, batches, holds, jobs, overview, projects
-from everbell.services.context import missing
+from everbell.usecases import holds, reads
+from everbell.usecases.context import missing
+from everbell.usecases.health import overview
+from everbell.usecases.jobs import batches, jobs
+from everbell.usecases.projects import projects
 from everbell.web.job_actions import reason
 from everbell.web.overview import job_row
 from everbell.web.render import page
@@ -46,7 +49,7 @@ async def hold_jobs(visit: Visit) -> Response:
             made = await holds.add(
                 services, actor, scope, target, reason=why, end=end, pause_retries=waits
             )
-            notes = await _reads.retry_notes(services, actor, made, with_hint=False)
+            notes = await reads.retry_notes(services, actor, made, with_hint=False)
             return visit.done(
                 ". ".join(("The hold is on", *notes)), *(("jobs", keys[0]) if found else ())
             )

@@ -13,27 +13,21 @@ from starlette.responses import Response
 from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
-from everbell.domain.masking import masked
+from everbell.domain.rights.masking import masked
 from everbell.domain.run import is_of_slot
 from everbell.ports.store import JobFilter, Page, RunFilter
-from everbell.services import (
-    _control,
-    _health,
-    _later,
-    _reads,
-    _refusals,
-    _warnings,
-    deliveries,
-    explain_run,
-    holds,
-    jobs,
-    nodes,
-    preview,
-    timeline,
-    views,
-)
-from everbell.services._history import entries as _history_of
-from everbell.services.timeline import Stretch
+from everbell.usecases import holds, reads, views
+from everbell.usecases.alerts import deliveries
+from everbell.usecases.cluster import nodes
+from everbell.usecases.health import job_health
+from everbell.usecases.history.version_entries import entries as _history_of
+from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.ledger import explain_run, timeline
+from everbell.usecases.ledger.timeline import Stretch
+from everbell.usecases.rights import control
+from everbell.usecases.runs import future_runs
+from everbell.usecases.schedule import preview
+from everbell.usecases.urls import refusals
 from everbell.web import attention, settings_words, strips
 from everbell.web.graph import draw
 from everbell.web.history import changed_names
@@ -65,7 +59,7 @@ async def show_job(visit: Visit) -> Response:
         timeline.by_slot(services, actor, job, held, (PAST, AHEAD)),
         explain_run.why(services, job, at_us, actor),
         views.jobs(services, actor, [job]),
-        _health.problems_of(services, actor, job),
+        job_health.problems_of(services, actor, job),
         _history_of(services, actor, job, VERSIONS),
     )
     history = _history(visit, job, past)
@@ -82,16 +76,16 @@ async def show_job(visit: Visit) -> Response:
         visit,
         "job.html",
         graph_us=graph_us,
-        graph=graph_us and draw(await _reads.graph_at(services, actor, job, graph_us)),
+        graph=graph_us and draw(await reads.graph_at(services, actor, job, graph_us)),
         job=job,
         shown=shown,
-        is_controlled=bool(await _control.controlled(services, actor, [job])),
+        is_controlled=bool(await control.controlled(services, actor, [job])),
         next=next_start(job, held),
         hold=holds.held_by(job, held),
         problems=[await attention.described(visit, it) for it in problems],
         runs=settings_words.what_it_runs(shown_definition.action),
         last=last and run_row(last, job),
-        output=last and await _reads.end_of_output(services, actor, last, OUTPUT_LINES),
+        output=last and await reads.end_of_output(services, actor, last, OUTPUT_LINES),
         marks=[
             (
                 PAST - len(past) + number,
@@ -108,10 +102,10 @@ async def show_job(visit: Visit) -> Response:
         slots=(await preview.job_slots(services, job, 5))[1] if has_slots else (),
         settings=settings_words.of(shown_definition, job_defaults(services.settings)),
         changes=[(it, changed_names(it)) for it in changes],
-        future=await _later.soonest(services, actor, RunFilter(job_id=job.id), FUTURE),
-        future_count=await _later.count(services, actor, RunFilter(job_id=job.id)),
-        refusal=await _refusals.last_refusal(services, job),
-        warnings=await _warnings.of_jobs(services, actor, [job]),
+        future=await future_runs.soonest(services, actor, RunFilter(job_id=job.id), FUTURE),
+        future_count=await future_runs.count(services, actor, RunFilter(job_id=job.id)),
+        refusal=await refusals.last_refusal(services, job),
+        warnings=await job_warnings.of_jobs(services, actor, [job]),
         alerts=await deliveries.covering(services, actor, job),
     )
 

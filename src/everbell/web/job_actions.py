@@ -10,8 +10,11 @@ from starlette.responses import Response
 from everbell.domain.job import ExternalAction, Job
 from everbell.domain.run_input import RunInput
 from everbell.ports.store import RunFilter
-from everbell.services import _later, _reads, _warnings, backfill, jobs, runs, skipping, views
 from everbell.shapes.job import Draft, to_change
+from everbell.usecases import reads, views
+from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.ledger import backfill
+from everbell.usecases.runs import future_runs, runs, skipping
 from everbell.web.job_fields import pairs_of
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit, invalid
@@ -75,7 +78,7 @@ async def _run(visit: Visit, *, is_later: bool) -> Response:
         run = await runs.trigger(
             visit.services, job, reason=reason(visit), given=given, actor=visit.actor
         )
-        warnings = await _warnings.of_manual_run(visit.services, visit.actor, job)
+        warnings = await job_warnings.of_manual_run(visit.services, visit.actor, job)
         said = "; ".join([f"{job.name} started", *(it.replace("`", "") for it in warnings)])
         return visit.done(said, "runs", run.id)
 
@@ -94,11 +97,11 @@ async def _run(visit: Visit, *, is_later: bool) -> Response:
 async def _queue_for_later(visit: Visit, job: Job, given: RunInput) -> Response:
     if (at_us := visit.instant("at")) is None:
         raise invalid("at", "is missing")
-    run = await _later.run_at(
+    run = await future_runs.run_at(
         visit.services, visit.actor, job, at_us, reason=reason(visit), given=given
     )
     said = f"{job.name} runs at {visit.times.clock(run.key.slot_us)}"
-    return visit.done("; ".join([said, *_later.notes(job, run, at_us)]), "jobs", job.id)
+    return visit.done("; ".join([said, *future_runs.notes(job, run, at_us)]), "jobs", job.id)
 
 
 @Route("GET POST", "jobs/{id}/skip")
@@ -220,11 +223,9 @@ async def delete_job(visit: Visit) -> Response:
         return visit.done(f"Deleted {job.name}", "jobs")
 
     text = "Its runs and their output are deleted too. To keep them, disable the job instead."
-    if future := await _later.count(visit.services, visit.actor, RunFilter(job_id=job.id)):
+    if future := await future_runs.count(visit.services, visit.actor, RunFilter(job_id=job.id)):
         text += f" This cancels {count(future, 'future run')}."
-    if others := [
-        f"`{it.name}`" for it in await _reads.referring(visit.services, visit.actor, job)
-    ]:
+    if others := [f"`{it.name}`" for it in await reads.referring(visit.services, visit.actor, job)]:
         text += f" These jobs and alerts refer to it: {', '.join(others[:NAMED])}."
     return await ask(visit, _sheet(visit, job, (f"Delete {job.name}?", text, "Delete")), delete)
 

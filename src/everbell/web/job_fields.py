@@ -16,7 +16,7 @@ import msgspec
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.fields import MASK
 from everbell.domain.job import Action
-from everbell.domain.references import REFERENCE_IN_TEXT
+from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 from everbell.domain.times import duration_text
 
 Body = dict[str, Any]

@@ -14,16 +14,20 @@ from starlette.responses import HTMLResponse, Response
 from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NameTaken, SecretRefused, UserError
 from everbell.domain.job import CommandAction, Definition, Job, NotifyAction
-from everbell.domain.kinds import KINDS
-from everbell.domain.masking import unmasked
-from everbell.domain.references import REFERENCE_IN_TEXT
+from everbell.domain.jobs.kinds import KINDS
+from everbell.domain.rights.masking import unmasked
+from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 from everbell.domain.times import duration_text, parse_duration
 from everbell.ports.store import Page
-from everbell.services import _control, _warnings, jobs, outlook, preview, projects, runs
-from everbell.services.outlook import MINUTE_US
 from everbell.shapes.forms import show
 from everbell.shapes.job import Draft, JobIn, as_body, to_draft
 from everbell.shapes.times import zone_of
+from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.projects import projects
+from everbell.usecases.rights import control
+from everbell.usecases.runs import runs
+from everbell.usecases.schedule import outlook, preview
+from everbell.usecases.schedule.outlook import MINUTE_US
 from everbell.web import job_fields, job_merge, settings_words
 from everbell.web.job_fields import Body
 from everbell.web.render import page, part
@@ -93,7 +97,7 @@ def _shown(visit: Visit, job: Job | None) -> Body:
 async def _as_seen(visit: Visit, key: str) -> Job:
     """Return a job; only those who control it get the values of its variables and headers."""
     job = await jobs.get(visit.services, visit.actor, key)
-    return (await _control.as_seen(visit.services, visit.actor, [job]))[0]
+    return (await control.as_seen(visit.services, visit.actor, [job]))[0]
 
 
 async def _duplicate(visit: Visit) -> Job | None:
@@ -168,7 +172,7 @@ async def edit_job(visit: Visit) -> Response:
         try:
             draft, version = _draft(visit, job), visit.number("version")
             saved = await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
-            notes = await _warnings.of_change(visit.services, job, saved)
+            notes = await job_warnings.of_change(visit.services, job, saved)
             return await _done(visit, "Saved", saved, notes=notes)
         except UserError as error:
             _refuse(visit, error)
@@ -183,7 +187,7 @@ async def _done(
     """Go to the job's page, which shows its warnings, or to another page and show them there."""
     said = [f"{verb} {job.name}", *notes]
     if parts or visit.text("back"):
-        said += await _warnings.of_jobs(visit.services, visit.actor, [job])
+        said += await job_warnings.of_jobs(visit.services, visit.actor, [job])
     return visit.done("; ".join(said).replace("`", ""), *(parts or ("jobs", job.id)))
 
 

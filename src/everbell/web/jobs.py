@@ -10,12 +10,16 @@ from markupsafe import Markup
 from msgspec.structs import replace
 from starlette.responses import Response
 
+from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import Job
-from everbell.domain.long_run import usual_s
 from everbell.domain.records import Hold
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder, Page
-from everbell.services import _finding, batches, holds, jobs, overview, projects, timeline
-from everbell.services.overview import Group
+from everbell.usecases import holds
+from everbell.usecases.health import overview
+from everbell.usecases.health.overview import Group
+from everbell.usecases.jobs import batches, jobs, text_search
+from everbell.usecases.ledger import timeline
+from everbell.usecases.projects import projects
 from everbell.web import strips
 from everbell.web.render import page
 from everbell.web.rows import Next, RunRow, links, next_start, run_row, took_s
@@ -96,14 +100,14 @@ async def list_jobs(visit: Visit) -> Response:
     )
 
 
-async def _inside(visit: Visit, where: JobFilter) -> _finding.FoundJobs | None:
+async def _inside(visit: Visit, where: JobFilter) -> text_search.FoundJobs | None:
     """Return the jobs that have the searched text elsewhere than in their name."""
     if not (text := where.search):
         return None
     where = replace(where, search="", after=visit.number("cursor") or 0)
-    found, after = await _finding.jobs_with(visit.services, visit.actor, where, text, INSIDE)
+    found, after = await text_search.jobs_with(visit.services, visit.actor, where, text, INSIDE)
     others = [it for it in found if text.casefold() not in it[0].name.casefold()]
-    return _finding.FoundJobs(others, after)
+    return text_search.FoundJobs(others, after)
 
 
 async def row(visit: Visit, job: Job, held: Sequence[Hold]) -> Row:

@@ -6,7 +6,7 @@ from starlette.responses import Response
 
 from everbell.domain.job import Job
 from everbell.domain.run import Run
-from everbell.services import limits
+from everbell.usecases.projects import limits
 from everbell.web.lists import project_field, project_of, show_list, wanted
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit

@@ -8,7 +8,7 @@ from typing import Any
 from starlette.responses import Response
 
 from everbell.ports.store import Page
-from everbell.services import projects
+from everbell.usecases.projects import projects
 from everbell.web.render import page
 from everbell.web.sheets import Field
 from everbell.web.visit import Visit

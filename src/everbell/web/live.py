@@ -11,12 +11,12 @@ from starlette.responses import Response, StreamingResponse
 
 from everbell.domain.errors import EverbellError
 from everbell.domain.run import FINAL, Run
-from everbell.services import runs
-from everbell.services.changes import EVERY_S, Changes
-from everbell.services.context import Services
-from everbell.services.output_lines import Splitter, chunks
 from everbell.serving import ENDLESS
 from everbell.serving.events import event
+from everbell.usecases.context import Services
+from everbell.usecases.jobs.changes import EVERY_S, Changes
+from everbell.usecases.runs import runs
+from everbell.usecases.runs.output_lines import Splitter, chunks
 from everbell.web import log, sign_in
 from everbell.web.render import part
 from everbell.web.visit import Handler, Route, Visit

@@ -6,8 +6,8 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from everbell.domain.terminal import last_drawn
-from everbell.services.output_lines import Line
+from everbell.domain.attempts.terminal import last_drawn
+from everbell.usecases.runs.output_lines import Line
 
 LINES, BYTES = 300, 12_000
 """The most that a page shows at once. Escapes can make a byte six times as long."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from everbell.services.context import Actor
+from everbell.usecases.context import Actor
 
 
 def managed(actor: Actor) -> dict[str, str]:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.domain.agents import address_warning
+from everbell.domain.agents.agents import address_warning
 from everbell.domain.records import LIVING
-from everbell.services import agents, nodes, projects
+from everbell.usecases import agents
+from everbell.usecases.cluster import nodes
+from everbell.usecases.projects import projects
 from everbell.web.job_actions import reason
 from everbell.web.lists import project_field, project_of, wanted
 from everbell.web.render import bare, page

@@ -10,9 +10,9 @@ from starlette.responses import Response
 
 from everbell.domain.errors import AuthenticationError, NotFoundError, UserError
 from everbell.domain.job import US
-from everbell.domain.secrets import derive_cluster_secret
+from everbell.domain.secrets.secrets import derive_cluster_secret
 from everbell.ports.identity import Flow, IdentityProvider, ProviderUnavailable
-from everbell.services import sessions
+from everbell.usecases.rights import sessions
 from everbell.web import cookies, sign_in
 from everbell.web.visit import Route, Visit, is_page
 

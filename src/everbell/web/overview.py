@@ -14,18 +14,13 @@ from starlette.responses import Response
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
 from everbell.ports.store import JobFilter, Page
-from everbell.services import (
-    _health,
-    audit,
-    holds,
-    jobs,
-    overview,
-    projects,
-    timeline,
-    totals,
-)
-from everbell.services.timeline import Stretch
-from everbell.services.totals import PERIODS_S, Period, Steps, Totals
+from everbell.usecases import audit, holds
+from everbell.usecases.health import job_health, overview
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger import timeline, totals
+from everbell.usecases.ledger.timeline import Stretch
+from everbell.usecases.ledger.totals import PERIODS_S, Period, Steps, Totals
+from everbell.usecases.projects import projects
 from everbell.web import attention, strips
 from everbell.web.alerts import failing as failing_alerts
 from everbell.web.changes import described
@@ -72,7 +67,7 @@ async def show_overview(visit: Visit) -> Response:
         jobs.list_all(services, actor, everything, Page(limit=2 * NEXT + ATTENTION)),
         overview.running(services, actor, LINES),
         jobs.list_all(services, actor, JobFilter(notifies=True, enabled=True), Page(limit=0)),
-        _health.attention(services, actor, ATTENTION),
+        job_health.attention(services, actor, ATTENTION),
     )
     if not total:
         return await page(visit, "empty.html", axis=axis)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.domain import passwords
 from everbell.domain.errors import AuthenticationError, NotFoundError, UserError
-from everbell.services import _people
+from everbell.domain.rights import passwords
+from everbell.usecases.rights import people
 from everbell.web import sign_in
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit, invalid
@@ -32,14 +32,14 @@ async def welcome(visit: Visit) -> Response:
     link = visit.text("link")
     try:
         with sign_in.counting_failures(visit):
-            person = await _people.invited(visit.services, link)
+            person = await people.invited(visit.services, link)
     except UserError as error:
         return sign_in.refused(visit, error)
     try:
         if visit.is_post:
             password = _chosen(visit, person.name)
             async with sign_in.attempt(visit, person.name, browser=link) as services:
-                person = await _people.set_password(services, visit.actor, person, password)
+                person = await people.set_password(services, visit.actor, person, password)
             return await sign_in.enter_as(visit, person)
     except UserError as error:
         visit.refuse(error)
@@ -57,10 +57,10 @@ async def change_password(visit: Visit) -> Response:
         name, password = visit.actor.name, _chosen(visit, visit.actor.name)
         try:
             async with sign_in.attempt(visit, name) as services:
-                person = await _people.authenticate(services, name, visit.form.get("current", ""))
+                person = await people.authenticate(services, name, visit.form.get("current", ""))
         except AuthenticationError:
             raise invalid("current", "is wrong") from None
-        person = await _people.set_password(services, visit.actor, person, password)
+        person = await people.set_password(services, visit.actor, person, password)
         return await sign_in.enter_as(visit, person, said="Changed your password")
 
     fields = (Field("current", "Current password", "password"), *_NEW, sign_in.STAY)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.services import _people
+from everbell.usecases.rights import people
 from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
 from everbell.web.render import bare
 from everbell.web.sheets import Field, Sheet, ask
@@ -26,7 +26,7 @@ def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
     return Sheet(*words, visit.url("people"), fields)
 
 
-def _show(visit: Visit, invitation: _people.Invitation) -> Response:
+def _show(visit: Visit, invitation: people.Invitation) -> Response:
     server, url = visit.services.settings.server, visit.request.url
     address = server.url if server.public_url else f"{url.scheme}://{url.netloc}"
     return bare(visit, "invitation.html", it=invitation.person, link=address + invitation.path)
@@ -35,9 +35,9 @@ def _show(visit: Visit, invitation: _people.Invitation) -> Response:
 @Route("GET", "people")
 async def list_people(visit: Visit) -> Response:
     """List people."""
-    everyone, first = await _people.list_all(visit.services, visit.actor), wanted(visit).offset
+    everyone, first = await people.list_all(visit.services, visit.actor), wanted(visit).offset
     part = everyone[first : first + SHOWN]
-    found = [(it, _people.role_of(it), _people.invited_until_us(it)) for it in part]
+    found = [(it, people.role_of(it), people.invited_until_us(it)) for it in part]
     owners = (it.project_id for it in part)
     return await show_list(visit, "people.html", len(everyone), owners, found=found)
 
@@ -48,7 +48,7 @@ async def invite_person(visit: Visit) -> Response:
 
     async def invite() -> Response:
         name, role, project = visit.text("name"), visit.text("role"), project_of(visit)
-        return _show(visit, await _people.invite(visit.services, visit.actor, name, role, project))
+        return _show(visit, await people.invite(visit.services, visit.actor, name, role, project))
 
     fields = (
         Field("name", "Name", hint="They sign in with it, and the history shows it."),
@@ -62,23 +62,23 @@ async def invite_person(visit: Visit) -> Response:
 @Route("GET POST", "people/{id}/edit")
 async def edit_person(visit: Visit) -> Response:
     """Change a person's role."""
-    it = await _people.get(visit.services, visit.actor, visit.key)
+    it = await people.get(visit.services, visit.actor, visit.key)
 
     async def save() -> Response:
-        await _people.set_role(visit.services, visit.actor, it.id, visit.text("role"))
+        await people.set_role(visit.services, visit.actor, it.id, visit.text("role"))
         return visit.done(f"Saved the role of {it.name}", "people")
 
     words = (f"Role of {it.name}", "A change signs them out.", "Save")
-    return await ask(visit, _sheet(visit, words, _role_field(_people.role_of(it))), save)
+    return await ask(visit, _sheet(visit, words, _role_field(people.role_of(it))), save)
 
 
 @Route("GET POST", "people/{id}/reset")
 async def reset_person(visit: Visit) -> Response:
     """Replace a person's password by a new link, and show it once."""
-    it = await _people.get(visit.services, visit.actor, visit.key)
+    it = await people.get(visit.services, visit.actor, visit.key)
 
     async def reset() -> Response:
-        return _show(visit, await _people.reset(visit.services, visit.actor, it.id))
+        return _show(visit, await people.reset(visit.services, visit.actor, it.id))
 
     text = "Their password, their sessions and any earlier link end at once."
     return await ask(visit, _sheet(visit, (f"New link for {it.name}?", text, "Create link")), reset)
@@ -87,10 +87,10 @@ async def reset_person(visit: Visit) -> Response:
 @Route("GET POST", "people/{id}/remove")
 async def remove_person(visit: Visit) -> Response:
     """Remove a person, after a confirmation."""
-    it = await _people.get(visit.services, visit.actor, visit.key)
+    it = await people.get(visit.services, visit.actor, visit.key)
 
     async def remove() -> Response:
-        await _people.remove(visit.services, visit.actor, it.id)
+        await people.remove(visit.services, visit.actor, it.id)
         return visit.done(f"Removed {it.name}", "people")
 
     text = "Their sessions end. Jobs and API keys that they created stay."

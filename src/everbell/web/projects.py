@@ -5,8 +5,8 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.errors import ConflictError
-from everbell.services import projects
-from everbell.services._project_keys import credentials_of
+from everbell.usecases.projects import projects
+from everbell.usecases.projects.project_keys import credentials_of
 from everbell.web.lists import show_list, wanted
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit, invalid

@@ -5,8 +5,8 @@ from __future__ import annotations
 import hmac
 import logging
 
-from everbell.domain.access import Person, plain_groups
 from everbell.domain.errors import UserError
+from everbell.domain.rights.access import Person, plain_groups
 from everbell.web.visit import Visit
 
 log = logging.getLogger(__name__)

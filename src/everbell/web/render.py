@@ -13,8 +13,10 @@ from starlette.responses import HTMLResponse, Response
 
 from everbell.domain.times import iso, time_text
 from everbell.ports.store import JobFilter
-from everbell.services import holds, nodes, overview
-from everbell.services.recent import Pause
+from everbell.usecases import holds
+from everbell.usecases.cluster import nodes
+from everbell.usecases.health import overview
+from everbell.usecases.recent import Pause
 from everbell.web import cookies, navigation, strips, words
 from everbell.web.visit import Visit
 

@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from everbell.domain.job import US, ExternalAction, Job
-from everbell.domain.marks import WRONG, Mark, lateness_us, mark_of
+from everbell.domain.ledger.marks import WRONG, Mark, lateness_us, mark_of
+from everbell.domain.ledger.why import delay_text, reason_text
 from everbell.domain.records import Hold
 from everbell.domain.run import Run, is_later
-from everbell.domain.why import delay_text, reason_text
-from everbell.services.holds import held_by
-from everbell.services.timeline import Stretch
+from everbell.usecases.holds import held_by
+from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.strips import WORDS
 from everbell.web.visit import Visit
 from everbell.web.words import count, sentence, span, unscheduled_words

@@ -5,11 +5,15 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError, UserError
-from everbell.domain.marks import STATES
+from everbell.domain.ledger.marks import STATES
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
-from everbell.services import _finding, _later, _reads, jobs, ledger, nodes
-from everbell.services.runs import list_all
+from everbell.usecases import reads
+from everbell.usecases.cluster import nodes
+from everbell.usecases.jobs import jobs, text_search
+from everbell.usecases.ledger import ledger
+from everbell.usecases.runs import future_runs
+from everbell.usecases.runs.runs import list_all
 from everbell.web.render import page
 from everbell.web.rows import run_row
 from everbell.web.visit import Route, Visit
@@ -32,14 +36,14 @@ GROUPS: dict[str, tuple[str, str, RunFilter]] = {
 async def list_runs(visit: Visit) -> Response:
     """List runs, newest slot first. Messages of alerts are listed only with their alert."""
     services, actor = visit.services, visit.actor
-    group, found = visit.choice("show", GROUPS, "all"), _finding.FoundRuns([], {}, None)
+    group, found = visit.choice("show", GROUPS, "all"), text_search.FoundRuns([], {}, None)
     try:
         found = await _search(visit, GROUPS[group][2])
     except NotFoundError as error:
         visit.errors["job"] = error.message.capitalize()
     except UserError as error:
         visit.refuse(error)
-    owners = await _reads.jobs_by_id(services, actor, [run.key.job_id for run in found.runs])
+    owners = await reads.jobs_by_id(services, actor, [run.key.job_id for run in found.runs])
     by_id = {job.id: job for job in owners}
     return await page(
         visit,
@@ -49,12 +53,12 @@ async def list_runs(visit: Visit) -> Response:
         before=found.before,
         lines=found.lines,
         group=group,
-        future=await _later.count(services, actor, RunFilter()),
+        future=await future_runs.count(services, actor, RunFilter()),
         groups=GROUPS,
     )
 
 
-async def _search(visit: Visit, group: RunFilter) -> _finding.FoundRuns:
+async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
     services, actor = visit.services, visit.actor
     key, node, cursor = visit.text("job"), visit.text("node"), visit.text("cursor")
     where = RunFilter(
@@ -71,11 +75,11 @@ async def _search(visit: Visit, group: RunFilter) -> _finding.FoundRuns:
     )
     before = RunKey.parse(cursor) if cursor else None
     if text := visit.text("grep"):
-        return await _finding.runs_with(services, actor, where, text, limit=SHOWN, before=before)
+        return await text_search.runs_with(services, actor, where, text, limit=SHOWN, before=before)
     if group.future:
         soonest = await list_all(services, actor, where, SHOWN + 1, before)
-        return _finding.FoundRuns(
+        return text_search.FoundRuns(
             soonest[:SHOWN], {}, soonest[SHOWN - 1].key if soonest[SHOWN:] else None
         )
     runs, rest = await ledger.search(services, actor, where, SHOWN, before)
-    return _finding.FoundRuns(runs, {}, rest)
+    return text_search.FoundRuns(runs, {}, rest)

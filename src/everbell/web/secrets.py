@@ -8,7 +8,7 @@ import contextlib
 from starlette.responses import Response
 
 from everbell.domain.errors import NotFoundError
-from everbell.services import secrets
+from everbell.usecases import secrets
 from everbell.web.lists import project_field, project_of, show_list, wanted
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit, invalid

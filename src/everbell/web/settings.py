@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.config import toml
-from everbell.services import settings
+from everbell.usecases.server import settings
 from everbell.web.render import page
 from everbell.web.visit import Route, Visit
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from everbell.domain.expect import in_words
+from everbell.domain.attempts.expect import in_words
+from everbell.domain.attempts.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
 from everbell.domain.job import Action, Definition, needed_names
-from everbell.domain.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
 from everbell.web.job_fields import command_text
 from everbell.web.words import count, span
 

@@ -12,10 +12,10 @@ from starlette.responses import Response
 from everbell.domain.errors import AuthenticationError, EverbellError, UserError, WrongKey
 from everbell.domain.job import US
 from everbell.domain.records import Credential
-from everbell.services import _people, sessions
-from everbell.services.context import Actor, Services
 from everbell.serving.guesses import Guesses
 from everbell.serving.refusals import Refusals
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.rights import people, sessions
 from everbell.web import cookies, proxy
 from everbell.web.render import bare
 from everbell.web.sheets import Field, Sheet, ask
@@ -115,13 +115,13 @@ async def attempt(visit: Visit, name: str, browser: str = "") -> AsyncIterator[S
     """
     services, mark = visit.services, cookies.read(visit.request, _BROWSER)
     if mark and not browser:
-        known = await _people.browser_mark(services, name)
+        known = await people.browser_mark(services, name)
         browser = (
             known if hmac.compare_digest(mark.encode(errors="replace"), known.encode()) else ""
         )
     guesses: Guesses = visit.request.app.state.guesses
     async with guesses.attempt(
-        _people.key_of(services, name), visit.actor.address, browser
+        people.key_of(services, name), visit.actor.address, browser
     ) as queue:
         yield dataclasses.replace(services, offload=queue)
 
@@ -130,7 +130,7 @@ async def _with_password(visit: Visit) -> Credential:
     name = visit.text("name")
     with counting_failures(visit):
         async with attempt(visit, name) as services:
-            return await _people.authenticate(services, name, visit.form["password"])
+            return await people.authenticate(services, name, visit.form["password"])
 
 
 async def enter_as(visit: Visit, person: Credential, said: str = "") -> Response:
@@ -138,7 +138,7 @@ async def enter_as(visit: Visit, person: Credential, said: str = "") -> Response
     services, stay = visit.services, bool(visit.text("stay"))
     token = await sessions.start_with_password(services, visit.actor, person, stay=stay)
     response = await enter(visit, token, visit.text("back"), said=said)
-    mark = await _people.browser_mark(services, person.name)
+    mark = await people.browser_mark(services, person.name)
     cookies.write(visit.request, response, _BROWSER, mark, lasts_s=cookies.YEAR_S, path=None)
     return response
 

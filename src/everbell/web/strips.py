@@ -15,8 +15,8 @@ from typing import NamedTuple
 from markupsafe import Markup
 
 from everbell.domain.job import US
-from everbell.domain.marks import WRONG, Mark
-from everbell.services.timeline import Stretch
+from everbell.domain.ledger.marks import WRONG, Mark
+from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.words import Times, count, visible
 
 UNITS = 1000

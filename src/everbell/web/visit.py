@@ -16,10 +16,10 @@ from starlette.responses import Response
 from everbell.domain.errors import FieldProblem, UserError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.times import parse_time
-from everbell.services import jobs
-from everbell.services.context import Actor, Services
 from everbell.serving.limits import Share
 from everbell.shapes.times import zone_of
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.jobs import jobs
 from everbell.web import cookies
 from everbell.web.words import Times, sentence
 

@@ -10,9 +10,9 @@ from markupsafe import Markup, escape
 
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.job import US, Job
-from everbell.domain.machines import AT_BOOT
+from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.times import time_text
-from everbell.services.timeline import schedule_of
+from everbell.usecases.ledger.timeline import schedule_of
 
 _UNITS = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 _HIDDEN = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIDDEN}\ud800-\udfff]")

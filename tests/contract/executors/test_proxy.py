@@ -13,7 +13,7 @@ from aiohttp.abc import AbstractResolver
 from yarl import URL
 
 from everbell.bootstrap.monitor import call_monitor
-from everbell.cli import ping
+from everbell.cli.urls import ping
 from everbell.config.fields import shown_value
 from everbell.config.loader import load_settings
 from everbell.config.schema import Callbacks

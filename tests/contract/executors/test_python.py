@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Execution, Python, Settings
-from everbell.core.functions import Functions, describe
+from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import PythonAction
 from everbell.executors.python.executor import PythonExecutor
@@ -27,8 +27,8 @@ from support.executor_contract import (
 
 TARGETS = """
 import asyncio, logging, os, subprocess, sys, time, threading
-import everbell.core.functions as eb
-from everbell.core.functions import Context, Skip
+import everbell.core.attempts.functions as eb
+from everbell.core.attempts.functions import Context, Skip
 
 def show(it: Context):
     print(it.run_id, f"{it.slot:%Y-%m-%dT%H:%M:%SZ}", it.attempt, it.token)

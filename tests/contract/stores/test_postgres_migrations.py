@@ -11,9 +11,9 @@ from typing import Any
 import asyncpg
 import pytest
 
+from everbell.domain.database.stored import decode, encode, outline
 from everbell.domain.job import Definition, HttpAction
 from everbell.domain.run import RunKey
-from everbell.domain.stored import decode, encode, outline
 from everbell.ports.store import Page, RunFilter
 from everbell.stores.postgres import PostgresStore, days, schema
 from everbell.stores.postgres.days import DAY_US

@@ -9,8 +9,8 @@ import asyncpg
 import pytest
 
 from everbell.core.lookup import all_jobs
+from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.job import Job
-from everbell.domain.placement import SHARDS
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, Page, RunFilter, Share, SlotDecision, Verdict
 from everbell.stores.postgres import PostgresStore

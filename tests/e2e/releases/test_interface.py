@@ -10,7 +10,8 @@ from everbell.api.openapi import document
 from everbell.api.table import ENDPOINTS
 from everbell.client import records
 from everbell.client.base import Record
-from everbell.domain import formats, job
+from everbell.domain import job
+from everbell.domain.cluster import formats
 from support.releases import RELEASES, ask, checkout
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("interface of releases")]

@@ -8,8 +8,8 @@ import pytest
 from everbell.api.app import create_app
 from everbell.config.schema import Api, Callbacks, Execution, Settings
 from everbell.domain.errors import RefusedError
-from everbell.services.context import Services
 from everbell.stores.sqlite import SqliteStore
+from everbell.usecases.context import Services
 from support.asgi import AsgiClient
 from support.memory_store import MemoryStore
 

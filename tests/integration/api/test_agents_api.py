@@ -9,18 +9,18 @@ from msgspec.structs import replace
 
 from everbell.api.app import create_app
 from everbell.config.schema import Execution
-from everbell.domain.agents import Token
+from everbell.domain.agents.agents import Token
 from everbell.domain.job import US
 from everbell.domain.run import RunKey
-from everbell.domain.run_rules import kill_scope
+from everbell.domain.runs.run_rules import kill_scope
 from everbell.engine.agents.results import NOTE_BYTES
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.executors.output import ProjectSinks
-from everbell.services.context import AgentDesk
-from everbell.services.machines import update_copies
 from everbell.testing.virtual import SimLoad
+from everbell.usecases.context import AgentDesk
+from everbell.usecases.machines.machines import update_copies
 from support.asgi import AsgiClient
 from support.contracts.making import node
 

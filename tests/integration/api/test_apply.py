@@ -3,9 +3,9 @@
 import pytest
 
 from everbell.domain.errors import StoreUnavailable
-from everbell.services import jobs
-from everbell.services.exports import without_defaults
 from everbell.shapes.job import JobIn
+from everbell.usecases.files.exports import without_defaults
+from everbell.usecases.jobs import jobs
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 DAILY = {"name": "daily", "schedule": "0 2 * * *", "action": HOOK}

@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.ports.store import RunFilter
-from everbell.services import boot
+from everbell.usecases.machines import boot
 
 HOUR = 3_600_000_000
 LABELS = ("host=web1",)

@@ -15,9 +15,9 @@ import uvicorn
 
 from everbell.api.app import create_app
 from everbell.config.schema import Api, Settings
-from everbell.services.context import Services
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.usecases.context import Services
 from support.asgi import AsgiClient
 from support.offline.loopback_only import python_path
 

@@ -5,9 +5,9 @@ import re
 import pytest
 
 from everbell.api.table import ENDPOINTS
-from everbell.domain.agents import Token
-from everbell.services import agents
+from everbell.domain.agents.agents import Token
 from everbell.serving.refusals import Refusals
+from everbell.usecases import agents
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 SCOPES = ["read", "run", "write", "admin"]

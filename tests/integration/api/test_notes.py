@@ -2,9 +2,9 @@
 
 import pytest
 
-from everbell.domain.needs import has_waited
+from everbell.domain.ledger.why import summarize
+from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.run import RunKey
-from everbell.domain.why import summarize
 
 
 @pytest.mark.parametrize("note", ["start URL: push", "needs", "needs: more", "note: needs"])

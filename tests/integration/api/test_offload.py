@@ -8,9 +8,9 @@ import pytest
 from everbell.api import routes_apply, routes_jobs
 from everbell.api.app import create_app
 from everbell.domain.schedule.excluding import ExcludingSchedule
-from everbell.services import offload
-from everbell.services.offload import RequestThreads
 from everbell.serving import bodies
+from everbell.usecases import offload
+from everbell.usecases.offload import RequestThreads
 from support.asgi import AsgiClient
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}

@@ -5,8 +5,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from everbell.domain.pings import MAX_TEXT, decode_pings, scope_of
 from everbell.domain.run import RunKey
+from everbell.domain.urls.pings import MAX_TEXT, decode_pings, scope_of
 
 EXTERNAL = {"kind": "external", "grace": "1h"}
 

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Execution
-from everbell.core.chains import followers
-from everbell.domain.formats import new_for_agent, new_parts
-from everbell.services import doctor
-from everbell.services.context import LOCAL
+from everbell.core.pipelines.chains import followers
+from everbell.domain.cluster.formats import new_for_agent, new_parts
+from everbell.usecases.context import LOCAL
+from everbell.usecases.health import doctor
 from support.contracts import making
 from support.engine_bench import make_run
 

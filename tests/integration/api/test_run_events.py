@@ -1,8 +1,8 @@
 """Which states of runs the subscribers of the control bus receive."""
 
-from everbell.services import events
-from everbell.services.context import LOCAL, Actor
-from everbell.services.events import RunEvents, Subscriber
+from everbell.usecases.context import LOCAL, Actor
+from everbell.usecases.runs import events
+from everbell.usecases.runs.events import RunEvents, Subscriber
 
 
 async def followed(world, subscribers, *steps):

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from everbell.domain.masking import MASK
+from everbell.domain.rights.masking import MASK
 
 HOOK = {"kind": "http", "url": "https://a.example/x"}
 COMMAND = {"kind": "command", "argv": ["true"], "env": {"PASSWORD": "swordfish"}}

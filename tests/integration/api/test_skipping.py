@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.domain.decision import Claim, Decision
+from everbell.domain.ledger.decision import Claim, Decision
 
 MINUTE = 60_000_000
 NEXT = "2026-02-02T02:45:00Z"

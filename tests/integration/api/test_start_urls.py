@@ -8,7 +8,7 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from everbell.domain.run_input import MAX_BYTES
-from everbell.services import start_urls
+from everbell.usecases.urls import start_urls
 
 PUSH = {"ref": "refs/heads/main", "args": ["--force"], "env": {"A": "é ${secret.TOKEN}"}}
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"

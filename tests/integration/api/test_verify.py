@@ -1,9 +1,9 @@
 """Verify over the API: what adds up, what does not, and what explains it."""
 
-from everbell.domain.decision import Claim, Decision, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
 from everbell.domain.run import RunKey
 from everbell.ports.store import Finish
-from everbell.services import verify as service
+from everbell.usecases.ledger import verify as service
 from support.contracts.making import node
 
 T0 = 1_770_000_000_000_000

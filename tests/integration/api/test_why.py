@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from everbell.domain.decision import Claim, Decision, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
 from everbell.ports.store import Finish
 from support.contracts.making import node
 

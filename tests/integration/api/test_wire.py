@@ -7,8 +7,8 @@ import uvicorn
 
 from everbell.api.app import create_app
 from everbell.config.schema import Api, Settings
-from everbell.services.context import Services
 from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.usecases.context import Services
 from support.asgi import AsgiClient
 from support.memory_store import MemoryStore
 

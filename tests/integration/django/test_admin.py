@@ -295,7 +295,7 @@ def test_overdue_jobs_are_counted_except_those_on_hold(monkeypatch):
 
     monkeypatch.setattr(job_pages, "runners", lambda _: ["one"])
     monkeypatch.setattr(
-        "everbell.services.status.OVERDUE_US", -2 * 86_400 * 10**6
+        "everbell.usecases.health.status.OVERDUE_US", -2 * 86_400 * 10**6
     )  # what runs until then
 
     def overdue():

@@ -14,7 +14,7 @@ from django.core.management import CommandError, call_command
 from django.test import override_settings
 
 from everbell.domain.errors import RefusedError
-from everbell.domain.secrets import unseal
+from everbell.domain.secrets.secrets import unseal
 from support.nodes import until
 from support.shop import shop_in
 

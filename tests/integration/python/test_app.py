@@ -15,9 +15,10 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.job import OnFailure, PythonAction
-from everbell.services import holds, jobs
-from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 
 
 @pytest.fixture
@@ -306,7 +307,7 @@ async def test_failures_skips_and_timeouts(make):
 
 
 async def test_a_retry_has_the_parameters_of_its_run(make):
-    from everbell.services import runs
+    from everbell.usecases.runs import runs
 
     app = make()
 

@@ -9,8 +9,8 @@ from starlette.applications import Starlette
 
 from everbell import Everbell, EverbellMiddleware
 from everbell.domain.errors import ConfigError, StoreError
-from everbell.services import credentials
-from everbell.services.context import LOCAL
+from everbell.usecases.context import LOCAL
+from everbell.usecases.rights import credentials
 from support.asgi import AsgiClient
 
 

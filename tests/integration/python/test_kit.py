@@ -6,9 +6,9 @@ import pytest
 
 from everbell import Everbell, Skip, context, cron, every, on
 from everbell.domain.errors import UserError
-from everbell.services import holds
-from everbell.services.context import LOCAL
 from everbell.testing.kit import freeze
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 import asyncio
 
 from everbell import Everbell, context
-from everbell.services import job_urls, start_urls
-from everbell.services.context import LOCAL
+from everbell.usecases.context import LOCAL
+from everbell.usecases.urls import job_urls, start_urls
 
 
 async def test_a_function_gets_the_body_and_keeps_its_url_over_restarts(tmp_path, monkeypatch):

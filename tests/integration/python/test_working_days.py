@@ -8,10 +8,12 @@ from msgspec.structs import replace
 
 from everbell import Everbell
 from everbell.domain.schedule.base import to_us
-from everbell.services import _warnings, backfill, explain_run, jobs, skipping, verify
-from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
 from everbell.testing.kit import freeze
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.ledger import backfill, explain_run, verify
+from everbell.usecases.runs import skipping
 
 PAYDAY = {"exclude": ["--12-25"], "on_day_off": "previous"}
 
@@ -37,7 +39,7 @@ def edit(time, app, **fields):
         old = await app.jobs["pay"].stored()
         draft = Draft(definition=replace(old.definition, **fields))
         new = await jobs.change(time.services, LOCAL, old.id, lambda _: draft)
-        return await _warnings.of_change(time.services, old, new)
+        return await job_warnings.of_change(time.services, old, new)
 
     return time.perform(change())
 
@@ -142,7 +144,7 @@ def test_a_slot_that_moves_out_of_the_jobs_period_warns(options, bound):
     with freeze(app, "2026-12-20T00:00:00Z") as time:
         edit(time, app, **options)
         job = time.perform(app.jobs["pay"].stored())
-        [warning] = time.perform(_warnings.of_jobs(time.services, LOCAL, [job]))
+        [warning] = time.perform(job_warnings.of_jobs(time.services, LOCAL, [job]))
         assert "the run of Fri 25 Dec 2026 is dropped" in warning
         assert bound in warning
         why = time.perform(explain_run.why(time.services, job, us("2026-12-25T09:00Z")))

@@ -7,9 +7,9 @@ from typing import Any, Literal
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.decision import Release, ReplacementRun, UndecidedSlots
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
 from everbell.domain.job import NotifyAction
+from everbell.domain.ledger.decision import Release, ReplacementRun, UndecidedSlots
 from everbell.domain.records import Hold
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, Page, RunFilter, Store

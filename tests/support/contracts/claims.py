@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.decision import SlotDecision, UndecidedSlots
+from everbell.domain.ledger.decision import SlotDecision, UndecidedSlots
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Claim, Decision, RunFilter, Share, Store
 from support.contracts.making import (

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Rights
-from everbell.domain.later import later_key
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import RunKey
+from everbell.domain.runs.later import later_key
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter, Store
 from support.contracts.making import (
     NOW,

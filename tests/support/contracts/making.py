@@ -6,8 +6,8 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
-from everbell.domain.decision import Claim, Decision, SlotDecision
 from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
 from everbell.domain.records import Credential, Hold, Node, Project
 from everbell.domain.run import Run, RunKey, Trigger
 from everbell.ports.store import Finish, NewJob, NewRun, Page, Store

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.decision import SlotDecision
-from everbell.domain.health import OVERDUE_US
+from everbell.domain.health.health import OVERDUE_US
 from everbell.domain.job import Needs
+from everbell.domain.ledger.decision import SlotDecision
 from everbell.domain.run import RunKey
 from everbell.ports.needs import MovedWait
 from everbell.ports.store import RunFilter

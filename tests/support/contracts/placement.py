@@ -6,8 +6,8 @@ import asyncio
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.placement import SHARDS, shard_of
 from everbell.domain.job import Job
-from everbell.domain.placement import SHARDS, shard_of
 from everbell.domain.records import AGENT_ROLES
 from everbell.domain.run import RunKey
 from everbell.ports.store import BOUND_MAX, BoundRun, Page, ShardAssignment, Share, Store

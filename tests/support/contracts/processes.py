@@ -17,8 +17,8 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.decision import Decision
 from everbell.domain.errors import StoreError
+from everbell.domain.ledger.decision import Decision
 from everbell.ports.store import ShardAssignment, Store
 from everbell.stores.postgres import PostgresStore
 from everbell.stores.sqlite import SqliteStore

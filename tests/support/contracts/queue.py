@@ -7,8 +7,8 @@ import asyncio
 from msgspec.structs import replace
 
 from everbell.domain.job import CommandAction, HttpAction, NotifyAction
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
-from everbell.domain.sharing import Capacity
 from everbell.ports.store import RunFilter, Store, Verdict
 from support.contracts.making import (
     NOW,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.decision import SlotDecision
-from everbell.domain.rewind import AHEAD_US, AheadJob, decided_too_early, rewind
+from everbell.domain.ledger.decision import SlotDecision
+from everbell.domain.ledger.rewind import AHEAD_US, AheadJob, decided_too_early, rewind
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter, Store, Verdict
 from support.contracts.making import (

@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import NotifyAction
-from everbell.domain.rewind import AHEAD_US, waits_for_wrong_time
+from everbell.domain.ledger.rewind import AHEAD_US, waits_for_wrong_time
 from everbell.domain.run import TRANSITIONS, RunKey, Trigger
-from everbell.domain.run_rules import Failures, after_end, may_plan, may_start, never_starts
+from everbell.domain.runs.run_rules import Failures, after_end, may_plan, may_start, never_starts
 from everbell.ports.store import RunFilter, Store, Verdict
 from support.contracts.making import (
     NOW,

@@ -15,7 +15,6 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
-from everbell.domain.decision import Claim, UndecidedSlots
 from everbell.domain.errors import (
     ConflictError,
     NotFoundError,
@@ -23,6 +22,7 @@ from everbell.domain.errors import (
     StoreUnavailable,
     StoreUnknownOutcome,
 )
+from everbell.domain.ledger.decision import Claim, UndecidedSlots
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.ports.store import (
     Decided,

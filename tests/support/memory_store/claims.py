@@ -9,12 +9,12 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from everbell.domain.decision import Claim, Decision, DueJob, blocked
+from everbell.domain.cluster.placement import shard_of
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job
-from everbell.domain.placement import shard_of
+from everbell.domain.ledger.decision import Claim, Decision, DueJob, blocked
+from everbell.domain.projects.sharing import Capacity, needs_worker, take_turns
 from everbell.domain.run import Run, RunKey
-from everbell.domain.sharing import Capacity, needs_worker, take_turns
 from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
 from support.memory_store.audit import noted
 from support.memory_store.data import Data

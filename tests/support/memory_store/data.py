@@ -9,11 +9,11 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
-from everbell.domain.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.job import Definition, Job, JobVersion
+from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
-from everbell.domain.run_rules import may_plan, may_start, never_starts
+from everbell.domain.runs.run_rules import may_plan, may_start, never_starts
 from everbell.ports.cluster import ShardAssignment
 from everbell.ports.store import NewRun, OutputChunk
 from everbell.stores.rows import possible_id

@@ -9,7 +9,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
-from everbell.domain.decision import Release, UndecidedSlots
+from everbell.domain.database.stored import encode, fitting, outline
 from everbell.domain.errors import (
     already_held,
     credential_changed,
@@ -24,8 +24,8 @@ from everbell.domain.errors import (
     too_many_jobs,
 )
 from everbell.domain.job import Job, JobVersion, NotifyAction
+from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
-from everbell.domain.stored import encode, fitting, outline
 from everbell.ports.store import JobFilter, NewJob, Page
 from support.memory_store.audit import noted
 from support.memory_store.data import Data, by_id, stored

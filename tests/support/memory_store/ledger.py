@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import ACTIVE, FINAL, Attempt, Run, RunKey
-from everbell.domain.run_rules import after_end, cancel_reason, may_cancel
+from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
 from everbell.ports.store import Finish, Finished, Marked, Verdict
 from support.memory_store.audit import noted
 from support.memory_store.data import Data

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from everbell.domain.job import Job, needed_names
-from everbell.domain.needs import is_waiting
+from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.run import Run, RunKey
 from everbell.ports.needs import MovedWait, WaitingRun
 from support.memory_store.claims import MemoryClaims

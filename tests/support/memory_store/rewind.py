@@ -6,8 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.domain.records import LIVING
-from everbell.domain.rewind import (
+from everbell.domain.ledger.rewind import (
     AHEAD_US,
     AheadJob,
     Rewind,
@@ -15,12 +14,13 @@ from everbell.domain.rewind import (
     lease_is_ahead,
     waits_for_wrong_time,
 )
+from everbell.domain.records import LIVING
 from everbell.domain.run import RunKey
 from support.memory_store.data import Data
 
 
 class MemoryRewind:
-    """Implements the part of RunStore for ``everbell.domain.rewind``."""
+    """Implements the part of RunStore for ``everbell.domain.ledger.rewind``."""
 
     _data: Data
 

@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from msgspec.structs import asdict, replace
 
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
-from everbell.domain.health import INTENDED
+from everbell.domain.health.health import INTENDED
 from everbell.domain.job import Job, NotifyAction
-from everbell.domain.later import is_future
-from everbell.domain.marks import RunCount, is_late
+from everbell.domain.ledger.marks import RunCount, is_late
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
-from everbell.domain.run_rules import may_plan
+from everbell.domain.runs.later import is_future
+from everbell.domain.runs.run_rules import may_plan
 from everbell.ports.store import OutputChunk, RunFilter
 from support.memory_store.cluster import MemoryCluster
 from support.memory_store.ledger import MemoryLedger

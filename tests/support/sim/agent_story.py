@@ -9,9 +9,9 @@ from everbell.domain.job import NotifyAction
 from everbell.domain.run import Outcome
 from everbell.executors.notify.reader import AlertReader
 from everbell.ports.store import RunFilter
-from everbell.services import alerts
-from everbell.services.context import Services
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
+from everbell.usecases.alerts import alerts
+from everbell.usecases.context import Services
 from support.contracts.making import NOW, add_job, new_run
 from support.memory_store import MemoryStore
 from support.sim.agents import AgentLife, Fleet

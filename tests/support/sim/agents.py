@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from everbell.domain.agents import PROTOCOL, Agent
+from everbell.domain.agents.agents import PROTOCOL, Agent
 from everbell.domain.errors import ConflictError, StoreError, StoreUnavailable
 from everbell.domain.job import US
 from everbell.domain.run import Run

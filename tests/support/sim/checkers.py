@@ -6,11 +6,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 
-from everbell.domain.account import Account, periods_of
+from everbell.domain.agents.takeover import END_UNKNOWN
 from everbell.domain.job import US, Job, JobVersion, compile_schedule
-from everbell.domain.rewind import AHEAD_US
+from everbell.domain.ledger.account import Account, periods_of
+from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.takeover import END_UNKNOWN
 from everbell.ports.agents import FRESH_S
 from support.sim.chained import chains_complete, checked_first, limits_respected
 from support.sim.history import (

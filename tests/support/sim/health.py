@@ -17,13 +17,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from everbell.domain.alerts import decode_event, scope_of
+from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.job import US, Definition, Needs, NotifyAction, Retry, Then
 from everbell.domain.run import Outcome
 from everbell.ports.store import JobFilter, Page
-from everbell.services import alerts, holds, jobs, machines, nodes
-from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
+from everbell.usecases import holds
+from everbell.usecases.alerts import alerts
+from everbell.usecases.cluster import nodes
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.machines import machines
 from support.engine_bench import BASE_US
 from support.sim.agents import AgentLife, Fleet
 from support.sim.history import Violation

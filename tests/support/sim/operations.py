@@ -24,11 +24,15 @@ from everbell.domain.job import (
 )
 from everbell.domain.run import ACTIVE
 from everbell.ports.store import JobFilter, Page, RunFilter
-from everbell.services import holds, jobs, limits, nodes, runs, skipping
-from everbell.services.context import LOCAL, Services
-from everbell.services.skipping import SkipRequest
 from everbell.shapes.job import Draft
 from everbell.testing.virtual import SimClock
+from everbell.usecases import holds
+from everbell.usecases.cluster import nodes
+from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import limits
+from everbell.usecases.runs import runs, skipping
+from everbell.usecases.runs.skipping import SkipRequest
 from support.sim.history import LimitSet, Op
 from support.sim.world import CHECK
 

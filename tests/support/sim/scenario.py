@@ -12,12 +12,12 @@ import msgspec
 
 from everbell.config.schema import Agents, Engine, Execution, NodeSettings, Role, Settings
 from everbell.domain.job import US
-from everbell.domain.needs import has_waited
+from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.run import Run
 from everbell.engine.node_clock import CONFIRM_S
 from everbell.ports.store import JobFilter, Page, RunFilter
-from everbell.services.context import Services
 from everbell.testing.virtual import SimClock, SimEntropy, VirtualLoop
+from everbell.usecases.context import Services
 from support.sim.agents import FAULTS as AGENT_FAULTS
 from support.sim.agents import Fleet, incomplete_output
 from support.sim.checkers import check_all

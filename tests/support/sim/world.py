@@ -14,8 +14,8 @@ import msgspec
 from everbell.domain.audit import AuditEntry
 from everbell.domain.errors import StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.job import US, Action, CommandAction
+from everbell.domain.ledger.rewind import Rewind
 from everbell.domain.records import Node
-from everbell.domain.rewind import Rewind
 from everbell.domain.run import Outcome
 from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
 from everbell.testing.virtual import SimClock

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from everbell.domain.alerts import REST
+from everbell.domain.alerts.alerts import REST
 from everbell.domain.run import NewRun, RunKey
 from everbell.stores.sqlite import SqliteStore
 

@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from everbell.cli.api import Api
-from everbell.cli.job_file import parts
+from everbell.cli.files.job_file import parts
 from everbell.client.errors import AnswerLost
-from everbell.services.exports import without_defaults
 from everbell.shapes.job import JobIn
+from everbell.usecases.files.exports import without_defaults
 
 pytestmark = pytest.mark.slow
 TRUE = {"kind": "command", "argv": ["true"]}

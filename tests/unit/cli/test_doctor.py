@@ -12,7 +12,7 @@ import apsw
 import psutil
 import pytest
 
-from everbell.cli import doctor_checks
+from everbell.cli.health import doctor_checks
 from everbell.config.schema import Callbacks, Engine, Server, Settings
 from everbell.executors.launcher import connection
 from everbell.stores.sqlite import SqliteStore

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from everbell.cli import ping, ping_command
+from everbell.cli.urls import ping, ping_command
 from support import program
 
 

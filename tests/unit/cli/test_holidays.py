@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from everbell.domain.formats import new_parts
-from everbell.domain.holidays import running_out
+from everbell.domain.cluster.formats import new_parts
 from everbell.domain.job import CommandAction, Definition
+from everbell.domain.jobs.holidays import running_out
 
 
 def write_calendar(path, *days_ahead, encoding="utf-8"):

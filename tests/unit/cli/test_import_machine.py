@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from everbell.cli import import_machine
 from everbell.cli.api import Api
-from everbell.cli.moving import originals, record
+from everbell.cli.importing import import_machine
+from everbell.cli.importing.moving import originals, record
 from everbell.compat.crontab.moved import MARK, switched_off, switched_on
 from everbell.telemetry.clock import SystemClock
 
@@ -66,7 +66,7 @@ class Machine:
 def machine(ready, cron_root, monkeypatch):
     monkeypatch.setattr("everbell.compat.crontab.files.ETC", cron_root / "etc")
     monkeypatch.setattr("everbell.compat.systemd.units.SYSTEM", (cron_root / "etc",))
-    monkeypatch.setattr("everbell.cli.import_systemd.DEFAULT", cron_root / UNITS)
+    monkeypatch.setattr("everbell.cli.importing.import_systemd.DEFAULT", cron_root / UNITS)
     monkeypatch.setattr(originals, "wait_for_quiet", lambda: None)
     return Machine(cron_root, ready)
 

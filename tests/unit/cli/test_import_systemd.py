@@ -109,7 +109,9 @@ def test_each_kind_of_time_is_carried_over(ready, timer, schedules, tags):
 def test_installed_timers_have_drop_ins_instances_and_a_state(ready, monkeypatch):
     bases = [Path("units", it).absolute() for it in ("etc", "lib")]
     monkeypatch.setattr("everbell.compat.systemd.units.SYSTEM", bases)
-    monkeypatch.setattr("everbell.cli.import_systemd.DEFAULT", bases[0] / "systemd/system")
+    monkeypatch.setattr(
+        "everbell.cli.importing.import_systemd.DEFAULT", bases[0] / "systemd/system"
+    )
     etc, lib = "etc/systemd/system", "lib/systemd/system"
     units(service="ExecStart=/bin/dump %I", name=f"{lib}/dump@")
     units(name=f"{lib}/db-off")

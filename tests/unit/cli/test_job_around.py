@@ -94,8 +94,8 @@ def test_limits_are_set_listed_and_forgotten(ready):
 
 
 def test_a_run_shows_what_it_follows_and_what_follows_it(ready):
-    from everbell.domain.chain import follower_key
     from everbell.domain.job import Then
+    from everbell.domain.pipelines.chain import follower_key
     from everbell.domain.run import RunKey
     from everbell.ports.store import NewRun
     from everbell.stores.sqlite import SqliteStore

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from everbell.cli.job_file.body import read_job_file
+from everbell.cli.files.job_file.body import read_job_file
 from everbell.cli.messages import UsageError
 from everbell.cli.values import read_json
 

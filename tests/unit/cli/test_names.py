@@ -64,7 +64,7 @@ def test_an_empty_name_is_a_usage_error(ready, args):
 
 def test_an_empty_name_over_the_api_selects_nothing(ready):
     """The same over --server, whatever client asks."""
-    from everbell.cli.config import open_api
+    from everbell.cli.server.config import open_api
     from everbell.client.errors import BadRequest
     from everbell.config.loader import load_settings
     from everbell.config.secrets import require_secrets
@@ -100,7 +100,7 @@ def test_a_name_that_looks_like_an_id_gets_a_warning(ready):
 def old_names(monkeypatch, cli):
     """Make what earlier versions allowed: job 2 is named `1`, project `1` is not the first."""
     with monkeypatch.context() as old:
-        old.setattr("everbell.domain.job_rules.looks_like_id", lambda _: False)
+        old.setattr("everbell.domain.jobs.job_rules.looks_like_id", lambda _: False)
         assert cli("job", "create", "1", "--every", "1h", "--", "true") == 0
         assert cli("project", "create", "1") == 0
 

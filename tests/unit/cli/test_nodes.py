@@ -66,7 +66,7 @@ def test_status_counts_the_nodes_that_should_be_up(ready):
 
 
 def test_status_lists_failing_and_parked_jobs_of_an_older_server(cli, monkeypatch):
-    from everbell.cli import node as node_module
+    from everbell.cli import cluster as node_module
     from everbell.client.errors import api_error
 
     class Server:

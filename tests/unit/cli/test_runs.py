@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 import msgspec
 import pytest
 
-from everbell.cli import run as run_module
 from everbell.cli.base import State
-from everbell.cli.job import _status
+from everbell.cli.jobs.job import _status
 from everbell.cli.output import fit_columns
+from everbell.cli.runs import run as run_module
 from everbell.client.base import Output
 from everbell.client.records import Run
 from everbell.client.wire import End

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from everbell.services.context import Actor
 from everbell.shapes.job import as_body
+from everbell.usecases.context import Actor
 from support.interfaces import Interfaces, plain, warnings_in
 from support.visitor import Visitor
 

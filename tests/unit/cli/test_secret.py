@@ -14,7 +14,7 @@ import pytest
 
 from everbell.config.secrets import load_secrets
 from everbell.domain.errors import RefusedError
-from everbell.domain.secrets import key_id, unseal
+from everbell.domain.secrets.secrets import key_id, unseal
 from everbell.ports.store import Page
 from everbell.stores.sqlite import SqliteStore
 
@@ -50,7 +50,7 @@ def test_a_value_comes_from_stdin_a_file_or_a_hidden_answer(ready, tmp_path, mon
     assert ready.err == ("secret `A` of project `default` set, only for callbacks to a.example\n")
     (tmp_path / "key.pem").write_bytes(b"one\ntwo\n")
     assert ready.given(b"", "secret", "set", "B", "--file", "key.pem") == 0
-    monkeypatch.setattr("everbell.cli.credential.getpass", lambda _: "swordfish")
+    monkeypatch.setattr("everbell.cli.rights.credential.getpass", lambda _: "swordfish")
     assert ready.given(b"", "secret", "set", "C", terminal=True) == 0
     assert ready.given(b"marlin", "secret", "rotate", "A") == 0
     assert "`A` of project `default` replaced, only" in ready.err
@@ -177,7 +177,9 @@ def test_after_a_leak_nothing_of_the_old_file_works(ready, tmp_path, monkeypatch
     assert ready("secret", "rekey", "--leaked") == 2, "it needs a confirmation"
     if interrupted_at:
         with monkeypatch.context() as patch:
-            patch.setattr(f"everbell.cli.leaked_key.{interrupted_at}", Mock(side_effect=OSError))
+            patch.setattr(
+                f"everbell.cli.rights.leaked_key.{interrupted_at}", Mock(side_effect=OSError)
+            )
             assert ready("secret", "rekey", "--leaked", "--yes") != 0
     assert ready("secret", "rekey", "--leaked", "--yes") == 0, ready.err
     assert "new ping URL" in ready.err

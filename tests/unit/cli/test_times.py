@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from everbell.core.imports import local_zone
+from everbell.core.importing import local_zone
 
 
 @pytest.fixture

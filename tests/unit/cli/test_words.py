@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from everbell.cli.demo import _show_demo
 from everbell.cli.main import run as run_cli
+from everbell.cli.server.demo import _show_demo
 
 
 @pytest.fixture
@@ -113,7 +113,7 @@ def test_an_unexpected_error_shows_no_trace(ready, monkeypatch):
     def broken(*_):
         raise KeyError("data")
 
-    monkeypatch.setattr("everbell.cli.job.print_record", broken)
+    monkeypatch.setattr("everbell.cli.jobs.job.print_record", broken)
     assert ready("job", "get", "backup") == 1
     assert ready.err.startswith("error: KeyError: 'data'\n")
     report = Path(re.search(r"\S+everbell-error-\S+", ready.err)[0])

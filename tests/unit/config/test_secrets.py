@@ -14,7 +14,7 @@ from everbell.config.secrets import (
     save_cli_key,
 )
 from everbell.domain.errors import ConfigError, ConflictError
-from everbell.domain.secrets import (
+from everbell.domain.secrets.secrets import (
     derive_webhook_secret,
     hash_secret,
     webhook_secret_text,

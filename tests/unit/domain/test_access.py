@@ -3,8 +3,8 @@
 import pytest
 
 from everbell.config.loader import load_settings
-from everbell.domain.access import Person, rules_for
 from everbell.domain.errors import ConfigError
+from everbell.domain.rights.access import Person, rules_for
 
 RULES = (
     "admin group=platform",

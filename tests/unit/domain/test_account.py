@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.account import Account, periods_of, set_back
 from everbell.domain.job import CommandAction, Definition, Job, JobVersion
+from everbell.domain.ledger.account import Account, periods_of, set_back
 from everbell.domain.run import Run, RunKey
 
 T0 = 1_770_000_000_000_000

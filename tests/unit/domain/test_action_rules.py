@@ -2,10 +2,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from everbell.domain.action_rules import read_url, success_test
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import CommandAction, HttpAction
-from everbell.domain.kinds import action_problems, check_action
+from everbell.domain.jobs.action_rules import read_url, success_test
+from everbell.domain.jobs.kinds import action_problems, check_action
 
 GOOD = [
     "http://example.com/?token=${secret.TOKEN}",

@@ -3,7 +3,7 @@ import zlib
 
 import pytest
 
-from everbell.domain.body_text import BodyText
+from everbell.domain.attempts.body_text import BodyText
 
 TEXT = "Échec: disque plein"
 

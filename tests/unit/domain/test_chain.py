@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.chain import LINKS_MAX, follower_key, followers, links
 from everbell.domain.job import CommandAction, Definition, Then
+from everbell.domain.pipelines.chain import LINKS_MAX, follower_key, followers, links
 from everbell.domain.run import RunKey
 
 ON_SUCCESS = Then(job="report")

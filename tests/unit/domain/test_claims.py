@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.domain.claims import GOOGLE, identity_of
+from everbell.domain.rights.claims import GOOGLE, identity_of
 
 MAIL = "ann@example.com"
 VERIFIED = {"email": MAIL, "email_verified": True}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.cluster_warnings import notices
+from everbell.domain.cluster.cluster_warnings import notices
 from everbell.domain.job import US
 from support.contracts.making import NOW, node
 

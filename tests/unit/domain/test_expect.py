@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from everbell.core.expecting import TextSearch
+from everbell.core.attempts.expecting import TextSearch
+from everbell.domain.attempts.expect import judge
 from everbell.domain.errors import ValidationError
-from everbell.domain.expect import judge
 from everbell.domain.job import CommandAction, Expect
-from everbell.domain.job_rules import own_problems
+from everbell.domain.jobs.job_rules import own_problems
 from everbell.domain.run import Outcome
 from everbell.shapes.job import to_draft
 from support.effort import EFFORT

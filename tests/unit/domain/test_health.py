@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.health import Facts, problems
+from everbell.domain.health.health import Facts, problems
 from everbell.domain.job import US, CommandAction, Definition, Job
 from everbell.domain.run import FINAL, Run, RunKey
 

@@ -2,8 +2,9 @@
 
 from types import SimpleNamespace
 
-from everbell.domain import formats, references
+from everbell.domain.cluster import formats
 from everbell.domain.job import Definition, HttpAction
+from everbell.domain.secrets import references
 
 
 def job(**fields):

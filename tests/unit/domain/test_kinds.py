@@ -4,7 +4,7 @@ import pytest
 
 from everbell.config.schema import Settings
 from everbell.domain.job import Action
-from everbell.domain.kinds import KINDS
+from everbell.domain.jobs.kinds import KINDS
 from everbell.executors.registry import build_executors
 from everbell.telemetry.clock import SystemClock
 

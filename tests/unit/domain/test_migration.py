@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.domain.migration import (
+from everbell.domain.database.migration import (
     PARTS,
     Digest,
     Move,

@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 import pytest
 
 from everbell.domain.job import CommandAction, Definition, Misfire, compile_schedule
-from everbell.domain.outage import Outage, OutageSimulation
-from everbell.domain.planner import PlannerOptions
+from everbell.domain.ledger.outage import Outage, OutageSimulation
+from everbell.domain.ledger.planner import PlannerOptions
 
 SEC = 1_000_000
 HOUR = 3600 * SEC

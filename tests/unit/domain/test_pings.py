@@ -3,8 +3,8 @@
 import pytest
 
 from everbell.domain.job import US
-from everbell.domain.pings import Match, Ping, ReportedRun, match
 from everbell.domain.run import RunKey
+from everbell.domain.urls.pings import Match, Ping, ReportedRun, match
 
 MINUTE = 60 * US
 DAY = 1440 * MINUTE

@@ -12,8 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from everbell.domain.job import US
-from everbell.domain.placement import (
+from everbell.domain.cluster.placement import (
     MIN_DURATION_S,
     SHARDS,
     UNEVEN,
@@ -27,6 +26,7 @@ from everbell.domain.placement import (
     spread,
     weight,
 )
+from everbell.domain.job import US
 from everbell.domain.records import Node
 from support.effort import EFFORT
 

@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from everbell.domain.decision import DueJob, Release
 from everbell.domain.errors import LimitError
 from everbell.domain.job import US, CommandAction, Definition, Misfire
-from everbell.domain.planner import QUEUE_MAX, Plan, PlannerOptions, mark_undecided, plan
+from everbell.domain.ledger.decision import DueJob, Release
+from everbell.domain.ledger.planner import QUEUE_MAX, Plan, PlannerOptions, mark_undecided, plan
 from everbell.domain.schedule import parse_schedule
 from support.cpu import cpu_cost
 

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.project_use import DAY_S, ProjectUse
+from everbell.domain.projects.project_use import DAY_S, ProjectUse
 
 
 def test_what_a_project_used_comes_back_evenly_over_a_day():

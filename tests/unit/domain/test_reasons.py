@@ -2,7 +2,8 @@
 
 import pytest
 
-from everbell.domain import health, why
+from everbell.domain.health import health
+from everbell.domain.ledger import why
 from everbell.domain.reasons import CODES, Reason, of_function, read_reason
 
 NOTES = ["", "x", "a: b", "note: x", "note: ", "needs more", *sorted(CODES)]

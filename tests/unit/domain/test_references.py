@@ -2,8 +2,8 @@
 
 import pytest
 
+from everbell.domain.cluster.formats import new_parts
 from everbell.domain.errors import RefusedError
-from everbell.domain.formats import new_parts
 from everbell.domain.job import (
     CommandAction,
     Definition,
@@ -13,7 +13,7 @@ from everbell.domain.job import (
     ScriptAction,
 )
 from everbell.domain.records import Secret
-from everbell.domain.references import (
+from everbell.domain.secrets.references import (
     MAX_REFERENCES,
     escaped,
     fill,
@@ -22,7 +22,7 @@ from everbell.domain.references import (
     reference_problems,
     refusal,
 )
-from everbell.domain.secrets import key_id, seal, unseal
+from everbell.domain.secrets.secrets import key_id, seal, unseal
 
 KEY, NONCE = b"k" * 32, b"n" * 12
 HTTP = HttpAction(url="https://a.example/x")

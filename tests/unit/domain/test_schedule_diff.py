@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from everbell.domain.schedule import parse_schedule
-from everbell.domain.schedule_diff import SHOWN_MAX, SLOTS_MAX, TOTAL_MAX, loads, moves
+from everbell.domain.schedule.diff import SHOWN_MAX, SLOTS_MAX, TOTAL_MAX, loads, moves
 
 pytestmark = pytest.mark.slow
 

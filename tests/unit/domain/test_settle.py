@@ -9,6 +9,16 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from everbell.config.schema import Execution
+from everbell.domain.attempts.settle import (
+    RETRY_AFTER_MAX_S,
+    Defaults,
+    read_check,
+    recover,
+    retry_delay_s,
+    settle,
+    timeout_of,
+    wants_check,
+)
 from everbell.domain.job import (
     US,
     CommandAction,
@@ -19,16 +29,6 @@ from everbell.domain.job import (
     Retry,
 )
 from everbell.domain.run import Outcome, Run, RunKey, Trigger
-from everbell.domain.settle import (
-    RETRY_AFTER_MAX_S,
-    Defaults,
-    read_check,
-    recover,
-    retry_delay_s,
-    settle,
-    timeout_of,
-    wants_check,
-)
 
 NOW = 1_800_000_000 * US
 DEFAULTS = Defaults(http_timeout_s=30, process_timeout_s=3600, retry=Retry(), max_crashes=3)

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from everbell.domain.job import CommandAction, Definition, HttpAction, PythonAction, QueueAction
-from everbell.domain.sharing import (
+from everbell.domain.projects.sharing import (
     Capacity,
     needs_worker,
     take_turns,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from everbell.domain.shebang import read_shebang
+from everbell.domain.attempts.shebang import read_shebang
 
 
 @pytest.mark.parametrize(

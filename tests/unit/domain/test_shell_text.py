@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from everbell.compat.crontab.jobs import WITH_INPUT
-from everbell.domain.shell_text import secrets_in_shell_text
+from everbell.domain.secrets.shell_text import secrets_in_shell_text
 
 
 def found(line):

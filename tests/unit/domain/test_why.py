@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US, CommandAction, Definition, Job
+from everbell.domain.ledger.why import blocked_text, no_node_text, reason_text, summarize
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import Run, RunKey
-from everbell.domain.why import blocked_text, no_node_text, reason_text, summarize
 
 SLOT = 1_800_000_000 * US
 JOB = Definition(name="x", action=CommandAction(argv=("true",)))

@@ -14,9 +14,10 @@ from everbell.domain.run import Outcome
 from everbell.executors.notify import chat
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.executor import ProgramMail
-from everbell.services import jobs, projects
-from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import projects
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story
 

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from everbell.core.alerts import close_period, enqueue, messages, read_alerts
-from everbell.domain.alerts import (
+from everbell.core.alerts.alerts import close_period, enqueue, messages, read_alerts
+from everbell.domain.alerts.alerts import (
     AlertEvent,
     alert_problems,
     decode_event,
@@ -22,11 +22,17 @@ from everbell.domain.alerts import (
 from everbell.domain.errors import LimitError, StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction, OnFailure
 from everbell.ports.store import JobFilter, Page
-from everbell.services import jobs, projects, quotas
-from everbell.services.alerts import report_runs, starts_on_time, sync_configured_alert, unsent
-from everbell.services.context import LOCAL
-from everbell.services.explain_run import why_run
 from everbell.shapes.job import Draft
+from everbell.usecases.alerts.alerts import (
+    report_runs,
+    starts_on_time,
+    sync_configured_alert,
+    unsent,
+)
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import why_run
+from everbell.usecases.projects import projects, quotas
 from support.engine_bench import passes
 from support.small_cluster import BASE_US, DONE, FAILED, story
 
@@ -485,7 +491,7 @@ def test_simultaneous_requests_do_not_exceed_the_limit_of_alerts(monkeypatch):
             await passes(1)
             return await add_jobs(*args)
 
-        monkeypatch.setattr("everbell.services.jobs.audited_store", lambda *_: small.store)
+        monkeypatch.setattr("everbell.usecases.jobs.jobs.audited_store", lambda *_: small.store)
         small.store.add_jobs = slowly
         await asyncio.gather(*(make_alert(small, name) for name in "abc"), return_exceptions=True)
         assert len(await read_alerts(small.store, None)) == 2

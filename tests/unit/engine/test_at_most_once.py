@@ -7,8 +7,9 @@ import pytest
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US
 from everbell.ports.store import Verdict
-from everbell.services import holds, jobs
-from everbell.services.context import LOCAL
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
 from support.small_cluster import CHECK, DONE, story
 

@@ -5,9 +5,9 @@ import pytest
 from everbell.domain.job import Definition
 from everbell.domain.run import FINAL
 from everbell.ports.store import RunFilter
-from everbell.services import jobs
-from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
 from support.small_cluster import WORK, Small, story
 

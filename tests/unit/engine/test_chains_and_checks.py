@@ -5,14 +5,17 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.chain import LINKS_MAX
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import US, Definition, HttpAction, OnFailure, Retry, Then
+from everbell.domain.pipelines.chain import LINKS_MAX
 from everbell.domain.run import ACTIVE, FINAL, Outcome
 from everbell.ports.store import JobFilter, Page
-from everbell.services import holds, jobs, limits, projects, runs, views
-from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
+from everbell.usecases import holds, views
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import limits, projects
+from everbell.usecases.runs import runs
 from support.engine_bench import (
     BASE_US,
     Bench,

@@ -15,10 +15,10 @@ from everbell.domain.run import RunKey
 from everbell.engine.claims import SEARCH_PAUSES_S
 from everbell.ports.observer import Change
 from everbell.ports.store import Decided
-from everbell.services import jobs
-from everbell.services.context import LOCAL
-from everbell.services.explain_run import why_run
 from everbell.shapes.job import Draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import why_run
 from support import small_cluster
 from support.engine_bench import (
     BASE_US,

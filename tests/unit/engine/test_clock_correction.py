@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.decision import SlotDecision
 from everbell.domain.job import US
+from everbell.domain.ledger.decision import SlotDecision
 from everbell.engine.clock_correction import ClockCorrection
 from support import small_cluster
 from support.contracts.making import NOW, SEC, add_job, claim, decision, new_run, node

@@ -1,10 +1,10 @@
 """Whole nodes on virtual time: where `expect` meets needs, chains and health."""
 
-from everbell.core.health import Examiner
+from everbell.core.health.health import Examiner
 from everbell.domain.job import Expect, Needs, OnFailure, Retry, Then
 from everbell.domain.run import Outcome
-from everbell.services import runs
-from everbell.services.context import LOCAL
+from everbell.usecases.context import LOCAL
+from everbell.usecases.runs import runs
 from support.engine_bench import passes
 from support.small_cluster import CHECK, DONE, story
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 
 from everbell.domain.job import Definition, Expect, ExternalAction, Then
-from everbell.domain.job_urls import ping_token
-from everbell.domain.why import summarize
+from everbell.domain.ledger.why import summarize
+from everbell.domain.urls.job_urls import ping_token
 from everbell.executors.external import ExternalExecutor
-from everbell.services import jobs, pings
-from everbell.services.context import LOCAL
-from everbell.services.explain_run import why
 from everbell.shapes.job import Draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import why
+from everbell.usecases.urls import pings
 from support.engine_bench import make_job, passes
 from support.sim.cluster import SECRET
 from support.small_cluster import story

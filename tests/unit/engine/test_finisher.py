@@ -12,8 +12,8 @@ from everbell.domain.run import NewRun, RunKey
 from everbell.engine.finisher import Finisher
 from everbell.engine.loads import Loads
 from everbell.ports.store import Finish, Verdict
-from everbell.services import jobs
-from everbell.services.context import LOCAL
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from support.engine_bench import BASE_US, FakeStore, SimClock, make_run, passes, virtually
 from support.small_cluster import DONE, story
 

@@ -5,7 +5,7 @@ import asyncio
 from msgspec.structs import replace
 
 from everbell.domain.job import US
-from everbell.services.doctor import check_nodes, check_work
+from everbell.usecases.health.doctor import check_nodes, check_work
 from support.engine_bench import passes
 from support.small_cluster import DONE, story
 

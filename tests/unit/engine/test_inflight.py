@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US
+from everbell.domain.projects.sharing import Capacity, Lane
 from everbell.domain.run import Run, RunKey
-from everbell.domain.run_rules import Moment, is_claim_certain
-from everbell.domain.sharing import Capacity, Lane
+from everbell.domain.runs.run_rules import Moment, is_claim_certain
 from everbell.engine.inflight import BURST, LONG_US, STUCK_US, InFlight, LocalRun, WorkerQueue
 from support.engine_bench import (
     BASE_US,

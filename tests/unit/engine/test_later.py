@@ -3,15 +3,19 @@
 import pytest
 from msgspec.structs import replace
 
-from everbell.core.health import Examiner
+from everbell.core.health.health import Examiner
 from everbell.domain.errors import ConflictError, ForbiddenError
 from everbell.domain.job import US, CommandAction, Definition, HttpAction, NotifyAction
 from everbell.domain.run_input import NO_INPUT, RunInput
-from everbell.services import _later, credentials, holds, jobs, runs, status
-from everbell.services.alerts import report_runs
-from everbell.services.context import LOCAL, Actor
-from everbell.services.explain_run import why_run
 from everbell.shapes.job import Draft
+from everbell.usecases import holds
+from everbell.usecases.alerts.alerts import report_runs
+from everbell.usecases.context import LOCAL, Actor
+from everbell.usecases.health import status
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import why_run
+from everbell.usecases.rights import credentials
+from everbell.usecases.runs import future_runs, runs
 from support.engine_bench import passes
 from support.small_cluster import DONE, story
 
@@ -20,7 +24,7 @@ USER = Actor(name="ops", scopes=("read", "run", "write"))
 
 async def later(small, job, seconds, actor=LOCAL, given=NO_INPUT):
     at_us = small.services.clock.now_us() + seconds * US
-    return await _later.run_at(small.services, actor, job, at_us, given=given)
+    return await future_runs.run_at(small.services, actor, job, at_us, given=given)
 
 
 async def now(small, run):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.decision import Claim, Decision, SlotDecision
+from everbell.domain.cluster.placement import SHARDS, UNKNOWN_S, weight
 from everbell.domain.job import US
-from everbell.domain.placement import SHARDS, UNKNOWN_S, weight
+from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
 from everbell.domain.run import Run, RunKey
 from everbell.engine import loads as module
 from everbell.engine.loads import INACTIVE_S, INHERITED_ESTIMATE_S, Loads

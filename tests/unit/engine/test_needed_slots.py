@@ -5,13 +5,15 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.core.needed import needs_of
-from everbell.core.repair import repair_after
+from everbell.core.pipelines.needed import needs_of
+from everbell.core.pipelines.repair import repair_after
 from everbell.domain.job import US, Misfire, Needs
-from everbell.services import jobs, machines, runs
-from everbell.services.backfill import BackfillRequest, backfill
-from everbell.services.context import LOCAL, MACHINES
-from everbell.services.explain_run import why
+from everbell.usecases.context import LOCAL, MACHINES
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from everbell.usecases.ledger.explain_run import why
+from everbell.usecases.machines import machines
+from everbell.usecases.runs import runs
 from support.engine_bench import passes
 from support.small_cluster import BASE_US, DONE, FAILED, story
 

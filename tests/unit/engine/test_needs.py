@@ -5,18 +5,21 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from everbell.core.needed import needs_of
+from everbell.core.pipelines.needed import needs_of
 from everbell.domain.job import US, Definition, Misfire, Needs, NotifyAction, OnFailure, Retry, Then
-from everbell.domain.marks import mark_of
+from everbell.domain.ledger.marks import mark_of
 from everbell.domain.run import Outcome
 from everbell.engine.needs import PAGE
-from everbell.services import holds, jobs, machines, runs, skipping
-from everbell.services.alerts import report_runs
-from everbell.services.backfill import BackfillRequest, backfill
-from everbell.services.context import LOCAL
-from everbell.services.explain_run import why
-from everbell.services.stalls import stalls
 from everbell.shapes.job import Draft
+from everbell.usecases import holds
+from everbell.usecases.alerts.alerts import report_runs
+from everbell.usecases.context import LOCAL
+from everbell.usecases.health.stalls import stalls
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.backfill import BackfillRequest, backfill
+from everbell.usecases.ledger.explain_run import why
+from everbell.usecases.machines import machines
+from everbell.usecases.runs import runs, skipping
 from support.engine_bench import passes
 from support.sim.cluster import SPLIT
 from support.small_cluster import BASE_US, CHECK, DONE, FAILED, WORK, story

@@ -8,8 +8,9 @@ import pytest
 
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import US, Retry, Then
-from everbell.services import limits, nodes
-from everbell.services.context import LOCAL
+from everbell.usecases.cluster import nodes
+from everbell.usecases.context import LOCAL
+from everbell.usecases.projects import limits
 from support.engine_bench import (
     BASE_US,
     Bench,

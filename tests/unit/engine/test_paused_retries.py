@@ -6,8 +6,8 @@ import pytest
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import US, Retry
-from everbell.services import holds
-from everbell.services.context import LOCAL
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
 from support.contracts.making import node
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story

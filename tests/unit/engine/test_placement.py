@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.decision import Claim, Decision
+from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.job import US
-from everbell.domain.placement import SHARDS
+from everbell.domain.ledger.decision import Claim, Decision
 from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
 from everbell.engine.loads import Loads

@@ -5,14 +5,14 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.alerts import decode_event, scope_of
+from everbell.domain.alerts.alerts import decode_event, scope_of
+from everbell.domain.database.stored import placeholder
 from everbell.domain.job import US, Definition, NotifyAction, Then
 from everbell.domain.schedule import parse, zones
-from everbell.domain.stored import placeholder
 from everbell.executors.notify.message import Report, one_event
 from everbell.ports.store import Decision, NewJob, RunFilter
-from everbell.services.context import LOCAL
-from everbell.services.verify import VerifyRequest, verify
+from everbell.usecases.context import LOCAL
+from everbell.usecases.ledger.verify import VerifyRequest, verify
 from support.engine_bench import passes
 from support.memory_store import MemoryStore
 from support.sim.cluster import OWNER

@@ -8,9 +8,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from everbell.config.schema import Settings
+from everbell.domain.attempts.settle import Defaults
 from everbell.domain.job import Retry
 from everbell.domain.run import Run, RunKey
-from everbell.domain.settle import Defaults
 from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.housekeeping import DEAD_POLL_S, Recovery
 from everbell.ports.store import Verdict

@@ -5,12 +5,12 @@ import json
 
 import pytest
 
-from everbell.core.redaction import LINE_MAX, RedactedSink, Redaction
-from everbell.core.secrets import SecretReader
-from everbell.domain.action_rules import read_url
+from everbell.core.secrets.redaction import LINE_MAX, RedactedSink, Redaction
+from everbell.core.secrets.secrets import SecretReader
 from everbell.domain.job import Definition, HttpAction, NotifyAction
-from everbell.domain.references import fill
+from everbell.domain.jobs.action_rules import read_url
 from everbell.domain.run import Outcome
+from everbell.domain.secrets.references import fill
 from everbell.executors.output import BoundedSink
 
 KEY = "-----BEGIN KEY-----\nMIIEpAIBAAKCAQEA\n{\n1234567890abcdef\n-----END KEY-----\n"

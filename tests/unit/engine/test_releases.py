@@ -1,8 +1,8 @@
 """What an operator chose at a release holds, whatever happens before a node acts on it."""
 
 from everbell.domain.job import Misfire
-from everbell.services import holds
-from everbell.services.context import LOCAL
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
 from support.engine_bench import passes
 from support.small_cluster import story
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.job import Then
-from everbell.services import jobs
-from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
 from support.small_cluster import DONE, story
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.core.chains import TEXT_BYTES, read_parent
+from everbell.core.pipelines.chains import TEXT_BYTES, read_parent
 from everbell.domain.errors import LimitError, StoreUnavailable, ValidationError
 from everbell.domain.job import CommandAction, HttpAction, PythonAction, QueueAction, Retry, Then
 from everbell.domain.run_input import MAX_BYTES, Parent, RunInput, with_input
 from everbell.ports.output import OutputChunk
-from everbell.services import runs
-from everbell.services.context import LOCAL
-from everbell.services.validate import run_problems
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs.validate import run_problems
+from everbell.usecases.runs import runs
 from support.engine_bench import (
     Bench,
     FakeExecutor,

@@ -9,10 +9,11 @@ import pytest
 
 from everbell.domain.job import Definition, HttpAction
 from everbell.engine.inflight import InFlight
-from everbell.services import jobs, projects
-from everbell.services.context import LOCAL
-from everbell.services.explain_run import why
 from everbell.shapes.job import Draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import why
+from everbell.usecases.projects import projects
 from support.engine_bench import passes
 from support.small_cluster import DONE, WORK, story
 

@@ -8,18 +8,19 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec.structs import replace
 
-from everbell.domain.alerts import AlertEvent, decode_event, scope_of
+from everbell.domain.alerts.alerts import AlertEvent, decode_event, scope_of
 from everbell.domain.job import US, Definition, ExternalAction, Misfire, NotifyAction
 from everbell.domain.remembered import ATTENTION
 from everbell.executors.notify.message import Report, one_event
 from everbell.executors.notify.reader import AlertReader
 from everbell.ports.store import Finish, JobFilter, Page
-from everbell.services import holds, jobs
-from everbell.services._health_alerts import keep_stopped_in_view
-from everbell.services.alerts import report_stalls
-from everbell.services.context import LOCAL
-from everbell.services.stalls import stall_of, stalls
 from everbell.shapes.job import Draft
+from everbell.usecases import holds
+from everbell.usecases.alerts.alerts import report_stalls
+from everbell.usecases.alerts.health_alerts import keep_stopped_in_view
+from everbell.usecases.context import LOCAL
+from everbell.usecases.health.stalls import stall_of, stalls
+from everbell.usecases.jobs import jobs
 from support.engine_bench import passes
 from support.small_cluster import CHECK, DONE, FAILED, story
 

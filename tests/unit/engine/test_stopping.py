@@ -5,8 +5,8 @@ import dataclasses
 import pytest
 
 from everbell.domain.run import Outcome
-from everbell.services.context import LOCAL
-from everbell.services.stopping import stop_runs
+from everbell.usecases.context import LOCAL
+from everbell.usecases.runs.stopping import stop_runs
 from support.engine_bench import passes
 from support.sim.world import Faults, FaultyStore
 from support.small_cluster import story

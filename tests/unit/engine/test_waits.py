@@ -6,9 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US, Needs
-from everbell.services import jobs, runs
-from everbell.services.context import LOCAL
 from everbell.shapes.job import Draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import runs
 from support.engine_bench import passes
 from support.small_cluster import BASE_US, DONE, FAILED, story
 

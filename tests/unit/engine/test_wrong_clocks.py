@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US
-from everbell.services import holds
-from everbell.services.context import LOCAL
 from everbell.testing.virtual import SimClock
+from everbell.usecases import holds
+from everbell.usecases.context import LOCAL
 from support.engine_bench import BASE_US, passes
 from support.small_cluster import DONE, story
 

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from everbell.domain.action_rules import read_url
 from everbell.domain.errors import RefusedError
+from everbell.domain.jobs.action_rules import read_url
 from everbell.executors.http.addresses import (
     AddressPolicy,
     Kind,

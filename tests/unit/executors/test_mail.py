@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from everbell.config.schema import Notifications, Smtp
-from everbell.domain.alerts import AlertEvent
+from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import AlertOn, NotifyAction
 from everbell.domain.run import Run, RunKey

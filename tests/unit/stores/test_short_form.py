@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain import job
+from everbell.domain.cluster.formats import FORMAT
+from everbell.domain.database.stored import decode, encode
 from everbell.domain.errors import ConflictError
-from everbell.domain.formats import FORMAT
-from everbell.domain.stored import decode, encode
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.compact import compact, spare_bytes
 from support.contracts.making import NOW, add_job, add_jobs, definition, new_job, node

@@ -10,6 +10,7 @@ from pathlib import Path
 import apsw
 import pytest
 
+from everbell.domain.database.stored import decode, encode, outline
 from everbell.domain.errors import (
     ConflictError,
     EverbellError,
@@ -19,7 +20,6 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.job import Definition, HttpAction
-from everbell.domain.stored import decode, encode, outline
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.connection import connect, migrate, migrations

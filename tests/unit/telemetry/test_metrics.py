@@ -4,10 +4,10 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from everbell.domain.decision import Decision, SlotDecision
 from everbell.domain.errors import NotFoundError, StoreUnavailable
+from everbell.domain.health.long_run import LongRun
 from everbell.domain.job import US, CommandAction, HttpAction
-from everbell.domain.long_run import LongRun
+from everbell.domain.ledger.decision import Decision, SlotDecision
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.ports.destinations import DestinationState
 from everbell.ports.store import Decided, Finish, Finished

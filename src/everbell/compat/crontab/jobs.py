@@ -9,7 +9,7 @@ import msgspec
 
 from everbell.compat.crontab.environment import UNKNOWN, CronEnvironment
 from everbell.compat.crontab.model import Crontab, Entry, Source
-from everbell.domain.machines import AT_BOOT
+from everbell.domain.machines.machines import AT_BOOT
 
 WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
 """A shell command that passes its second argument as input to its first, like cron's ``%``."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from everbell.compat.crontab.names import digest, title
-from everbell.domain.alerts import MAILTO_PREFIX
+from everbell.domain.alerts.alerts import MAILTO_PREFIX
 
 _PER_HOUR = 600
 """Cron mails every run. With this, only output within 12 seconds shares a summary."""

@@ -17,7 +17,7 @@ from everbell.compat.crontab.moved import MARK
 from everbell.compat.crontab.names import Names
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import MAX_TEXT
-from everbell.domain.machines import AT_BOOT
+from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.schedule import Schedule, parse_schedule
 
 _SETTING = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([^\s="']+))\s*=\s*(.*)\Z""", re.DOTALL)

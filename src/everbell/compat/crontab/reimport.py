@@ -11,7 +11,7 @@ from typing import Any
 
 from everbell.compat.crontab.jobs import WITH_INPUT
 from everbell.compat.crontab.moved import TAG
-from everbell.domain.machines import AT_BOOT
+from everbell.domain.machines.machines import AT_BOOT
 
 Body = Mapping[str, Any]
 MAX_PAIRS = 250_000

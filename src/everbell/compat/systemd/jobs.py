@@ -13,8 +13,8 @@ from everbell.compat.systemd.losses import left_out
 from everbell.compat.systemd.service import ANALYZE, PATH, Manager, Service
 from everbell.compat.systemd.units import Unit
 from everbell.domain.fields import DAY_S
-from everbell.domain.holidays import is_weekdays
-from everbell.domain.machines import AT_BOOT
+from everbell.domain.jobs.holidays import is_weekdays
+from everbell.domain.machines.machines import AT_BOOT
 
 MAX_CALENDARS = 50
 LATE_S = 300

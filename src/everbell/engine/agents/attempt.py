@@ -10,15 +10,15 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from everbell.core.expecting import call_expecting
-from everbell.core.outcomes import (
+from everbell.core.attempts.expecting import call_expecting
+from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
     after_check,
     check_request,
     outcome_of_error,
     refused,
 )
-from everbell.core.redaction import RedactedSink, Redaction
+from everbell.core.secrets.redaction import RedactedSink, Redaction
 from everbell.domain.job import Action, Expect
 from everbell.domain.reasons import EXPECT
 from everbell.domain.run import Outcome, Run, RunKey

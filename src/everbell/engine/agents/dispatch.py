@@ -13,16 +13,16 @@ from collections.abc import Sequence
 import msgspec
 
 from everbell.config.schema import Settings
+from everbell.core.attempts.preparation import Preparation, Prepared
 from everbell.core.defaults import job_defaults
-from everbell.core.preparation import Preparation, Prepared
-from everbell.domain.agents import Agent, may_be_sent
+from everbell.domain.agents.agents import Agent, may_be_sent
+from everbell.domain.cluster.formats import stored_form
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.formats import stored_form
 from everbell.domain.job import US, Job
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node, Project
 from everbell.domain.run import ACTIVE, Run
-from everbell.domain.run_rules import kill_scope
-from everbell.domain.sharing import Capacity
+from everbell.domain.runs.run_rules import kill_scope
 from everbell.engine.agents.hints import AgentHints, bound_runs, is_for
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions

@@ -6,7 +6,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 
-from everbell.domain.agents import Agent, may_be_sent
+from everbell.domain.agents.agents import Agent, may_be_sent
 from everbell.engine.catalog import Catalog
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
+from everbell.core.attempts.outcomes import result_of, settle_attempt
 from everbell.core.defaults import job_defaults
-from everbell.core.outcomes import result_of, settle_attempt
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.run import NewRun, Outcome, Run, RunKey

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
-from everbell.domain.agents import Agent, Session, is_online, latest_sessions
+from everbell.domain.agents.agents import Agent, Session, is_online, latest_sessions
 from everbell.domain.errors import ConflictError, StoreConflict, StoreUnavailable
 from everbell.domain.job import US
 from everbell.domain.records import AGENT_ROLES, Node, name_scope

@@ -1,4 +1,4 @@
-"""Applies ``domain.takeover`` to the runs of agents whose leases have expired."""
+"""Applies ``domain.agents.takeover`` to the runs of agents whose leases have expired."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from everbell.config.schema import Settings
-from everbell.core.alerts import enqueue, messages, read_alerts
+from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.defaults import job_defaults
-from everbell.domain.agents import is_online, is_session_id
-from everbell.domain.alerts import AlertEvent, reports
-from everbell.domain.errors import NotFoundError
-from everbell.domain.job import US, Job
-from everbell.domain.reasons import NO_CONTACT
-from everbell.domain.records import LIVING
-from everbell.domain.run import Outcome, Run, RunKey
-from everbell.domain.settle import recover
-from everbell.domain.stored import is_readable
-from everbell.domain.takeover import (
+from everbell.domain.agents.agents import is_online, is_session_id
+from everbell.domain.agents.takeover import (
     END_UNKNOWN,
     MAY_STILL_RUN,
     Substitutes,
     awaited_sessions,
     holds_up_next_slot,
 )
+from everbell.domain.alerts.alerts import AlertEvent, reports
+from everbell.domain.attempts.settle import recover
+from everbell.domain.database.stored import is_readable
+from everbell.domain.errors import NotFoundError
+from everbell.domain.job import US, Job
+from everbell.domain.reasons import NO_CONTACT
+from everbell.domain.records import LIVING
+from everbell.domain.run import Outcome, Run, RunKey
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.heartbeat import Heartbeat
 from everbell.ports.store import Store, Verdict

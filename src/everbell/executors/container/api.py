@@ -13,7 +13,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
-from everbell.domain.containers import EngineError
+from everbell.domain.machines.containers import EngineError
 from everbell.ports.clock import Clock
 from everbell.ports.executor import OutputSink
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from everbell.config.schema import Settings
-from everbell.domain.containers import EngineError
 from everbell.domain.errors import MissingOnNode
 from everbell.domain.job import Action, ContainerAction
-from everbell.domain.kinds import action_problems, check_action
+from everbell.domain.jobs.kinds import action_problems, check_action
+from everbell.domain.machines.containers import EngineError
 from everbell.domain.run import Outcome
 from everbell.executors.container.api import EngineApi
 from everbell.executors.container.finding import Finder

@@ -9,7 +9,8 @@ from typing import NamedTuple
 import msgspec
 
 from everbell.compat.container_labels import PREFIXES
-from everbell.domain.containers import (
+from everbell.domain.job import ContainerAction
+from everbell.domain.machines.containers import (
     COMPOSE,
     Container,
     ContainerList,
@@ -19,7 +20,6 @@ from everbell.domain.containers import (
     service_of,
     within_limits,
 )
-from everbell.domain.job import ContainerAction
 from everbell.executors.container.api import EngineApi
 
 MAX_IMAGES = 2000
@@ -86,7 +86,7 @@ class Finder:
         return Found(found, f"service {action.service}")
 
     async def labeled(self, ofelia: OfeliaVersion) -> ContainerList:
-        """See ``core.containers.ReadList``. Stopped containers count too."""
+        """See ``core.machines.ReadList``. Stopped containers count too."""
         found: dict[str, Container] = {}
         try:
             listed = await self._list()

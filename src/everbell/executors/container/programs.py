@@ -7,8 +7,8 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
-from everbell.domain.containers import EngineError
 from everbell.domain.job import ContainerAction
+from everbell.domain.machines.containers import EngineError
 from everbell.domain.run import Outcome
 from everbell.executors.container.api import EngineApi
 from everbell.executors.container.finding import Found

@@ -13,7 +13,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Literal
 
-from everbell.domain.containers import EngineError
+from everbell.domain.machines.containers import EngineError
 from everbell.executors.container.api import EngineApi
 from everbell.executors.output import BoundedSink
 from everbell.ports.clock import Clock
@@ -23,7 +23,7 @@ MARK = "EVERBELL_MARK"
 KILLING_S = 3.0
 """How long processes may take to end after SIGKILL."""
 SLOW_ENGINE_S = 7.0
-"""Extra time for a stop. With ``KILLING_S``, it stays below ``core.outcomes.OVERRUN_GRACE_S``."""
+"""Extra time for a stop. With ``KILLING_S``, it stays below ``outcomes.OVERRUN_GRACE_S``."""
 
 Signal = Literal["TERM", "KILL", "0"]
 Send = Callable[[Signal], Awaitable[bool]]

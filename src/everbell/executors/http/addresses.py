@@ -15,8 +15,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 from yarl import URL
 
-from everbell.domain.action_rules import is_plain_v4
 from everbell.domain.errors import RefusedError
+from everbell.domain.jobs.action_rules import is_plain_v4
 
 log = logging.getLogger(__name__)
 

@@ -24,10 +24,10 @@ from msgspec import Struct
 from yarl import URL
 
 from everbell.config.schema import Callbacks
-from everbell.domain.action_rules import is_plain_v4
-from everbell.domain.body_text import BodyText
+from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import US
+from everbell.domain.jobs.action_rules import is_plain_v4
 from everbell.domain.run import Outcome
 from everbell.executors.http.addresses import AddressPolicy
 from everbell.executors.http.destinations import Admission, Gate

@@ -10,14 +10,14 @@ from aiohttp.abc import AbstractResolver
 from yarl import URL
 
 from everbell.config.schema import Callbacks
-from everbell.domain.action_rules import (
+from everbell.domain.errors import Bug, ConfigError, RefusedError, ValidationError
+from everbell.domain.job import US, Action, HttpAction, Method
+from everbell.domain.jobs.action_rules import (
     METHODS_WITH_BODY,
     read_url,
     success_test,
 )
-from everbell.domain.errors import Bug, ConfigError, RefusedError, ValidationError
-from everbell.domain.job import US, Action, HttpAction, Method
-from everbell.domain.kinds import check_action
+from everbell.domain.jobs.kinds import check_action
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_SENT, Deadline, LeaseCheck, WatchLater, interrupted
 from everbell.executors.http import callback

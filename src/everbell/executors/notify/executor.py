@@ -17,7 +17,7 @@ from msgspec import json
 from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
-from everbell.domain.alerts import (
+from everbell.domain.alerts.alerts import (
     CHAT,
     MAIL,
     REST,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from everbell.domain.alerts import OF_HEALTH, AlertEvent
+from everbell.domain.alerts.alerts import OF_HEALTH, AlertEvent
 from everbell.executors.notify.chat import Incident
 from everbell.executors.notify.message import level_of
 

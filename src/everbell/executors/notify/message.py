@@ -10,15 +10,15 @@ from shlex import quote
 from typing import Any, Literal, NamedTuple, get_args
 from zoneinfo import ZoneInfo
 
-from everbell.core.failures import Comparison, with_line
-from everbell.core.output import readable
-from everbell.core.repair import Repair
-from everbell.domain.alerts import AlertEvent
+from everbell.core.attempts.output import readable
+from everbell.core.health.failures import Comparison, with_line
+from everbell.core.pipelines.repair import Repair
+from everbell.domain.agents.takeover import MAY_STILL_RUN
+from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.job import US, Definition
+from everbell.domain.ledger.why import summarize
 from everbell.domain.run import Run, RunKey
-from everbell.domain.takeover import MAY_STILL_RUN
 from everbell.domain.times import duration_text, iso, local_text
-from everbell.domain.why import summarize
 from everbell.executors.notify.action_text import action_text
 
 LISTED = 20

@@ -6,13 +6,14 @@ import contextlib
 import socket
 from zoneinfo import ZoneInfo
 
-from everbell.core.alerts import close_period
-from everbell.core.durations import of_successes
-from everbell.core.failures import compare, last_line
-from everbell.core.health import Examiner
-from everbell.core.output import end_of_text
-from everbell.core.repair import repair_after
-from everbell.domain.alerts import (
+from everbell.core.alerts.alerts import close_period
+from everbell.core.attempts.output import end_of_text
+from everbell.core.health.durations import of_successes
+from everbell.core.health.failures import compare, last_line
+from everbell.core.health.health import Examiner
+from everbell.core.pipelines.repair import repair_after
+from everbell.domain.agents.takeover import MAY_STILL_RUN
+from everbell.domain.alerts.alerts import (
     FIRST,
     MESSAGES,
     REST,
@@ -21,18 +22,17 @@ from everbell.domain.alerts import (
     first_of,
     scope_of,
 )
-from everbell.domain.chain import FAILED
+from everbell.domain.alerts.message_order import earlier_messages
 from everbell.domain.errors import NotFoundError
+from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import Action, NotifyAction
-from everbell.domain.kinds import kind_of
-from everbell.domain.long_run import usual_s
-from everbell.domain.message_order import earlier_messages
-from everbell.domain.no_machine import no_machine_texts
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.machines.no_machine import no_machine_texts
+from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.reasons import NO_CONTACT
 from everbell.domain.records import Node
 from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
-from everbell.domain.takeover import MAY_STILL_RUN
 from everbell.executors.notify.message import LISTED, Message, Report, one_event, several_events
 from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import RunFilter, Store

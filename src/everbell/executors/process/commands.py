@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from everbell.config.schema import Execution
+from everbell.domain.attempts.shebang import BYTE_ORDER_MARK, read_shebang
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, CommandAction, ScriptAction
-from everbell.domain.kinds import check_action
+from everbell.domain.jobs.kinds import check_action
 from everbell.domain.run import Outcome
-from everbell.domain.shebang import BYTE_ORDER_MARK, read_shebang
 from everbell.executors.process import environment
 from everbell.executors.process.empty_directories import EmptyDirectories
 from everbell.executors.process.programs import check_format, find_program

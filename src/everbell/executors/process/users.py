@@ -12,7 +12,7 @@ from typing import NamedTuple
 from everbell.config.schema import Execution
 from everbell.domain.errors import MissingInProcess, MissingOnNode
 from everbell.domain.job import CommandAction, ScriptAction
-from everbell.domain.machines import COMMANDS_LABEL, USER_LABEL
+from everbell.domain.machines.machines import COMMANDS_LABEL, USER_LABEL
 from everbell.executors.launcher.messages import Ids
 
 _CHANGE_USER = 1 << 6 | 1 << 7

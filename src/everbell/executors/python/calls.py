@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from msgspec import Struct
 
-from everbell.core.functions import Function
+from everbell.core.attempts.functions import Function
 from everbell.executors.python.threads import Threads
 
 WATCH_AFTER_S = 0.02

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TextIO
 
-from everbell.core.functions import CAPTURES_LOGS
+from everbell.core.attempts.functions import CAPTURES_LOGS
 from everbell.executors.output import BoundedSink
 from everbell.ports.executor import OutputSink
 

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from everbell.config.schema import Settings
-from everbell.core.functions import (
+from everbell.core.attempts.functions import (
     CURRENT,
     STOP,
     Context,
@@ -25,7 +25,7 @@ from everbell.core.functions import (
     Skip,
     instant,
 )
-from everbell.core.functions import describe as describe_function
+from everbell.core.attempts.functions import describe as describe_function
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, PythonAction
 from everbell.domain.reasons import of_function

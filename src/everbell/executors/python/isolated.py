@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from everbell.config.schema import Settings
-from everbell.core.functions import Context, Function
+from everbell.core.attempts.functions import Context, Function
 from everbell.domain.job import Leftovers
 from everbell.domain.reasons import of_function
 from everbell.domain.run import Outcome

@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from everbell.domain.job import US
-from everbell.domain.rewind import AHEAD_US
+from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.ports.clock import Clock
 from everbell.stores import rows

@@ -5,8 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
-from everbell.domain.decision import Claim, Decision, DueJob, SlotDecision, claimed, with_releases
-from everbell.domain.placement import SHARDS
+from everbell.domain.cluster.placement import SHARDS
+from everbell.domain.ledger.decision import (
+    Claim,
+    Decision,
+    DueJob,
+    SlotDecision,
+    claimed,
+    with_releases,
+)
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import BoundRun, Decided, Share
 from everbell.stores import bound, rows

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from everbell.domain.marks import RunCount
+from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores import rows

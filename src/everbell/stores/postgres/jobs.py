@@ -7,7 +7,14 @@ from typing import Any
 
 import asyncpg
 
-from everbell.domain.decision import UndecidedSlots
+from everbell.domain.database.stored import (
+    CURRENT,
+    encode,
+    encode_outline,
+    fitting,
+    outline,
+    placeholder,
+)
 from everbell.domain.errors import (
     NotFoundError,
     job_changed,
@@ -18,10 +25,10 @@ from everbell.domain.errors import (
     unreadable_definition,
 )
 from everbell.domain.job import Job, JobVersion
+from everbell.domain.ledger.decision import UndecidedSlots
+from everbell.domain.projects.sharing import needs_worker
 from everbell.domain.records import EarlierAction
 from everbell.domain.run import Run, RunKey
-from everbell.domain.sharing import needs_worker
-from everbell.domain.stored import CURRENT, encode, encode_outline, fitting, outline, placeholder
 from everbell.ports.store import JobFilter, JobOrder, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.postgres import arrays, limits, locks, queue, run_tables, secrets

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.run_rules import cancel_reason, may_cancel
+from everbell.domain.runs.run_rules import cancel_reason, may_cancel
 from everbell.ports.store import Marked, Verdict
 from everbell.stores import rows
 from everbell.stores.postgres import arrays

@@ -8,8 +8,7 @@ from typing import Any, Self
 
 import asyncpg
 
-from everbell.domain.errors import StoreCorrupt
-from everbell.domain.migration import (
+from everbell.domain.database.migration import (
     MARK,
     Digest,
     Move,
@@ -17,6 +16,7 @@ from everbell.domain.migration import (
     decode_move,
     encode_move,
 )
+from everbell.domain.errors import StoreCorrupt
 from everbell.stores.postgres.connection import SCHEMA, Target, Tls, connect, context
 from everbell.stores.postgres.errors import is_lost, translate, translate_refusal
 from everbell.stores.postgres.schema import check_schema, migrations

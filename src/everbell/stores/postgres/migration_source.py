@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from functools import reduce
 from typing import Any
 
-from everbell.domain.errors import NotFoundError
-from everbell.domain.migration import (
+from everbell.domain.database.migration import (
     COUNTED,
     PARTS,
     Digest,
@@ -20,6 +19,7 @@ from everbell.domain.migration import (
     refuse_marked,
     require_shapes,
 )
+from everbell.domain.errors import NotFoundError
 from everbell.domain.run import ACTIVE
 from everbell.ports.migration import Sequences, Snapshot, Source
 from everbell.stores.postgres.cluster import LEASE

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 
-from everbell.domain.errors import ConflictError, StoreCorrupt
-from everbell.domain.migration import (
+from everbell.domain.database.migration import (
     CARRIED_INTO,
     DAY_US,
     PARTS,
@@ -21,6 +20,7 @@ from everbell.domain.migration import (
     require_shapes,
     without_initial_rows,
 )
+from everbell.domain.errors import ConflictError, StoreCorrupt
 from everbell.ports.migration import Copied, Progress, Sequences, Snapshot, TargetState
 from everbell.stores.postgres.connection import SCHEMA
 from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_mark

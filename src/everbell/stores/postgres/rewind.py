@@ -1,11 +1,11 @@
-"""Undoes decisions made while a clock was ahead; see ``everbell.domain.rewind``."""
+"""Undoes decisions made while a clock was ahead; see ``everbell.domain.ledger.rewind``."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from everbell.domain.ledger.rewind import AHEAD_US, LEASE_MAX_US, AheadJob, Rewind
 from everbell.domain.reasons import BY_HAND
-from everbell.domain.rewind import AHEAD_US, LEASE_MAX_US, AheadJob, Rewind
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import Sql

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 import asyncpg
 
 from everbell.domain.audit import AuditEntry
-from everbell.domain.decision import Decision
-from everbell.domain.migration import refuse_marked
+from everbell.domain.database.migration import refuse_marked
+from everbell.domain.ledger.decision import Decision
 from everbell.domain.records import Node
 from everbell.domain.run import Run
 from everbell.ports.store import Decided, HeartbeatReply, NewRun

@@ -10,8 +10,8 @@ from itertools import islice
 from typing import Any
 
 from everbell.domain.errors import StoreUnavailable
+from everbell.domain.projects.sharing import Capacity, Lane, take_turns
 from everbell.domain.run import Run, RunKey
-from everbell.domain.sharing import Capacity, Lane, take_turns
 from everbell.stores.postgres import arrays, queue
 from everbell.stores.postgres.claims import MATCHES_LABELS, TAKEABLE
 from everbell.stores.postgres.session import Session, Sql

@@ -14,7 +14,7 @@ import apsw
 import msgspec
 from msgspec.structs import replace
 
-from everbell.domain.decision import Decision, claimed
+from everbell.domain.ledger.decision import Decision, claimed
 from everbell.domain.records import Node
 from everbell.domain.run import Run
 from everbell.ports.store import Decided, Finish, Finished, HeartbeatReply, Marked

@@ -15,6 +15,7 @@ import aiohttp
 import msgspec
 
 from everbell.config.addresses import RqliteAddress
+from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import (
     ConfigError,
     NoQuorum,
@@ -22,7 +23,6 @@ from everbell.domain.errors import (
     StoreUnavailable,
     StoreUnknownOutcome,
 )
-from everbell.domain.replication import Replication
 from everbell.ports.clock import Clock, Entropy
 from everbell.stores.sqlite.errors import translated
 

@@ -13,8 +13,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from everbell.domain.errors import ConflictError, DatabaseMissing, NotFoundError, StoreUnavailable
-from everbell.domain.migration import (
+from everbell.domain.database.migration import (
     Move,
     Shape,
     compare,
@@ -22,6 +21,7 @@ from everbell.domain.migration import (
     nodes_running,
     without_initial_rows,
 )
+from everbell.domain.errors import ConflictError, DatabaseMissing, NotFoundError, StoreUnavailable
 from everbell.ports.migration import Copied, Progress, Snapshot, Source, TargetState
 from everbell.stores.rqlite import copies
 from everbell.stores.rqlite.client import Client, Statement, statement

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from everbell.domain.database.migration import decode_move, refuse_marked
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreCorrupt
-from everbell.domain.migration import decode_move, refuse_marked
 from everbell.stores.rqlite.client import Client, Statement
 from everbell.stores.rqlite.replay import GUARD
 from everbell.stores.sqlite import moved

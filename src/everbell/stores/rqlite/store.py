@@ -8,12 +8,12 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.decision import Decision
+from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import StoreUnavailable
+from everbell.domain.ledger.decision import Decision
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node
-from everbell.domain.replication import Replication
 from everbell.domain.run import Run, RunKey
-from everbell.domain.sharing import Capacity
 from everbell.ports.store import (
     Decided,
     Finish,

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import StoreCorrupt
 from everbell.domain.job import US
-from everbell.domain.rewind import AHEAD_US
+from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.stores import rows
 from everbell.stores.sqlite import cluster, moved

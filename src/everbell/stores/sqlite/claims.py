@@ -8,9 +8,9 @@ from typing import Any
 import apsw
 import msgspec
 
-from everbell.domain.decision import Decision, DueJob, blocked, claimed, with_releases
+from everbell.domain.cluster.placement import SHARDS
 from everbell.domain.errors import NotFoundError
-from everbell.domain.placement import SHARDS
+from everbell.domain.ledger.decision import Decision, DueJob, blocked, claimed, with_releases
 from everbell.domain.run import Run
 from everbell.ports.store import BoundRun, Decided, NewRun, Share
 from everbell.stores import bound, rows

@@ -9,8 +9,8 @@ from typing import Any
 
 import apsw
 
+from everbell.domain.database.stored import CURRENT, decode, encode
 from everbell.domain.errors import ConflictError
-from everbell.domain.stored import CURRENT, decode, encode
 from everbell.stores.sqlite.connection import connect
 from everbell.stores.sqlite.errors import translated
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.marks import RunCount
+from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores import rows

@@ -7,7 +7,7 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.decision import UndecidedSlots
+from everbell.domain.database.stored import CURRENT, encode, encode_outline, fitting, placeholder
 from everbell.domain.errors import (
     NotFoundError,
     already_held,
@@ -19,9 +19,9 @@ from everbell.domain.errors import (
     unreadable_definition,
 )
 from everbell.domain.job import Job, JobVersion
+from everbell.domain.ledger.decision import UndecidedSlots
+from everbell.domain.projects.sharing import needs_worker
 from everbell.domain.records import EarlierAction, Hold, ReleaseChoice
-from everbell.domain.sharing import needs_worker
-from everbell.domain.stored import CURRENT, encode, encode_outline, fitting, placeholder
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.sqlite import limits, marks, secrets

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.run_rules import after_end, cancel_reason, may_cancel
+from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
 from everbell.ports.store import Finish, Finished, Marked, Verdict
 from everbell.stores import rows
 from everbell.stores.rows import ended, key_of

@@ -7,7 +7,7 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.decision import ReplacementRun, SlotDecision
+from everbell.domain.ledger.decision import ReplacementRun, SlotDecision
 
 _MARK = (
     "INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,"

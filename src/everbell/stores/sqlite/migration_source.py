@@ -8,8 +8,8 @@ from pathlib import Path
 import apsw
 from msgspec.structs import replace
 
+from everbell.domain.database.migration import PARTS, Move, decode_move
 from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
-from everbell.domain.migration import PARTS, Move, decode_move
 from everbell.ports.migration import Source
 from everbell.stores import rows
 from everbell.stores.sqlite import moved

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import apsw
 
+from everbell.domain.database.migration import Move, compare
 from everbell.domain.errors import ConflictError, NotFoundError
-from everbell.domain.migration import Move, compare
 from everbell.ports.migration import Copied, Progress, Snapshot, TargetState
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.backup import link_file, remove_database, sync_file

@@ -6,8 +6,8 @@ import contextlib
 
 import apsw
 
+from everbell.domain.database.migration import MARK, Move, decode_move, encode_move, refuse_marked
 from everbell.domain.errors import ConfigError
-from everbell.domain.migration import MARK, Move, decode_move, encode_move, refuse_marked
 
 MOVED = 1_000_000
 """Added to the schema version, so that older versions of Everbell refuse the file too."""

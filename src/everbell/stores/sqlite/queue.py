@@ -10,8 +10,8 @@ from typing import Any
 
 import apsw
 
+from everbell.domain.projects.sharing import Capacity, take_turns
 from everbell.domain.run import RunKey
-from everbell.domain.sharing import Capacity, take_turns
 from everbell.stores import rows
 from everbell.stores.sqlite import limits
 

@@ -1,4 +1,4 @@
-"""Undoes decisions made while a clock was ahead; see ``everbell.domain.rewind``."""
+"""Undoes decisions made while a clock was ahead; see ``everbell.domain.ledger.rewind``."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 
 import apsw
 
+from everbell.domain.ledger.rewind import AHEAD_US, LEASE_MAX_US, AheadJob, Rewind
 from everbell.domain.reasons import BY_HAND
-from everbell.domain.rewind import AHEAD_US, LEASE_MAX_US, AheadJob, Rewind
 from everbell.stores import rows
 from everbell.stores.reasons import has_code
 

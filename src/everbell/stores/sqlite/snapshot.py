@@ -10,7 +10,7 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.migration import COUNTED, DAY_US, PARTS, Digest, Row, Shape, digester
+from everbell.domain.database.migration import COUNTED, DAY_US, PARTS, Digest, Row, Shape, digester
 from everbell.ports.migration import Sequences
 from everbell.stores.sqlite.connection import connect, migrate
 from everbell.stores.sqlite.errors import translated

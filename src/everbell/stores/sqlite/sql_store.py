@@ -6,7 +6,7 @@ import copy
 from typing import Self
 
 from everbell.domain.audit import AuditEntry
-from everbell.domain.replication import Replication
+from everbell.domain.cluster.replication import Replication
 from everbell.stores.sqlite import (
     audit,
     claims,

@@ -11,9 +11,9 @@ from typing import Literal
 
 import apsw
 
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
-from everbell.domain.sharing import Capacity
 from everbell.ports.store import HeartbeatReply
 from everbell.stores.sqlite import (
     claims,

@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.api.app import create_app
-from everbell.services import recent
+from everbell.usecases import recent
 from everbell.web.app import routes
 from support.visitor import Visitor
 

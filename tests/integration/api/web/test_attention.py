@@ -2,8 +2,8 @@
 
 import re
 
-from everbell.core.alerts import enqueue, messages
-from everbell.domain.alerts import AlertEvent
+from everbell.core.alerts.alerts import enqueue, messages
+from everbell.domain.alerts.alerts import AlertEvent
 from everbell.ports.store import OutputChunk
 from support.contracts.making import decision, end
 

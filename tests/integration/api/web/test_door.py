@@ -2,8 +2,8 @@
 
 import pytest
 
-from everbell.services import sessions
-from everbell.services.context import LOCAL
+from everbell.usecases.context import LOCAL
+from everbell.usecases.rights import sessions
 from everbell.web.table import ROUTES
 from support.asgi import AsgiClient
 from support.visitor import Visitor

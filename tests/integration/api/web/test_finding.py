@@ -6,7 +6,7 @@ import pytest
 
 from everbell.domain.run import RunKey
 from everbell.ports.output import OutputChunk
-from everbell.services import _finding
+from everbell.usecases.jobs import text_search
 
 
 async def printed(world, job, *pieces):
@@ -34,8 +34,8 @@ async def pages(client, url, field):
 
 @pytest.mark.parametrize("most_runs", [1, 2, 100])
 async def test_a_search_in_parts_finds_each_run_once(world, monkeypatch, most_runs):
-    monkeypatch.setattr(_finding, "MOST_RUNS", most_runs)
-    monkeypatch.setattr(_finding, "_PIECE_BYTES", 8)
+    monkeypatch.setattr(text_search, "MOST_RUNS", most_runs)
+    monkeypatch.setattr(text_search, "_PIECE_BYTES", 8)
     job = await world.job(name="backup", overlap="allow", max_running=20)
     outputs = {
         (b"tar: DISK F\xc3", b"\x9cLL (99.*%)\n"): True,
@@ -52,8 +52,8 @@ async def test_a_search_in_parts_finds_each_run_once(world, monkeypatch, most_ru
 
 
 async def test_jobs_are_found_by_what_every_reader_sees(world, monkeypatch):
-    monkeypatch.setattr(_finding, "JOBS_PER_PAGE", 1)
-    monkeypatch.setattr(_finding, "JOB_PAGES", 2)
+    monkeypatch.setattr(text_search, "JOBS_PER_PAGE", 1)
+    monkeypatch.setattr(text_search, "JOB_PAGES", 2)
     await world.job(name="a", action={"kind": "command", "argv": ["pg_dump", "Shop"]})
     await world.job(name="b", action={"kind": "command", "argv": ["x"], "env": {"K": "shop"}})
     await world.job(name="c", action={"kind": "script", "text": "set -e\ncd /srv/shop\n"})

@@ -2,8 +2,8 @@
 
 import pytest
 
-from everbell.domain.needs import Need
-from everbell.services.slot_graph import Graph, Step
+from everbell.domain.pipelines.needs import Need
+from everbell.usecases.pipelines.slot_graph import Graph, Step
 from everbell.web.graph import draw
 from support.diamond import failed_diamond, job_body
 

@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Oidc, SignIn
-from everbell.domain.access import Person
 from everbell.domain.errors import AuthenticationError, ForbiddenError
-from everbell.services import credentials, projects, sessions
-from everbell.services.context import LOCAL, Actor
+from everbell.domain.rights.access import Person
+from everbell.usecases.context import LOCAL, Actor
+from everbell.usecases.projects import projects
+from everbell.usecases.rights import credentials, sessions
 from support.asgi import AsgiClient
 from support.visitor import Visitor
 

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from everbell.api.app import create_app
 from everbell.config.schema import Database, Notifications, Smtp
-from everbell.domain.agents import Token
+from everbell.domain.agents.agents import Token
 from everbell.domain.records import AGENT_ROLES
-from everbell.services import agents
+from everbell.usecases import agents
 from everbell.web.app import routes
 from support.contracts.making import node
 from support.visitor import Visitor

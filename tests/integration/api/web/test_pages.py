@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from everbell.domain.decision import SlotDecision
+from everbell.domain.ledger.decision import SlotDecision
 from everbell.ports.store import OutputChunk
 from support.contracts.making import decision, end
 

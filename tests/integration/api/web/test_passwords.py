@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from everbell.domain import passwords
+from everbell.domain.rights import passwords
 from everbell.serving import guesses
 from everbell.serving.limits import RateLimited
 from support.hand_clock import HandClock

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from everbell.api.app import create_app
 from everbell.bootstrap.identity import identity_provider
 from everbell.config.schema import Oidc, Server, SignIn, SignInProxy
-from everbell.domain.access import ROLES
+from everbell.domain.rights.access import ROLES
 from everbell.web.app import routes
 from support.free_ports import free_port
 from support.visitor import Visitor

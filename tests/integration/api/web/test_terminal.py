@@ -3,7 +3,7 @@
 import pytest
 
 from everbell.ports.store import OutputChunk
-from everbell.services.output_lines import Splitter
+from everbell.usecases.runs.output_lines import Splitter
 from everbell.web.log import shown
 
 BAR = b"".join(b"\rsent %d of 900" % n for n in range(901))

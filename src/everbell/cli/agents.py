@@ -1,0 +1,124 @@
+"""``everbell agent``."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import click
+
+from everbell.cli.base import LazyGroup, state, yes_option
+from everbell.cli.messages import confirm, note, say
+from everbell.domain.agents.agents import MAX_AGENTS, Token, address_warning
+
+JOIN = "EVERBELL_JOIN"
+COLUMNS = [
+    ("NAME", "name"),
+    ("STATE", "state"),
+    ("LABELS", "labels"),
+    ("PROJECT", "project_id"),
+    ("RUNNING", "running"),
+    ("WORKERS", "workers"),
+    ("SEEN", "seen_at"),
+    ("ADDRESS", "address"),
+    ("VERSION", "version"),
+]
+allow_http_option = click.option(
+    "--allow-http", is_flag=True, help="Accept an unencrypted address of the server."
+)
+
+
+@click.group(cls=LazyGroup)
+def agent() -> None:
+    """Run commands on other machines, which only connect to this server."""
+
+
+@agent.command("add")
+@click.argument("name")
+@click.option(
+    "--label", "labels", metavar="NAME=VALUE", multiple=True, help="A label for --run-on."
+)
+@click.option("-p", "--project", help="Run only jobs of this project: name, id or uuid.")
+@click.option(
+    "--container-jobs",
+    metavar="PROJECT",
+    help="Let the labels of its containers create jobs there.",
+)
+def add(
+    name: str, labels: tuple[str, ...], project: str | None, container_jobs: str | None
+) -> None:
+    """Add an agent, and print the command that starts it on its machine.
+
+    It runs the jobs with `--run-on host=NAME` or one of its labels, and receives their secrets.
+    """
+    # Imported here: a running agent doesn't need the client, and must use little memory.
+    from everbell.cli.connection import connect
+    from everbell.cli.output import print_json
+
+    body = {"name": name, "labels": labels, "project": project}
+    body |= {"container_jobs": container_jobs} if container_jobs else {}
+    added = connect(state()).call("agents_add", body=body)
+    token = added["data"]["token"]
+    if warning := address_warning(Token.parse(token).url):
+        note(warning)
+    if state().form == "json":
+        print_json(added)
+    elif state().form == "id":
+        click.echo(token)
+    else:
+        say(f"agent {name} added; run this on its machine within an hour:")
+        click.echo(f"{JOIN}={token} everbell agent start")
+        say(
+            "for a systemd service, use sudo and `service install --agent` instead of `agent start`"
+        )
+        if container_jobs:
+            say("in its settings, it needs containers.socket and containers.labels = true")
+
+
+@agent.command("list")
+def list_() -> None:
+    """List agents."""
+    from everbell.cli.connection import connect
+    from everbell.cli.output import print_answer
+
+    print_answer(connect(state(), reads=True).pages("agents_list", {}, MAX_AGENTS), COLUMNS)
+
+
+@agent.command("remove")
+@click.argument("name")
+@yes_option
+def remove(name: str, *, yes: bool) -> None:
+    """Remove an agent. It kills its commands and exits; its jobs and their history stay."""
+    from everbell.cli.connection import connect
+
+    api = connect(state())
+    for found in api.pages("agents_list", {}, MAX_AGENTS)["data"]:
+        if found["name"] == name and found["state"] not in {"invited", "expired"}:
+            confirm(f"Remove agent {name}, and kill the commands that it is running?", yes=yes)
+    api.call("agents_remove", name)
+    say(f"agent {name} removed")
+
+
+@agent.command("start")
+@allow_http_option
+@click.option("--join-only", is_flag=True, help="Only exchange the token for a credential.")
+def start(*, allow_http: bool, join_only: bool) -> None:
+    """Run an agent on this machine. Stop it with Ctrl-C.
+
+    The first time, it needs the token from `everbell agent add` in EVERBELL_JOIN. It then keeps its
+    credential in this directory. With --server, it uses another address than the token has.
+    """
+    from everbell.bootstrap.agent import credential, only_agent, run_agent
+    from everbell.telemetry.logs import set_up
+
+    token = os.environ.pop(JOIN, "")
+    loaded = state().load(own=True)
+    directory = Path(loaded.directory)
+    with only_agent(directory):
+        file = credential(directory, token, state().server, allow_http=allow_http)
+        if join_only:
+            say(f"agent {file.name} has joined {file.url}")
+            return
+        set_up(loaded.settings.log, loaded.directory)
+        text = f"agent {file.name} is connected to {file.url} · Ctrl-C to stop"
+        run_agent(directory, file, loaded.settings, lambda: say(text))

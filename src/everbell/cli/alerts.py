@@ -1,0 +1,202 @@
+"""``everbell alert``: jobs that send messages about other jobs."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from shlex import quote
+from typing import TYPE_CHECKING, Any, get_args
+
+import click
+
+from everbell.cli.base import LazyGroup, job_argument, project_option, state, yes_option
+from everbell.cli.connection import connect, get_job
+from everbell.cli.jobs.job import delete as delete_job
+from everbell.cli.jobs.job import show_changed
+from everbell.cli.messages import EXIT_OK, EXIT_RUN_FAILED, UsageError, note, say
+from everbell.cli.output import Column, print_answer
+from everbell.cli.values import default_help
+from everbell.client.errors import Conflict, Invalid
+from everbell.domain.errors import OLDER_NODE
+from everbell.domain.job import NEW_ALERT_ON, AlertOn, NotifyAction
+from everbell.domain.run import FINAL
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+
+POLL_S = 0.2
+
+COLUMNS: list[Column] = [
+    ("ID", "id"),
+    ("NAME", "name"),
+    ("PROJECT", "project"),
+    ("TO", "action.to"),
+    ("ON", "action.on"),
+    ("JOBS", "action.jobs"),
+    ("TAGS", "action.tags"),
+    ("ENABLED", "enabled"),
+    ("LAST", "last_run"),
+    ("STATUS", "last_status"),
+]
+
+
+@click.group(cls=LazyGroup)
+def alert() -> None:
+    """Send mail or requests when jobs fail or recover.
+
+    An alert is a job, so `everbell job` can also show and disable it.
+    """
+
+
+_OFF_BY_DEFAULT = [one for one in get_args(AlertOn) if one not in NEW_ALERT_ON]
+_RULES = (
+    click.option(
+        "--to",
+        metavar="ADDRESS",
+        multiple=True,
+        help="ops@example.com, slack://..., or https://... for a signed request. Repeatable.",
+    ),
+    click.option(
+        "--on",
+        type=click.Choice(get_args(AlertOn)),
+        multiple=True,
+        help=f"What to report (default: all but {' and '.join(_OFF_BY_DEFAULT)}). Repeatable.",
+    ),
+    click.option(
+        "--after",
+        metavar="N",
+        type=int,
+        help=f"Failed runs in a row {default_help(NotifyAction, 'after')}.",
+    ),
+    click.option("--job", "jobs", metavar="NAME", multiple=True, help="Only this job. Repeatable."),
+    click.option(
+        "--tag", "tags", metavar="TAG", multiple=True, help="Jobs with this tag. Repeatable."
+    ),
+    click.option(
+        "--per-hour",
+        metavar="N",
+        type=int,
+        help=f"Maximum messages per hour {default_help(NotifyAction, 'per_hour')}.",
+    ),
+    click.option("--quiet-hours", metavar="FROM-TO", help="Quiet hours, such as 22:00-07:00."),
+    click.option(
+        "--tz", metavar="ZONE", help="Time zone of the quiet hours and of times in messages."
+    ),
+)
+
+
+def _rule_options(command: Callable[..., None]) -> Callable[..., None]:
+    for option in reversed(_RULES):
+        command = option(command)
+    return command
+
+
+def _body(tz: str | None, quiet_hours: str | None, **rules: Any) -> dict[str, Any]:
+    """Return the fields of a job for the given options."""
+    rules["quiet"] = quiet_hours  # an option with this name would be -q
+    action = {key: value for key, value in rules.items() if value not in (None, ())}
+    return {"action": {"kind": "notify", **action}, **({"timezone": tz} if tz else {})}
+
+
+def _note_unknown_jobs(api: Api, stored: dict[str, Any]) -> None:
+    for job in stored["action"]["jobs"]:
+        query = {"name": job, "project": stored["project"], "limit": 1}
+        if not api.call("jobs_list", query=query)["data"]:
+            note(f"there is no job `{job}` yet")
+
+
+def _get_alert(api: Api, key: str, project: str | None) -> dict[str, Any]:
+    """Return an alert. Raises NotFoundError, and UsageError for any other job."""
+    found = get_job(api, key, project)
+    if found["action"]["kind"] != "notify":
+        raise UsageError(f"job `{found['name']}` is not an alert", hint="see `everbell alert list`")
+    return found
+
+
+def _create_usual(api: Api, body: dict[str, Any]) -> Any:
+    """Create an alert with the usual events; without ``short`` if a node doesn't know it."""
+    action = body["action"] | {"on": NEW_ALERT_ON}
+    try:
+        return api.call("jobs_create", body=body | {"action": action})
+    except (Conflict, Invalid) as error:
+        if not any(it.code == OLDER_NODE or "/action/on" in it.pointer for it in error.fields):
+            raise
+    answer = api.call("jobs_create", body=body)
+    note("it won't report short runs, because a node runs an older version of Everbell")
+    return answer
+
+
+@alert.command("create")
+@click.argument("name")
+@project_option
+@_rule_options
+def create(name: str, project: str | None, **given: Any) -> None:
+    """Create an alert for the jobs of a project."""
+    if not given["to"]:
+        raise UsageError("an alert needs an address", hint="add --to ops@example.com")
+    api = connect(state())
+    body = {"name": name, **_body(**given), **({"project": project} if project else {})}
+    answer = api.call("jobs_create", body=body) if given["on"] else _create_usual(api, body)
+    _note_unknown_jobs(api, answer["data"])
+    if state().form != "table":
+        print_answer(answer, COLUMNS)
+        return
+    click.echo(f"alert {answer['data']['id']} `{name}` created")
+    say(f"send a test message with: everbell alert test {quote(name)}")
+
+
+@alert.command("edit")
+@job_argument
+@project_option
+@_rule_options
+def edit(key: str, project: str | None, **given: Any) -> None:
+    """Change an alert. Each option replaces its stored values."""
+    if all(value in (None, ()) for value in given.values()):
+        raise UsageError("nothing to change", hint="see `everbell alert edit --help`")
+    api = connect(state())
+    answer = api.call("jobs_change", _get_alert(api, key, project)["id"], body=_body(**given))
+    _note_unknown_jobs(api, answer["data"])
+    show_changed(answer, "changed")
+
+
+@alert.command("list")
+@project_option
+def list_(project: str | None) -> None:
+    """List alerts."""
+    query = {"project": project, "notifies": True}
+    print_answer(connect(state(), reads=True).pages("jobs_list", query, 1000), COLUMNS)
+
+
+@alert.command("test")
+@job_argument
+@project_option
+def test(key: str, project: str | None) -> int:
+    """Send a test message, without retries; exit with 3 if it fails."""
+    api = connect(state())
+    run_id = api.call("jobs_run", _get_alert(api, key, project)["id"], body={})["data"]["id"]
+    shown = ""
+    while (run := api.call("runs_get", run_id)["data"])["state"] not in FINAL:
+        if run["attempts"]:
+            with contextlib.suppress(Conflict):  # it has just ended
+                api.call("runs_cancel", run_id)
+            run |= {"state": "failed", "why": run["attempts"][-1]["error"]}
+            break
+        if run["state"] == "queued" and run["why"] not in {"", shown}:
+            shown = run["why"]
+            say(f"the test message is queued: {shown}")
+        api.sleep(POLL_S)
+    is_sent = run["state"] == "succeeded"
+    say("test message sent" if is_sent else f"test message not sent: {run['why']}")
+    if state().form != "table":
+        print_answer({"data": run}, [("ID", "id"), ("STATE", "state")])
+    return EXIT_OK if is_sent else EXIT_RUN_FAILED
+
+
+@alert.command("delete")
+@job_argument
+@project_option
+@yes_option
+def delete(**given: Any) -> None:
+    """Delete an alert."""
+    _get_alert(connect(state(), reads=True), given["key"], given["project"])
+    click.get_current_context().invoke(delete_job, **given)

@@ -1,0 +1,255 @@
+"""``everbell backup`` and ``everbell restore``."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from everbell.cli.base import Command, state, yes_option
+from everbell.cli.messages import UsageError, confirm, note, say
+from everbell.cli.output import Column, count, local_time, print_record
+from everbell.cli.progress import interruptible, progress
+from everbell.cli.server.config import open_api
+from everbell.client.errors import Conflict
+from everbell.config.loader import Loaded
+from everbell.config.secrets import (
+    FILE_NAME,
+    Secrets,
+    load_secrets,
+    read_secrets_file,
+    require_secrets,
+    secrets_path,
+    write_private,
+)
+from everbell.config.service import installed_config
+from everbell.domain.errors import ConfigError, ConflictError
+from everbell.domain.secrets.secrets import key_check
+from everbell.shapes.times import iso
+from everbell.telemetry.clock import SystemClock
+
+if TYPE_CHECKING:
+    from everbell.bootstrap.storage import database_copies
+
+BACKUP: list[Column] = [
+    ("BACKUP", "file"),
+    ("BYTES", "bytes"),
+    ("JOBS", "jobs"),
+    ("RUNS", "runs"),
+    ("LAST SLOT", "last_slot"),
+    ("SCHEMA", "schema"),
+    ("CONFIG", "config"),
+    ("SECRETS", "secrets"),
+]
+RESTORED: list[Column] = [
+    ("BACKUP", "file"),
+    ("DATABASE", "database"),
+    ("KEPT", "kept"),
+    ("JOBS", "jobs"),
+    ("RUNS", "runs"),
+    ("LAST SLOT", "last_slot"),
+    ("ON HOLD", "held"),
+]
+
+
+@click.command(cls=Command)
+@click.argument("file")
+@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@click.option("--with-secrets", is_flag=True, help="Also copy .everbell, to FILE.everbell.")
+def backup(file: str, *, force: bool, with_secrets: bool) -> None:
+    """Copy the database to FILE and check the copy. Nodes may be running.
+
+    The configuration is copied to FILE.toml (or .yml).
+    """
+    from everbell.bootstrap.copies import database_copy
+    from everbell.bootstrap.storage import database_copies
+
+    loaded = state().load_here("backup")
+    target = Path(file).expanduser().absolute()
+    if target.is_dir():
+        raise UsageError(f"{file} is a directory", hint="name a file in it")
+    if not target.parent.is_dir():
+        raise UsageError(f"{target.parent} doesn't exist", hint="create the directory first")
+    needed = (loaded.path, secrets_path(loaded.directory))
+    if target.resolve() in {Path(it).resolve() for it in needed if it}:
+        raise ConflictError(f"the node needs {target}", hint="name another file")
+    config = secrets = None
+    copies: dict[Path, Path] = {}
+    if loaded.path is not None:
+        config = target.with_name(target.name + Path(loaded.path).suffix)
+        copies[config] = Path(loaded.path)
+    if with_secrets and (own := secrets_path(loaded.directory)).exists():
+        secrets = target.with_name(target.name + own.name)
+        copies[secrets] = own
+    existing = [copy for copy in copies if copy.exists() and not force]
+    if existing:
+        raise ConflictError(f"{existing[0]} exists", hint="--force replaces it")
+    now_us = SystemClock().now_us()
+    with (
+        interruptible(),
+        progress("copying and checking"),
+        database_copy(loaded, target.parent) as source,
+    ):
+        content = database_copies.back_up(source, target, force=force, now_us=now_us)
+    for copy, source in copies.items():
+        write_private(copy, source.read_bytes(), replace=force)
+    shown: dict[str, Any] = {
+        "file": str(target),
+        "bytes": content.size_bytes,
+        "jobs": content.jobs,
+        "runs": content.runs,
+        "last_slot": iso(content.last_slot_us),
+        "schema": content.schema,
+        "taken_at": iso(now_us),
+        "config": str(config) if config else None,
+        "secrets": str(secrets) if secrets else None,
+    }
+    print_record({"data": shown}, BACKUP)
+    if not with_secrets:
+        note("the backup is useless without .everbell: copy it to a safe place, or add")
+        say("      --with-secrets")
+    elif secrets is None:
+        note("there is no .everbell here: keep the secrets of the environment in a safe place")
+
+
+# --- restore -------------------------------------------------------------------------------------
+
+_POLICIES = {
+    "skip": "all missed runs are skipped (misfire `skip`)",
+    "latest": "the latest missed run starts, if it is not too old (misfire `latest`)",
+    "all": "the missed runs start, up to max_catch_up (misfire `all`)",
+}
+
+
+@click.command(cls=Command)
+@click.argument("file")
+@click.option("--hold", "held", is_flag=True, help="Start no runs until you release the hold.")
+@click.option("--with-secrets", is_flag=True, help="Also restore FILE.everbell.")
+@click.option("--dry-run", is_flag=True, help="Check FILE and show what would happen.")
+@yes_option
+def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bool) -> None:
+    """Replace the database with the backup FILE. Stop all nodes first, except those of a cluster.
+
+    The old database is kept in the same directory.
+    """
+    from everbell.bootstrap.copies import restore_target
+    from everbell.bootstrap.storage import database_copies
+
+    loaded = state().load_here("restore", own=True)
+    backup, database = Path(file).expanduser().absolute(), restore_target(loaded)
+    target = database.path
+    now_us = SystemClock().now_us()
+    with progress("checking the backup"):
+        content = database_copies.examine(backup, now_us)
+    secrets = _secrets_for(loaded, backup, content.secret_check, given=with_secrets)
+    released = database.release()
+    old = _free_name(target, now_us)
+    _show_plan(content, held=held)
+    kept = database.exists()
+    if kept:
+        say(f"{database.name} will be kept as {old.name}")
+    if dry_run:
+        return
+    confirm(f"Replace {database.name} with {file}?", yes=yes)
+    try:
+        try:
+            with progress("copying the backup"):
+                staged = database_copies.stage(backup, target, released)
+            _open_once(loaded, secrets, staged, held=held)
+        except KeyboardInterrupt:
+            say(f"{database.name} was not replaced")
+            raise
+        with progress("replacing the database"):
+            database.replace(staged, old)
+    finally:
+        database_copies.remove_staged_files(target)
+    if with_secrets:
+        path, data = secrets_path(loaded.directory), _secrets_of(backup).read_bytes()
+        if path.exists() and path.read_bytes() != data:
+            path.rename(_free_name(path, now_us))
+        write_private(path, data, replace=True)
+    shown: dict[str, Any] = {
+        "file": str(backup),
+        "database": database.name,
+        "kept": str(old) if kept else None,
+        "jobs": content.jobs,
+        "runs": content.runs,
+        "last_slot": iso(content.last_slot_us),
+        "held": held,
+    }
+    print_record({"data": shown}, RESTORED)
+    first = (
+        "the nodes continue with it"
+        if kept and not database.needs_start
+        else "next: everbell start"
+    )
+    say(first + (", then `everbell hold list`" if held else ""))
+
+
+def _secrets_of(backup: Path) -> Path:
+    return backup.with_name(backup.name + FILE_NAME)
+
+
+def _secrets_for(loaded: Loaded, backup: Path, check: str, *, given: bool) -> Secrets:
+    """Return the secrets that the backup was made with. Raises ConfigError."""
+    own = _secrets_of(backup)
+    if given:
+        if (secrets := read_secrets_file(own)) is None:
+            hint = "`everbell backup --with-secrets` creates it"
+            raise ConfigError(f"{own} is missing", hint=hint)
+    else:
+        if load_secrets(loaded.directory, os.environ) is None and own.exists():
+            hint = "add --with-secrets: they are next to the backup"
+            raise ConfigError(f"no secrets in {loaded.directory}", hint=hint)
+        if loaded.path is None and (path := installed_config(Path(loaded.directory), os.environ)):
+            hint = f"to replace the database of this machine's service, add --config {path}"
+            raise ConfigError(f"there is no node in {loaded.directory}", hint=hint)
+        secrets = require_secrets(loaded.directory, os.environ, backup)
+    if check and check != key_check(secrets.key):
+        hint = "restore the .everbell that belongs to it"
+        if own.exists() and not given:
+            hint = f"add --with-secrets to use {own}"
+        raise ConfigError(f"{backup} was made with another secret key", hint=hint)
+    return secrets
+
+
+def _free_name(target: Path, now_us: int) -> Path:
+    stamp = (iso(now_us) or "")[:19].replace(":", "").replace("-", "")
+    for number in range(1000):
+        name = f"{target.name}.before-restore-{stamp}" + (f"-{number}" if number else "")
+        if not target.with_name(name).exists():
+            return target.with_name(name)
+    raise ConfigError(f"too many old databases next to {target}", hint="remove some")
+
+
+def _show_plan(content: database_copies.Content, *, held: bool) -> None:
+    say(f"the backup contains {count(content.jobs, 'job')} and {count(content.runs, 'run')}")
+    last = local_time(iso(content.last_slot_us) or "", None)
+    say(f"its last run is from {last}" if last else "its ledger is empty")
+    for policy, jobs in content.waiting.items():
+        then = _POLICIES.get(policy, f"misfire `{policy}` decides")
+        then = "you decide when you release the hold" if held else f"when a node starts, {then}"
+        say(f"  {count(jobs, 'job')} with runs missed since then: {then}")
+    if content.active:
+        say(f"  {count(content.active, 'active run')}: restarted, or lost if `at_most_once`")
+    if content.waiting and not held:
+        say("hint: with --hold, nothing starts until you release it")
+
+
+def _open_once(loaded: Loaded, secrets: Secrets, staged: Path, *, held: bool) -> None:
+    """Open the copy as a node would, which upgrades its schema; put everything on hold."""
+    database = msgspec.structs.replace(loaded.settings.database, url=f"sqlite:///{staged}")
+    settings = msgspec.structs.replace(loaded.settings, database=database)
+    api = open_api(msgspec.structs.replace(loaded, settings=settings), secrets)
+    try:
+        api.call("holds_list")
+        if held:
+            body = {"scope": "all", "reason": "restored from a backup"}
+            api.call("holds_create", body=body)
+    except Conflict:
+        pass  # it was on hold when the backup was made
+    finally:
+        api.close()

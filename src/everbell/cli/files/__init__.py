@@ -1,0 +1,1 @@
+"""Files of jobs: applying and exporting them."""

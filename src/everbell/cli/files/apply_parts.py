@@ -1,0 +1,118 @@
+"""Applies more jobs than one request holds: checks every part, stores them, and then removes."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from everbell.cli.api import Api
+from everbell.cli.files.job_file.parts import PART_JOBS
+from everbell.cli.messages import say
+from everbell.client.errors import ApiError
+
+POINTER = re.compile(r"/jobs/(\d+)")
+NOTES_MAX = 100
+
+
+def apply_in_parts(
+    api: Api, body: dict[str, Any], parts: Sequence[Sequence[int]], report: Callable[[str], None]
+) -> dict[str, Any]:
+    """Return the answer that one request with ``body`` would get, without the load.
+
+    Raises ClientError; its pointers count the jobs of ``body``.
+    """
+    checked = _Answers()
+    for number, part in enumerate(parts):
+        report(f"checked {number} of {len(parts)} parts")
+        checked.add(_call(api, body, part, plan=True))
+    removals = _removals(api, body, checked.ids)
+    for ids in removals:
+        checked.add(_call(api, body, (), plan=True, remove=ids))
+    if body.get("plan"):
+        return checked.merged(len(body["jobs"]))
+    applied, done = _Answers(), 0
+    try:
+        for part in parts:
+            report(f"stored {done} of {len(parts)} parts")
+            applied.add(_call(api, body, part, plan=False))
+            done += 1
+        for ids in removals:
+            report("removing jobs")
+            applied.add(_call(api, body, (), plan=False, remove=ids))
+    except BaseException:
+        removed = "no job was removed" if done < len(parts) else "not all jobs were removed"
+        say(f"incomplete: {done} of {len(parts)} parts are stored, and {removed}")
+        say("run the same command again to finish")
+        raise
+    return applied.merged(len(body["jobs"]))
+
+
+def _call(api: Api, body: dict[str, Any], part: Sequence[int], **fields: Any) -> dict[str, Any]:
+    jobs = [body["jobs"][index] for index in part]
+    request = {**body, **fields, "jobs": jobs, "prune": "remove" in fields, "is_part": True}
+    if uuids := body.get("uuids"):
+        request["uuids"] = {it["name"]: uuids[it["name"]] for it in jobs if it["name"] in uuids}
+
+    def in_file(found: re.Match[str]) -> str:
+        return f"/jobs/{part[int(found[1])]}" if int(found[1]) < len(part) else found[0]
+
+    try:
+        return api.call("jobs_apply", body=request)
+    except ApiError as error:
+        raise with_pointers(error, in_file) from None
+
+
+def with_pointers(error: ApiError, new: Callable[[re.Match[str]], str]) -> ApiError:
+    """Return an error in which ``new`` has replaced each pointer to a job."""
+    fields = tuple(replace(it, pointer=POINTER.sub(new, it.pointer)) for it in error.fields)
+    detail = POINTER.sub(new, error.message)
+    return type(error)(replace(error.problem, errors=fields, detail=detail))
+
+
+def _removals(api: Api, body: dict[str, Any], listed: set[int]) -> list[list[int]]:
+    """Return the ids of the owner's jobs that aren't among ``listed``, in parts."""
+    if not body.get("owner") or body.get("prune") is False:
+        return []
+    ids = [
+        job["id"]
+        for page in api.each_page("jobs_list", {"project": body.get("project")}, sys.maxsize)
+        for job in page["data"]
+        if job["owner"] == body["owner"] and job["id"] not in listed and "copy_of" not in job
+    ]
+    return [ids[at : at + PART_JOBS] for at in range(0, len(ids), PART_JOBS)]
+
+
+class _Answers:
+    """The answers to all parts. ``ids``: those of the stored jobs that the parts have named."""
+
+    def __init__(self) -> None:
+        self.ids: set[int] = set()
+        self._steps: dict[tuple[str, str, bool], dict[str, Any]] = {}
+        self._notes: dict[str, None] = {}
+        self._last: dict[str, Any] = {}
+
+    def add(self, answer: dict[str, Any]) -> None:
+        self._last = answer["data"]
+        self.ids.update(self._last["unchanged_ids"])
+        for step in self._last["steps"]:
+            self._steps.setdefault((step["project"], step["job"], step["what"] == "remove"), step)
+            self.ids.update(() if step["id"] is None else (step["id"],))
+        self._notes |= dict.fromkeys(answer.get("notes") or ())
+
+    def merged(self, total: int) -> dict[str, Any]:
+        steps = list(self._steps.values())
+        added, changed, removed = (
+            sum(step["what"] == what for step in steps) for what in ("add", "change", "remove")
+        )
+        data = {name: self._last[name] for name in ("applied", "owner", "at")}
+        data |= {"steps": steps, "added": added, "changed": changed, "removed": removed}
+        data |= {"unchanged": total - added - changed}
+        data |= dict.fromkeys(("load_before", "load_after", "load_until"))
+        notes = list(self._notes)
+        if len(notes) > NOTES_MAX:
+            notes[NOTES_MAX:] = [f"and {len(notes) - NOTES_MAX:,} more notes"]
+        return {"data": data, "success": True, **({"notes": notes} if notes else {})}

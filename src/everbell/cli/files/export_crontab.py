@@ -1,0 +1,42 @@
+"""``everbell export --crontab`` for this machine's cron: of one user, or of the system."""
+
+from __future__ import annotations
+
+import pwd
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from everbell.cli.api import Api
+from everbell.cli.base import state
+from everbell.cli.messages import UsageError, say
+from everbell.cli.output import count
+from everbell.compat.crontab.environment import cron_environment
+from everbell.compat.crontab.machine_export import Machine, machine_crontab
+from everbell.core.importing import local_zone
+from everbell.domain.machines.machines import commands_user
+
+
+def print_crontab(api: Api, jobs: Sequence[dict[str, Any]], user: str | None) -> None:
+    """Print the crontab of ``user``, or with None that of the system. Raises UsageError."""
+    homes = {it.pw_name: it.pw_dir for it in pwd.getpwall()}
+    host = state().host()
+    own = [it["labels"] for it in api.call("nodes_list")["data"] if it["host"] == host]
+    default_user = next(filter(None, map(commands_user, own)), "") or _configured_user(api)
+    default_user = default_user if default_user in homes else ""
+    machine = Machine(host, local_zone(), default_user, homes, cron_environment())
+    written = machine_crontab(jobs, machine, user)
+    if user is not None and not written.jobs:
+        # Piped into `crontab -`, an empty result would erase the user's crontab.
+        message = f"no job that cron can run belongs to {user!r:.80}"
+        raise UsageError(message, hint="--system lists all jobs, and why some are omitted")
+    click.echo(written.text, nl=False)
+    say(f"exported {count(written.jobs, 'job')}; disable each in Everbell before cron runs it")
+
+
+def _configured_user(api: Api) -> str:
+    """Return the user of commands on a node that would start here; "" = unknown."""
+    from everbell.bootstrap.storage import user_labels
+
+    return commands_user(user_labels(state().load(notes=False).settings)) if api.is_local else ""

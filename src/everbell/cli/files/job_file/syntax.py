@@ -1,0 +1,133 @@
+"""Decodes a file of jobs, finds out its format, and parses it."""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+import tomllib
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
+
+from everbell.cli.files.job_file.lines import Lines, RepeatedKeyError, json_lines, toml_lines
+from everbell.cli.input_files import JOBS, reading
+from everbell.cli.messages import UsageError
+from everbell.config.toml import syntax_hint
+
+_Syntax = Literal["json", "toml", "yaml"]
+_SYNTAX: dict[str, _Syntax] = {".toml": "toml", ".yaml": "yaml", ".yml": "yaml", ".json": "json"}
+_MARKS = {
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+}
+_ALL = ("json", "toml", "yaml")
+_CAUSES = (
+    (r"\A```", "a Markdown fence; remove it", _ALL),
+    (r"(?:^ *|[\w\"] ?[:=]? ?)\u00a0", "a non-breaking space; use a normal one", _ALL),
+    (r"[:=\[,] *[\u201c\u201e\u2018]", "typographic quotes; use straight ones", _ALL),
+    (r"^ *\t", "a tab; indent with spaces", ("yaml",)),
+    (r"^[ \t]*(?://|/\*|#)", "a comment, which JSON doesn't allow", ("json",)),
+)
+_YAML_START = re.compile(r"(?:\s*+#[^\n]*+)*+\s*+(?:---|- |\w++:\s)")
+
+
+class Parsed(NamedTuple):
+    """The values of a file, the lines of their keys, and warnings about how they were read."""
+
+    tree: Any
+    lines: Lines
+    warnings: list[str]
+
+
+class Fraction(float):
+    """A number that remembers its spelling: as text, 1.10 is not 1.1."""
+
+    typed: str
+
+    def __init__(self, typed: str) -> None:
+        self.typed = typed
+
+
+def parse(file: str) -> Parsed:
+    """Read TOML, YAML or JSON; the tree is None if it is neither an object nor a list.
+
+    The suffix may not fit, as after `everbell export > jobs.yaml`, which writes TOML. Raises
+    UsageError with the line, for the format that the suffix names.
+    """
+    shown = "stdin" if file == "-" else file
+    with reading(file):
+        text = _decoded(JOBS.read_bytes(file), shown)
+    likely = _SYNTAX.get(Path(file).suffix.lower())
+    if likely is None:
+        likely = "json" if re.match(r"\s*\{", text) else "toml"
+        if file != "-" and likely == "toml":
+            raise UsageError(f"unknown format: {file}", hint="name it .toml, .yaml or .json")
+        likely = "yaml" if _YAML_START.match(text) else likely
+    problem = None
+    order: tuple[_Syntax, ...] = (likely, "toml", "yaml")
+    for syntax in dict.fromkeys(order):
+        JOBS.check(text, syntax, file)
+        try:
+            parsed = _PARSERS[syntax](text, shown)
+        except RepeatedKeyError:
+            raise
+        except UsageError as error:
+            problem = error if syntax == likely else problem
+            continue
+        if isinstance(parsed.tree, dict | list):
+            return parsed
+    if problem is not None:
+        raise UsageError(problem.message, hint=_cause(text, likely) or problem.hint)
+    return Parsed(None, {}, [])
+
+
+def _cause(text: str, syntax: _Syntax) -> str:
+    """Return a hint about what editors and web pages leave in a file, or ""."""
+    for pattern, what, syntaxes in _CAUSES:
+        if syntax in syntaxes and (found := re.search(pattern, text, re.MULTILINE)):
+            line = text.count("\n", 0, found.start()) + 1
+            return f"line {line} has {what}"
+    return ""
+
+
+def _decoded(raw: bytes, file: str) -> str:
+    """Return UTF-8, or what a byte order mark announces: PowerShell's ``>`` writes UTF-16."""
+    encoding = next((name for mark, name in _MARKS.items() if raw.startswith(mark)), "utf-8")
+    try:
+        text = raw.decode(encoding).removeprefix("\ufeff")
+    except UnicodeDecodeError as error:
+        line = raw.count(b"\n", 0, error.start) + 1
+        message = f"{file}, line {line}: not {encoding.upper()} text"
+        raise UsageError(message, hint="save it as UTF-8, if this is the right file") from None
+    return text if "\n" in text else text.replace("\r", "\n")
+
+
+def _json(text: str, file: str) -> Parsed:
+    try:
+        tree = json.loads(text, parse_float=Fraction)
+    except ValueError as error:
+        raise UsageError(f"{file}: not JSON: {error}", hint="check commas and quotes") from None
+    return Parsed(tree, json_lines(text, file), [])
+
+
+def _toml(text: str, file: str) -> Parsed:
+    try:
+        tree = tomllib.loads(text, parse_float=Fraction)
+    except ValueError as error:
+        quotes = 'text needs quotes: schedule = "0 2 * * *"'
+        hint = syntax_hint(error, quotes=quotes, twice="begin each job with [[jobs]]")
+        if "Cannot overwrite a value" in str(error):
+            hint = "this key is already set; remove one, or begin each job with [[jobs]]"
+        raise UsageError(f"{file}: not TOML: {error}", hint=hint) from None
+    return Parsed(tree, toml_lines(text, file), [])
+
+
+def _yaml(text: str, file: str) -> Parsed:
+    from everbell.cli.files.job_file.yaml_tree import read_yaml
+
+    return Parsed(*read_yaml(text, file))
+
+
+_PARSERS = {"json": _json, "toml": _toml, "yaml": _yaml}

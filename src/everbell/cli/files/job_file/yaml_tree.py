@@ -1,0 +1,164 @@
+"""Reads YAML by the types of a job's fields.
+
+YAML 1.1 takes ``on`` and ``NO`` for booleans, ``01234`` for an octal number and ``12:30`` for 750.
+Here, keys and the values of text fields stay as typed. Other values keep YAML's meaning.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from datetime import date
+from typing import Any
+
+import msgspec.inspect as types
+import yaml
+
+from everbell.cli.files.job_file.lines import Keys, Lines, RepeatedKeyError
+from everbell.cli.messages import UsageError
+from everbell.shapes.job import JobIn
+
+_TAG = "tag:yaml.org,2002:"
+_TEXT, _ANY = types.StrType(), types.AnyType()
+_JOB = types.type_info(JobIn)
+_JOBS = types.ListType(_JOB)
+_FILE = {"jobs": _JOBS, "defaults": _JOB, "owner": _TEXT, "project": _TEXT}
+_MORE_TEXT = frozenset(
+    {"renamed_from", "script", "times", "override_times", "interval", "override_interval"}
+)
+"""Text fields that a job accepts besides those of ``JobIn``."""
+_TIME_FIELDS = frozenset({"start_at", "end_at", "anchor_at", "schedule", "override", "exclude"})
+"""These accept every spelling of a time that YAML knows."""
+_TAKES: dict[str, tuple[type[types.Type], ...]] = {
+    "null": (types.NoneType,),
+    "bool": (types.BoolType,),
+    "int": (types.IntType, types.FloatType),
+    "float": (types.FloatType,),
+}
+_PLAIN = re.compile(r"true|false|null|~|", re.IGNORECASE)
+_DECIMAL = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?")
+
+
+def _choices(kind: types.Type) -> list[types.Type]:
+    if isinstance(kind, types.Metadata):
+        return _choices(kind.type)
+    if isinstance(kind, types.UnionType):
+        return [one for inner in kind.types for one in _choices(inner)]
+    return [kind]
+
+
+def _field(kind: types.Type | None, key: str, tag: object) -> types.Type:
+    """Return the type of a key in a table of ``kind`` (None: the file) with the ``kind`` tag."""
+    if kind is None:
+        return _FILE.get(key, _ANY)
+    if kind is _JOB and key in _MORE_TEXT:
+        return types.UnionType((_TEXT, types.ListType(_TEXT), types.NoneType()))
+    for one in _choices(kind):
+        if isinstance(one, types.DictType):
+            return one.value_type
+        if isinstance(one, types.StructType) and (tag is None or one.tag in (None, tag)):
+            for field in one.fields:
+                if field.encode_name == key:
+                    return field.type
+    return _ANY
+
+
+def _item(kind: types.Type) -> types.Type:
+    lists = (one for one in _choices(kind) if isinstance(one, types.CollectionType))
+    return next((one.item_type for one in lists), _ANY)
+
+
+class _Reader:
+    def __init__(self, text: str, file: str) -> None:
+        self.loader, self.file = yaml.SafeLoader(text), file
+        self.lines: Lines = {}
+        self.warnings: dict[yaml.Node, str] = {}
+
+    def value(self, node: yaml.Node, kind: types.Type | None, keys: Keys) -> Any:
+        if node.tag == f"{_TAG}map" and isinstance(node, yaml.MappingNode):
+            pairs, table = self._pairs(node), {}
+            tag = pairs["kind"][1].value if "kind" in pairs else None
+            for key, (line, inner) in pairs.items():
+                self.lines[*keys, key] = line
+                table[key] = self.value(inner, _field(kind, key, tag), (*keys, key))
+            return table
+        if node.tag == f"{_TAG}seq" and isinstance(node, yaml.SequenceNode):
+            item, items = _item(kind or _JOBS), []
+            for index, inner in enumerate(node.value):
+                self.lines[*keys, str(index)] = inner.start_mark.line + 1
+                items.append(self.value(inner, item, (*keys, str(index))))
+            return items
+        if isinstance(node, yaml.ScalarNode) and node.style is None and kind is not None:
+            return self._unquoted(node, kind, keys)
+        return self.loader.construct_object(node, deep=True)
+
+    def _pairs(self, node: yaml.Node) -> dict[str, tuple[int, yaml.Node]]:
+        """Return the line and value of each key. Own keys replace those merged in by ``<<``."""
+        if not isinstance(node, yaml.MappingNode):
+            where = f"{self.file}, line {node.start_mark.line + 1}"
+            raise UsageError(f"{where}: `<<` can only merge keys with values", hint="<<: *name")
+        merged: dict[str, tuple[int, yaml.Node]] = {}
+        own: dict[str, tuple[int, yaml.Node]] = {}
+        for key, value in node.value:
+            line = key.start_mark.line + 1
+            if key.tag == f"{_TAG}merge":
+                for one in reversed(value.value if value.id == "sequence" else [value]):
+                    merged |= self._pairs(one)
+            elif not isinstance(key, yaml.ScalarNode):
+                hint = "text that begins with { or [ needs quotes"
+                raise UsageError(f"{self.file}, line {line}: a key must be text", hint=hint)
+            elif key.value in own:
+                raise RepeatedKeyError.at(self.file, key.value, line, own[key.value][0])
+            else:
+                own[key.value] = (line, value)
+        return merged | own
+
+    def _unquoted(self, node: yaml.ScalarNode, kind: types.Type, keys: Keys) -> Any:
+        tag, typed, choices = node.tag.removeprefix(_TAG), node.value, _choices(kind)
+        if tag in {"str", "value", "merge"}:
+            return typed
+        if tag == "null" and not (keys and keys[-1].isdigit()):
+            return None  # in a list, such as `argv`, it can be a word
+        name = next((key for key in reversed(keys) if not key.isdigit()), "")
+        is_time = tag == "timestamp" and name in _TIME_FIELDS and "env" not in keys
+        is_text = any(isinstance(one, types.StrType) for one in choices)
+        is_taken = any(isinstance(one, _TAKES.get(tag, ())) for one in choices)
+        if is_text and not is_taken and not is_time and tag in {*_TAKES, "timestamp"}:
+            return typed
+        value = self.loader.construct_object(node)
+        value = value.isoformat() if isinstance(value, date) else value
+        is_free = isinstance(choices[0], types.AnyType)
+        if (is_free or tag in {"int", "float"}) and not _is_obvious(typed, value, is_free=is_free):
+            where = f"{self.file}, line {node.start_mark.line + 1}"
+            shown = json.dumps(value, default=str)
+            advice = "put it in quotes to keep it as text, or write" if is_free else "write"
+            self.warnings[node] = (
+                f"{where}: `{name:.80}: {typed:.80}` is read as {shown:.80}; {advice} {shown:.80}"
+            )
+        return value
+
+
+def _is_obvious(typed: str, value: Any, *, is_free: bool) -> bool:
+    """Return whether a value is what it looks like. In free data, 1.10 may be a version."""
+    if _PLAIN.fullmatch(typed) or typed == str(value):
+        return True
+    return not is_free and _DECIMAL.fullmatch(typed.replace("_", "")) is not None
+
+
+def read_yaml(text: str, file: str) -> tuple[Any, Lines, list[str]]:
+    """Return the values, the lines of their keys, and warnings. Raises UsageError."""
+    try:
+        reader = _Reader(text, file)
+        root = reader.loader.get_single_node()
+        tree = None if root is None else reader.value(root, None, ())
+    except (yaml.YAMLError, ValueError) as error:
+        mark = getattr(error, "problem_mark", None)
+        where = f", line {mark.line + 1}" if mark else ""
+        if isinstance(error, yaml.reader.ReaderError):
+            where = f", line {len(text[: error.position + 1].splitlines())}"
+        problem = getattr(error, "problem", None) or str(error).splitlines()[0]
+        hint = "check the indentation; text such as `*/5 * * * *` needs quotes"
+        if "another document" in problem:
+            problem, hint = "found a second document", "remove `---`, and list all jobs in `jobs`"
+        raise UsageError(f"{file}{where}: not YAML: {problem}", hint=hint) from None
+    return tree, reader.lines, list(reader.warnings.values())

@@ -1,0 +1,390 @@
+"""``everbell doctor``: finds current and upcoming problems, and says how to fix them."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from everbell.cli.base import Command, State, state
+from everbell.cli.health.doctor_checks import (
+    callbacks,
+    clocks,
+    descriptors,
+    disk,
+    encryption,
+    interpreters,
+    launcher,
+    moves,
+    port,
+    processes,
+    service_unit,
+    zones,
+)
+from everbell.cli.health.doctor_containers import containers
+from everbell.cli.health.doctor_sign_in import sign_in
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK, plain
+from everbell.cli.output import print_json
+from everbell.config.fields import without_password
+from everbell.config.secrets import load_secrets, permission_note
+from everbell.domain.errors import EverbellError, UserError
+from everbell.domain.job import CommandAction, ScriptAction
+from everbell.domain.secrets.secrets import key_check
+from everbell.telemetry.clock import SystemClock
+from everbell.usecases.health.doctor import (
+    BAD,
+    OK,
+    WARN,
+    Finding,
+    check_nodes,
+    check_work,
+    is_alive,
+)
+
+if TYPE_CHECKING:
+    from everbell.config.loader import Loaded
+    from everbell.ports.checkup import Checkup
+
+_COLORS = {OK: "green", WARN: "yellow", BAD: "red"}
+MANY_SPARE_BYTES = 50_000_000
+MANY_WAL_BYTES = 512 * 1024 * 1024
+
+
+@click.command(cls=Command)
+def doctor() -> int:
+    """Check configuration, secrets, database, clock and jobs. Changes nothing.
+
+    Each line is ok, warn or bad, and says how to fix it. Exit code 1 if anything is bad.
+    """
+    at = state()
+    if at.server:
+        at.load_here("doctor")
+    findings = list(_examine(at))
+    if any(one.what == "jobs" and one.level != OK for one in findings):
+        findings = [one for one in findings if (one.what, one.level) != ("jobs", OK)]
+    _show(at, findings)
+    return EXIT_FAILED if any(one.level == BAD for one in findings) else EXIT_OK
+
+
+def _show(at: State, findings: list[Finding]) -> None:
+    if at.form == "json":
+        print_json({"data": [one._asdict() for one in findings]})
+        return
+    colors = not os.environ.get("NO_COLOR") and sys.stdout.isatty()
+    width = max(len(one.what) for one in findings)
+    for one in findings:
+        level = f"{one.level:<4}"
+        shown = click.style(level, fg=_COLORS[one.level]) if colors else level
+        click.echo(f"{shown}  {one.what:<{width}}  {plain(one.found)}")
+        if one.hint:
+            click.echo(f"{'':4}  {'':{width}}  -> {one.hint}")
+
+
+def _examine(at: State) -> Iterable[Finding]:
+    try:
+        loaded = at.load_here("doctor")
+    except UserError as error:
+        problems = error.problems
+        if not problems:
+            yield Finding(BAD, "configuration", error.message, error.hint)
+        for problem in problems:
+            yield Finding(BAD, "configuration", problem.message, problem.hint)
+        return
+    yield Finding(OK, "configuration", loaded.path or f"defaults, in {loaded.directory}")
+    for note in loaded.notes:
+        yield Finding(WARN, "configuration", note)
+    yield from _exposed(loaded)
+    yield from _secrets(loaded)
+    yield from _database(loaded)
+    yield from _redis(loaded)
+    yield from clocks(Path(loaded.directory))
+    yield zones()
+    yield from service_unit(loaded.directory)
+    yield from moves()
+    yield launcher()
+    yield from callbacks(loaded.settings)
+    yield from containers(loaded.settings)
+    yield from encryption(loaded)
+    yield from sign_in(loaded.settings)
+
+
+def _exposed(loaded: Loaded) -> Iterable[Finding]:
+    """Find passwords in a configuration file that other users can read."""
+    path, settings = loaded.path, loaded.settings
+    if path is None or not stat.S_IMODE(Path(path).stat().st_mode) & 0o077:
+        return
+    kept = {
+        "database.url": without_password(settings.database.url) != settings.database.url,
+        "redis.password": bool(settings.redis.password),
+        "notifications.smtp.password": bool(settings.notifications.smtp.password),
+        "crypto.salt": bool(settings.crypto.salt),
+        "sign_in.oidc.client_secret": bool(settings.sign_in.oidc.client_secret),
+        "sign_in.proxy.secret": bool(settings.sign_in.proxy.secret),
+    }
+    file = Path(path).name
+    exposed = [name for name in kept if kept[name] and loaded.origins[name].startswith(file)]
+    if exposed:
+        text = f"other users can read {path}, which contains {' and '.join(exposed)}"
+        yield Finding(WARN, "configuration", text, f"chmod 600 {path}, or use the environment")
+
+
+def _secrets(loaded: Loaded) -> Iterable[Finding]:
+    if state().secrets is not None:
+        yield Finding(OK, "secrets", "those of the program that runs this command")
+        return
+    try:
+        found = load_secrets(loaded.directory, os.environ)
+    except EverbellError as error:
+        yield Finding(BAD, "secrets", error.message, error.hint)
+        return
+    if found is None:
+        hint = "`everbell init` creates it; if there is a database, restore its .everbell instead"
+        yield Finding(BAD, "secrets", f"{loaded.directory}/.everbell is missing", hint)
+    elif note := permission_note(loaded.directory):
+        yield Finding(WARN, "secrets", *note.rsplit(": ", 1))
+    else:
+        yield Finding(OK, "secrets", f"{loaded.directory}/.everbell, readable only by its owner")
+
+
+def _database(loaded: Loaded) -> Iterable[Finding]:
+    from everbell.bootstrap.storage import database_checkup, database_exists, database_file
+
+    url = loaded.settings.database.url
+    if not url.startswith("sqlite:"):
+        yield from _in_memory(loaded) if url == "memory:" else _server(loaded)
+        return
+    path = database_file(loaded)
+    yield from disk(path)
+    if not database_exists(loaded):
+        yield _missing(loaded, str(path))
+        yield from port(loaded.settings, ())
+        return
+    now_us = SystemClock().now_us()
+    try:
+        found = database_checkup.check_up(path, now_us)
+    except EverbellError as error:
+        yield Finding(BAD, "database", error.message, error.hint)
+        yield from port(loaded.settings, ())
+        return
+    yield from _file(path, found)
+    yield from _inside(loaded, found, now_us)
+
+
+def _missing(loaded: Loaded, where: str) -> Finding:
+    """Report a missing database: was it lost, or never created?"""
+    try:
+        secrets = load_secrets(loaded.directory, os.environ)
+    except EverbellError:
+        secrets = None
+    if secrets is None or not secrets.databases:
+        return Finding(
+            WARN, "database", f"no database at {where} yet", "`everbell init` creates it"
+        )
+    hint = "restore a backup (`everbell restore FILE`), or start empty: `everbell init --new`"
+    return Finding(BAD, "database", f"the database at {where} is gone", hint)
+
+
+def _inside(loaded: Loaded, found: Checkup, now_us: int) -> Iterable[Finding]:
+    yield from _key(loaded, found.secret_check)
+    yield from check_nodes(found.nodes, now_us)
+    alive = tuple(one for one in found.nodes if is_alive(one, now_us))
+    yield from port(loaded.settings, alive)
+    yield from descriptors(loaded.settings, alive)
+    yield from _jobs(found, up=bool(alive))
+    named = asyncio.run(_named_users(loaded)) if found.schema == found.newest else ()
+    yield from processes(loaded.settings, alive, named)
+    yield from _credentials(found)
+    if found.schema == found.newest:
+        yield from asyncio.run(_work(loaded, now_us))
+        yield from asyncio.run(_keys_of_values(loaded))
+    yield from interpreters(loaded.settings, found.interpreters)
+
+
+def _server(loaded: Loaded) -> Iterable[Finding]:
+    from everbell.bootstrap.storage import check_server
+
+    try:
+        found = asyncio.run(check_server(loaded))
+    except EverbellError as error:
+        yield Finding(BAD, "database", error.message, error.hint)
+        yield from port(loaded.settings, ())
+        return
+    if not found.schema:
+        yield _missing(loaded, found.server)
+        return
+    yield Finding(OK, "database", found.server)
+    yield from _schema(found)
+    limit = loaded.settings.node.max_clock_offset
+    if abs(found.clock_offset_s) > limit:
+        text = f"the database server's clock differs by {found.clock_offset_s:+.3f} s"
+        hint = f"synchronize both (NTP); above node.max_clock_offset ({limit:g} s) no node starts"
+        yield Finding(BAD, "clock", text, hint)
+    if found.schema == found.newest:
+        yield from _inside(loaded, found, SystemClock().now_us())
+
+
+def _redis(loaded: Loaded) -> Iterable[Finding]:
+    if not loaded.settings.redis.addr:
+        return
+    from everbell.bootstrap.storage import redis_parts
+
+    async def check() -> str:
+        clock, directory = SystemClock(), loaded.directory
+        async with redis_parts(loaded.settings.redis, clock, "doctor", directory) as parts:
+            return "" if parts is None or await parts.probe() else parts.problem
+
+    try:
+        problem = asyncio.run(check())
+    except UserError as error:
+        yield Finding(BAD, "redis", error.message, error.hint)
+        return
+    if problem:
+        found, _, hint = problem.partition("; ")
+        yield Finding(BAD, "redis", found, hint)
+    else:
+        yield Finding(OK, "redis", "reachable")
+
+
+def _in_memory(loaded: Loaded) -> Iterable[Finding]:
+    hint = "set database.url, unless you are only trying it out"
+    yield Finding(WARN, "database", "in memory: everything is lost when the node stops", hint)
+    yield from port(loaded.settings, ())
+
+
+def _file(path: Path, found: Checkup) -> Iterable[Finding]:
+    size = f"{found.size_bytes / 1e6:.1f} MB"
+    if found.integrity not in {"ok", ""}:
+        hint = "stop all nodes and restore the latest backup with `everbell restore`"
+        yield Finding(BAD, "database", f"{path} is damaged: {found.integrity}", hint)
+    else:
+        checked = "intact" if found.integrity else "too large for an integrity check"
+        yield Finding(OK, "database", f"{path}, {size}, {checked}")
+    if found.spare_bytes > max(found.size_bytes / 3, MANY_SPARE_BYTES):
+        text = f"the file could be about {found.spare_bytes / 1e6:.0f} MB smaller"
+        yield Finding(WARN, "size", text, "stop the nodes, and run `everbell compact`")
+    if stat.S_IMODE(path.stat().st_mode) & 0o077:
+        text = f"other users can read {path}, with the data and output of all jobs"
+        yield Finding(WARN, "database", text, f"chmod 600 {path}*")
+    yield from _schema(found)
+    yield from _library()
+    if found.wal_bytes > MANY_WAL_BYTES:
+        text = f"it has grown to {found.wal_bytes / 1e6:.0f} MB"
+        hint = "a program has been reading the database for a long time: stop it"
+        yield Finding(WARN, "write-ahead log", text, hint)
+    if found.locked_by is not None:
+        pids = ", ".join(str(pid) for pid in found.locked_by) or "unknown"
+        text = f"the database was locked for a second; processes that have it open: {pids}"
+        yield Finding(BAD, "lock", text, "stop the program that has a long transaction")
+
+
+def _library() -> Iterable[Finding]:
+    """Check the version of SQLite: an apsw from a distribution uses that of the system."""
+    import apsw
+
+    version = apsw.sqlite_lib_version()
+    if tuple(map(int, version.split("."))) < (3, 51, 3):
+        text = f"SQLite {version} has a rare bug that can lose commits; 3.51.3 fixed it"
+        yield Finding(WARN, "database", text, "pip install --upgrade apsw")
+
+
+def _schema(found: Checkup) -> Iterable[Finding]:
+    if found.schema > found.newest:
+        text = f"version {found.schema}, but this Everbell only knows {found.newest}"
+        yield Finding(BAD, "schema", text, "install the newer Everbell that wrote it")
+    elif found.schema < found.newest:
+        text = f"version {found.schema}; the next node that starts upgrades it to {found.newest}"
+        yield Finding(WARN, "schema", text, "back up first: the upgrade can't be undone")
+    else:
+        yield Finding(OK, "schema", str(found.schema))
+
+
+def _key(loaded: Loaded, check: str) -> Iterable[Finding]:
+    try:
+        secrets = load_secrets(loaded.directory, os.environ)
+    except EverbellError:
+        return
+    if secrets is not None and check and key_check(secrets.key) != check:
+        text = "the database belongs to another secret key, so no node can open it"
+        yield Finding(BAD, "secrets", text, "restore the .everbell that belongs to it")
+
+
+def _jobs(found: Checkup, *, up: bool) -> Iterable[Finding]:
+    rows = (
+        (found.quarantined, BAD, "quarantined: no live node can read the definition",
+         "`everbell job get NAME` shows why; upgrade Everbell or tzdata, or edit the job"),
+        (found.overdue, BAD if up else WARN, "more than a minute overdue",
+         "check the node's log" if up else "no node is up; start one"),
+        (found.ahead, BAD if up else WARN, "planned too far ahead, by a clock that was wrong",
+         "check the node's log" if up else "start a node, which corrects them"),
+        (found.early, WARN, "started too early, because a clock was ahead",
+         "`everbell why NAME` shows the run; it is not repeated"),
+        (found.orphans, WARN, "active on a node that is gone",
+         "another node takes over, unless it waits for its agent: see `everbell why NAME`"
+         if up else "`everbell start`"),
+        (found.parked, WARN, "parked after failures", "`everbell job resolve NAME`"),
+        (found.never, WARN, "without a run in the past or the future",
+         "`everbell job next NAME`; change the schedule, or delete the job"),
+        (found.holds, WARN, "on hold",
+         "`everbell hold list`, `everbell hold release ID --missed once`"),
+    )  # fmt: skip
+    fine = True
+    for names, level, text, hint in rows:
+        if names.count:
+            fine = False
+            more = ", ..." if names.count > len(names.names) else ""
+            shown = ", ".join(" ".join(name.split())[:60] for name in names.names)
+            yield Finding(level, "jobs", f"{names.count} {text}: {shown}{more}", hint)
+    if fine:
+        yield Finding(OK, "jobs", "none is failing, overdue, parked or on hold")
+
+
+def _credentials(found: Checkup) -> Iterable[Finding]:
+    lost = found.without_exec
+    if lost.count:
+        more = ", ..." if lost.count > len(lost.names) else ""
+        text = f"can't create commands or scripts since the upgrade: {', '.join(lost.names)}{more}"
+        hint = "`everbell credential grant NAME exec` allows it (with execution.project_uids)"
+        yield Finding(WARN, "credentials", text, hint)
+
+
+async def _keys_of_values(loaded: Loaded) -> list[Finding]:
+    """Find secrets whose key this machine lacks, as after `secret rekey` on another one."""
+    from everbell.bootstrap.storage import open_read_only
+    from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
+
+    try:
+        secrets = state().secrets or load_secrets(loaded.directory, os.environ)
+    except EverbellError:
+        return []
+    if secrets is None:
+        return []
+    async with open_read_only(loaded) as store:
+        problem = await missing_key(store, secrets.keys_of_values)
+    return [Finding(BAD, "secrets", problem, MISSING_KEY_HINT)] if problem else []
+
+
+async def _named_users(loaded: Loaded) -> set[str]:
+    """Return the users that the commands and scripts among the first jobs name."""
+    from everbell.bootstrap.storage import open_read_only
+    from everbell.ports.store import JobFilter, Page
+
+    async with open_read_only(loaded) as store:
+        jobs, _ = await store.list_jobs(JobFilter(enabled=True), Page(limit=1000))
+    actions = (job.definition.action for job in jobs)
+    return {it.user for it in actions if isinstance(it, CommandAction | ScriptAction) and it.user}
+
+
+async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
+    from everbell.bootstrap.storage import open_read_only
+
+    async with open_read_only(loaded) as store:
+        settings = loaded.settings
+        return await check_work(
+            store, now_us, settings.sign_in.access, settings.engine.history_days
+        )

@@ -1,0 +1,301 @@
+"""The checks of ``everbell doctor`` outside the database: machine, clock, network, programs."""
+
+from __future__ import annotations
+
+import asyncio
+import platform
+import pwd
+import shutil
+import sys
+import tempfile
+from collections.abc import Collection, Iterable, Sequence
+from pathlib import Path
+
+import psutil
+
+from everbell.config.loader import Loaded
+from everbell.config.schema import Settings
+from everbell.config.service import HOME, UNIT, restart_stops_jobs
+from everbell.domain.errors import ConfigError, UserError
+from everbell.domain.machines.machines import EXPOSED_HINT, commands_user, exposed_secrets
+from everbell.domain.records import Node
+from everbell.telemetry.clock import SystemClock, ntp_state
+from everbell.telemetry.zone_rules import package_version, system_version
+from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
+
+REMOTE = frozenset(
+    {"nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "fuse.sshfs", "ceph", "glusterfs"}
+)
+SOON_DAYS = 14
+"""Certificates are usually renewed 30 days before they expire."""
+
+
+def disk(path: Path) -> Iterable[Finding]:
+    """Check free space and the type of the disk with the database."""
+    home = path.parent
+    try:
+        usage = shutil.disk_usage(home)
+    except OSError as error:
+        yield Finding(BAD, "disk", f"{home}: {error.strerror or error}", "create the directory")
+        return
+    text = f"{usage.free / 1e9:.1f} GB free on the disk of {home}"
+    if usage.free < 50e6:
+        yield Finding(BAD, "disk", text, "free some space: soon nothing can be stored")
+    elif usage.free < 1e9 or usage.free < usage.total * 0.05:
+        yield Finding(
+            WARN, "disk", text, "free some space, or keep less history (engine.history_days)"
+        )
+    else:
+        yield Finding(OK, "disk", text)
+    kind = _file_system(home)
+    if kind in REMOTE:
+        text = f"the database is on a network file system ({kind})"
+        hint = "move it to a local disk: SQLite loses data if file locks don't work"
+        yield Finding(BAD, "disk", text, hint)
+
+
+def _file_system(home: Path) -> str:
+    best, kind = "", ""
+    for part in psutil.disk_partitions(all=True):
+        inside = home.resolve().is_relative_to(part.mountpoint)
+        if inside and len(part.mountpoint) >= len(best):
+            best, kind = part.mountpoint, part.fstype
+    return kind
+
+
+def clocks(home: Path) -> Iterable[Finding]:
+    """Check that the clock is plausible and synchronized, and the directory writable."""
+    try:
+        with tempfile.NamedTemporaryFile(dir=home, prefix=".everbell-doctor-") as file:
+            off_s = abs(Path(file.name).stat().st_mtime - SystemClock().now_us() / 1e6)
+    except OSError as error:
+        text = f"can't write in {home}: {error.strerror or error}"
+        yield Finding(BAD, "directory", text, "change its owner to the user that runs the node")
+    else:
+        if off_s > 2:
+            text = f"the file system's clock differs by {off_s:.0f} s from this machine's"
+            yield Finding(WARN, "clock", text, "is it a network file system?")
+    year = SystemClock().now_us() / 1e6 / 86_400 / 365.25 + 1970
+    if year < 2025:
+        text = f"the clock shows the year {year:.0f}"
+        yield Finding(BAD, "clock", text, "set it: schedules depend on it")
+    synchronized = ntp_state()
+    if synchronized is None:
+        yield Finding(OK, "clock", "unknown whether it is synchronized")
+    elif synchronized:
+        yield Finding(OK, "clock", "synchronized")
+    else:
+        hint = "run chrony, ntpd or systemd-timesyncd (in a container: on its host)"
+        yield Finding(WARN, "clock", "not synchronized, according to the kernel", hint)
+
+
+def zones() -> Finding:
+    """Return which time zone data is used; it must be the same on all nodes."""
+    import zoneinfo
+
+    package = package_version()
+    for directory in zoneinfo.TZPATH:
+        if (Path(directory) / "UTC").exists():
+            own = system_version(Path(directory))
+            if own and own != package:
+                text = f"{own} of this system ({directory}); the package tzdata has {package}"
+                hint = "all nodes must agree: update both, or set PYTHONTZPATH= to use the package"
+                return Finding(WARN, "time zones", text, hint)
+            return Finding(OK, "time zones", f"{own or 'of this system'} ({directory})")
+    return Finding(OK, "time zones", f"{package} (package tzdata)")
+
+
+def port(settings: Settings, alive: Sequence[Node]) -> Iterable[Finding]:
+    """Check that the configured port is free, or used by our node."""
+    from everbell.serving.server import listen
+
+    server = settings.server
+    where = f"{server.host}:{server.port}"
+    ours = [one for one in alive if one.address.endswith(f":{server.port}")]
+    if ours and server.port:
+        yield Finding(OK, "port", f"{where} is used by {ours[0].name}")
+        return
+    try:
+        listen(server).close()
+    except ConfigError as error:
+        holder = _listener(server.port)
+        hint = f"it is used by {holder}" if holder else error.hint
+        yield Finding(BAD, "port", error.message, hint)
+    else:
+        yield Finding(OK, "port", f"{where} is free")
+
+
+def _listener(number: int) -> str:
+    try:
+        for one in psutil.net_connections("tcp"):
+            if (
+                one.status == psutil.CONN_LISTEN
+                and getattr(one.laddr, "port", 0) == number
+                and one.pid
+            ):
+                return f"{psutil.Process(one.pid).name()} (pid {one.pid})"
+    except (psutil.Error, OSError):
+        return ""
+    return ""
+
+
+def descriptors(settings: Settings, alive: Sequence[Node]) -> Iterable[Finding]:
+    """Check that the limit for open files is high enough for the settings."""
+    import resource
+
+    need = settings.open_files
+    # A node raises its soft limit up to the hard one when it starts.
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    whose = "here"
+    for node in alive:
+        try:
+            limit, whose = psutil.Process(node.pid).rlimit(psutil.RLIMIT_NOFILE)[0], node.name
+        except (psutil.Error, OSError, AttributeError):
+            continue
+        if limit < need:
+            break
+    if 0 <= limit < need:
+        text = f"the limit is {limit} ({whose}), but the settings may need {need}"
+        hint = "raise LimitNOFILE or `ulimit -n`, or lower engine.max_workers"
+        yield Finding(WARN, "open files", text, hint)
+    else:
+        yield Finding(OK, "open files", f"the limit is {limit} ({whose}), about {need} are needed")
+
+
+def interpreters(settings: Settings, used: Sequence[str]) -> Iterable[Finding]:
+    """Check that the interpreters of scripts are installed."""
+    known = settings.execution.interpreters
+    for name in used:
+        if name and name not in known:  # "" = as the script's #! line says
+            hint = "add it to execution.interpreters, or change the jobs"
+            text = f"scripts use `{name}`, which is not configured"
+            yield Finding(BAD, "interpreters", text, hint)
+    missing = [name for name, program in known.items() if not _program(name, program)]
+    for name in missing:
+        if name in used:
+            text = f"`{name}` ({known[name]}) is not installed, but jobs use it"
+            yield Finding(BAD, "interpreters", text, "install it")
+    there = [name for name in known if name not in missing]
+    absent = f"; not installed: {', '.join(missing)}" if missing else ""
+    yield Finding(OK, "interpreters", f"{', '.join(there)}{absent}")
+
+
+def _program(name: str, program: str) -> bool:
+    own = name == "python" and program == "python3" and bool(sys.executable)
+    return own or shutil.which(program) is not None
+
+
+def processes(
+    settings: Settings, alive: Sequence[Node], named: Collection[str] = ()
+) -> Iterable[Finding]:
+    """Check which user runs the commands of jobs, and whether it can read a node's secrets.
+
+    ``named``: the users that jobs have chosen instead.
+    """
+    from everbell.bootstrap.storage import user_labels
+
+    workers = [node for node in alive if "worker" in node.roles and commands_user(node.labels)]
+    found = {node.name: node.labels for node in workers}
+    # If no node is running, check what one started here would do.
+    for name, labels in (found or {"": user_labels(settings)}).items():
+        user = commands_user(labels)
+        where = f" on node {name}" if len(found) > 1 else ""
+        if others := sorted(set(named) - {user}):
+            where += f"; jobs that name a user run as that user: {', '.join(others[:10])}"
+        if exposed := exposed_secrets(labels):
+            yield Finding(WARN, "commands", f"{exposed}{where}", EXPOSED_HINT)
+        elif user == "per-project":
+            yield Finding(OK, "commands", f"run as a separate user for each project{where}")
+        elif not found and not _is_user(user):
+            text = f"execution.user is {user!r}, but there is no such user"
+            yield Finding(BAD, "commands", text, f"create it: useradd --system {user}")
+        else:
+            yield Finding(OK, "commands", f"run as {user}, isolated from the node{where}")
+
+
+def launcher() -> Finding:
+    """Check that this Python can start the programs of jobs, by starting one."""
+    from everbell.bootstrap.trial import try_command
+
+    outcome = asyncio.run(try_command())
+    python = f"Python {platform.python_version()}"
+    if outcome.state == "succeeded":
+        return Finding(OK, "launcher", f"started a command with {python}")
+    hint = (
+        f"no command or script can run; install Everbell with another Python than {sys.executable}"
+    )
+    return Finding(BAD, "launcher", f"a command failed with {python}: {outcome.error}", hint)
+
+
+def _is_user(name: str) -> bool:
+    try:
+        return bool(pwd.getpwnam(name))
+    except KeyError:
+        return False
+
+
+def service_unit(directory: str) -> Iterable[Finding]:
+    """Check that a restart of the service lets running jobs finish."""
+    if Path(directory) == HOME and restart_stops_jobs():
+        text = f"with {UNIT}, a restart stops running jobs"
+        yield Finding(WARN, "service", text, "run `sudo everbell service install` once")
+
+
+def moves() -> Iterable[Finding]:
+    """Check that each move has ended, and that its originals are still switched off."""
+    from everbell.cli.importing.moving import originals, record
+
+    try:
+        moved = record.load()
+        done = [it for it in moved if it.is_done]
+        back = [it.name for it in done if originals.jobs_on(it) or originals.jobs_rescheduled(it)]
+    except UserError as error:
+        yield Finding(BAD, "move", error.message, error.hint)
+        return
+    if interrupted := record.unfinished(moved):
+        yield Finding(BAD, "move", *interrupted)
+    if back:
+        text = f"switched on again after the move, so jobs may run twice: {', '.join(back[:10])}"
+        yield Finding(WARN, "move", text, "`everbell import machine --move` switches them off")
+
+
+def callbacks(settings: Settings) -> Iterable[Finding]:
+    """Check whether HTTP callbacks can reach private addresses."""
+    from everbell.serving.server import is_shared
+
+    private = settings.callbacks.private_addresses
+    server = settings.server
+    if private == "allow" and (server.trusted_proxies or is_shared(server)):
+        text = "they can reach private addresses, and other machines can use the API"
+        hint = (
+            'set callbacks.private_addresses = "deny", unless you trust everyone who creates jobs'
+        )
+        yield Finding(WARN, "callbacks", text, hint)
+    else:
+        yield Finding(OK, "callbacks", f"private addresses: {private}")
+
+
+def encryption(loaded: Loaded) -> Iterable[Finding]:
+    """Check whether the API needs TLS, and when its certificate expires."""
+    from everbell.serving.server import UNENCRYPTED_HINT, unencrypted
+    from everbell.serving.tls import certificate_of
+
+    server = loaded.settings.server
+    if warning := unencrypted(server):
+        yield Finding(WARN, "tls", warning, UNENCRYPTED_HINT)
+    if not server.tls.cert:
+        return
+    try:
+        certificate_of(server, loaded.directory)
+    except ConfigError as error:
+        yield Finding(BAD, "tls", error.message, error.hint)
+        return
+    from cryptography import x509
+
+    text = (Path(loaded.directory) / server.tls.cert).read_bytes()
+    ends = x509.load_pem_x509_certificate(text).not_valid_after_utc.timestamp()
+    days = (ends - SystemClock().now_us() / 1e6) / 86_400
+    when = f"expires in {days:.0f} days" if days >= 0 else f"expired {-days:.0f} days ago"
+    level = BAD if days < 0 else WARN if days < SOON_DAYS else OK
+    hint = "" if level == OK else "renew it; a running node reads the new files automatically"
+    yield Finding(level, "tls", f"the certificate {when}", hint)

@@ -1,0 +1,47 @@
+"""The part of ``everbell doctor`` about this machine's container engine."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pwd
+import stat
+from collections.abc import Iterable
+from pathlib import Path
+
+from everbell.bootstrap.containers import check_container_settings, engine_version
+from everbell.config.schema import Settings
+from everbell.domain.errors import EverbellError
+from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
+
+
+def containers(settings: Settings) -> Iterable[Finding]:
+    """Check that the engine answers, and whether ordinary commands can reach it."""
+    if not (address := settings.containers.socket):
+        return
+    try:
+        check_container_settings(settings)
+        version = asyncio.run(engine_version(settings))
+    except EverbellError as error:
+        yield Finding(BAD, "containers", error.message, error.hint)
+        return
+    yield Finding(OK, "containers", f"{address} answers with API {version}")
+    if _is_open_to_commands(settings):
+        text = f"ordinary commands can use {address} too, which gives root access"
+        hint = "run them as a user without access (execution.user), or trust everyone with exec"
+        yield Finding(WARN, "containers", text, hint)
+
+
+def _is_open_to_commands(settings: Settings) -> bool:
+    address, execution = settings.containers.socket, settings.execution
+    if address.startswith("tcp://") or not (execution.user or execution.project_uids):
+        return True
+    try:
+        found = Path(address.removeprefix("unix://")).stat()
+        user = pwd.getpwnam(execution.user) if execution.user else None
+    except (OSError, KeyError):
+        return False
+    if found.st_mode & stat.S_IWOTH or user is None:
+        return bool(found.st_mode & stat.S_IWOTH)
+    is_member = found.st_gid in os.getgrouplist(user.pw_name, user.pw_gid)
+    return user.pw_uid in {0, found.st_uid} or (is_member and bool(found.st_mode & stat.S_IWGRP))

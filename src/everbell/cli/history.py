@@ -1,0 +1,79 @@
+"""``everbell job history``, ``restore`` and ``erase-actions``."""
+
+from __future__ import annotations
+
+import click
+
+from everbell.cli.base import Command, job_argument, project_option, state, yes_option
+from everbell.cli.connection import connect, get_job
+from everbell.cli.jobs.job import show_changed
+from everbell.cli.messages import confirm, for_terminal, say
+from everbell.cli.output import Column, local_time, print_answer
+from everbell.domain.jobs.changes import difference
+
+COLUMNS: list[Column] = [("VERSION", "version"), ("SINCE", "since"), ("WHO", "who")]
+_UNKNOWN = "action not available"
+
+
+@click.command(cls=Command)
+@job_argument
+@project_option
+@click.option("--limit", metavar="N", type=click.IntRange(1, 1000), default=10, show_default=True)
+def history(key: str, project: str | None, limit: int) -> None:
+    """Show who changed a job, and what.
+
+    Changes of the action and the data are shown to those who can change the job.
+    """
+    api = connect(state(), reads=True)
+    job = get_job(api, key, project)
+    answer = api.call("jobs_versions", job["id"], query={"limit": limit, "actions": True})
+    if state().form != "table":
+        print_answer(answer, COLUMNS)
+        return
+    for it in answer["data"]:
+        parts = (
+            f"version {it['version']}",
+            local_time(it["since"], job["timezone"]),
+            it.get("who"),
+        )
+        remarks = ("" if it["enabled"] else "disabled", "" if it.get("has_action") else _UNKNOWN)
+        lines = [", ".join(filter(None, (*parts, *remarks)))]
+        for one in it["fields"]:
+            lines.append(f"  {one['field']}")
+            lines += (f"    {row}" for row in difference(one["field"], one["before"], one["after"]))
+        for line in lines:
+            click.echo(for_terminal(line))
+
+
+@click.command(cls=Command)
+@job_argument
+@click.argument("version", type=click.IntRange(1))
+@project_option
+@click.option("--with-action", is_flag=True, help="Also restore its action, check and data.")
+def restore(key: str, version: int, project: str | None, *, with_action: bool) -> None:
+    """Bring back an earlier version of a job.
+
+    It gets that name, schedule and policies. `everbell job history` lists the versions.
+    """
+    api = connect(state())
+    body = {"version": version} | ({"with_action": True} if with_action else {})
+    answer = api.call("jobs_restore", get_job(api, key, project)["id"], body=body)
+    show_changed(answer, f"restored to version {version}")
+    if not with_action:
+        say("its action and data stay; --with-action restores those too")
+
+
+@click.command("erase-actions", cls=Command)
+@job_argument
+@project_option
+@yes_option
+def erase_actions(key: str, project: str | None, *, yes: bool) -> None:
+    """Erase a job's earlier actions.
+
+    Use it if a command, a URL, a variable or the data had a password.
+    """
+    api = connect(state())
+    job = get_job(api, key, project)
+    confirm(f"Erase the earlier actions of job `{job['name']}`?", yes=yes)
+    api.call("jobs_erase_actions", job["id"])
+    say(f"erased the earlier actions of job `{job['name']}`")

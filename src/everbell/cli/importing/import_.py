@@ -1,0 +1,418 @@
+"""``everbell import``: jobs from other schedulers."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, get_args
+
+import click
+
+from everbell.cli.api import Api
+from everbell.cli.base import LazyGroup, project_option, state, yes_option
+from everbell.cli.connection import connect
+from everbell.cli.files.apply import confirm_removals, send
+from everbell.cli.files.apply_parts import POINTER
+from everbell.cli.importing import crontab_steps, importing
+from everbell.cli.input_files import CrontabReader, read_text
+from everbell.cli.messages import EXIT_USAGE, UsageError, note, say
+from everbell.cli.output import count, print_json
+from everbell.cli.values import DURATION, field_type
+from everbell.client.errors import Conflict, Invalid
+from everbell.compat.crontab import (
+    Choices,
+    Crontab,
+    Owner,
+    files,
+)
+from everbell.compat.crontab.model import Dialect
+from everbell.config.fields import without_password
+from everbell.config.limited_files import CONFIGURATION
+from everbell.core.importing import local_zone
+from everbell.domain.job import Definition, Misfire
+from everbell.telemetry.clock import SystemClock
+
+BATCH_SIZE = 500
+"""How many Scheduler0 jobs are sent in one request."""
+LAZY = {
+    "systemd": (
+        "everbell.cli.importing.import_systemd:systemd",
+        "Import timers with their services.",
+    ),
+    "machine": (
+        "everbell.cli.importing.import_machine:machine",
+        "Import all crontabs and timers of this machine.",
+    ),
+}
+
+
+@click.group("import", cls=LazyGroup, lazy=LAZY)
+def import_() -> None:
+    """Import jobs from other schedulers."""
+
+
+@import_.command("crontab")
+@click.argument("file")
+@click.option("--user", help="Owner of the crontab; its commands run as this user.")
+@click.option("--system", is_flag=True, help="Lines name a user before the command (/etc/crontab).")
+@project_option
+@click.option("--tz", help="Time zone of the schedules (default: this machine's).")
+@click.option(
+    "--prefix",
+    help="Prefix for job names that don't begin with it (default in /etc/cron.d: the file's name).",
+)
+@click.option("--cwd", metavar="DIR", help="Working directory (default: the home directory).")
+@click.option("--run-on", metavar="LABEL", help="Machines that run the jobs (default: this one).")
+@click.option("--as-node", is_flag=True, help="Run all commands as the node's user.")
+@click.option("--misfire", type=field_type(Misfire, "policy"), help="See `job create`.")
+@click.option("--overlap", type=field_type(Definition, "overlap"))
+@click.option(
+    "--delivery",
+    type=field_type(Definition, "delivery"),
+    help="Default: a run never starts twice, as under cron. Retries need at-least-once.",
+)
+@click.option(
+    "--dialect",
+    type=click.Choice(get_args(Dialect)),
+    default="cron",
+    help="busybox and supercronic pass % to the shell; supercronic has seconds and years.",
+)
+@click.option("--timeout", type=DURATION, help="Stop a run after this time, such as 12h.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be imported.")
+@click.option("--watch", is_flag=True, help="Only monitor: print the crontab with pings added.")
+@click.option("--skip-bad", is_flag=True, help="Skip lines that can't be read, import the rest.")
+@click.option("--prune", is_flag=True, help="Remove imported jobs whose lines are gone.")
+@click.option(
+    "--take-over/--no-take-over",
+    default=None,
+    help="If jobs were imported from this crontab under another path or user: change them, or "
+    "import copies.",
+)
+@yes_option
+@click.option("--no-notes", is_flag=True, help="Print only errors and warnings.")
+def crontab(
+    file: str,
+    user: str | None,
+    project: str | None,
+    tz: str | None,
+    prefix: str | None,
+    cwd: str | None,
+    run_on: str | None,
+    misfire: str | None,
+    overlap: str | None,
+    delivery: str | None,
+    dialect: Dialect,
+    timeout: float | None,
+    take_over: bool | None,
+    *,
+    system: bool,
+    as_node: bool,
+    dry_run: bool,
+    watch: bool,
+    skip_bad: bool,
+    prune: bool,
+    no_notes: bool,
+    yes: bool,
+) -> int | None:
+    """Import a crontab: a user's (- = stdin), /etc/crontab, or a directory such as /etc/cron.d.
+
+    Importing the same file again changes nothing. Jobs belong to this host, user and path, so an
+    import never changes the jobs of another crontab. In a cluster, and on the machine of an agent,
+    they run on this machine.
+    """
+    if files.is_spool(Path(file)):
+        return _import_spool(file)
+    zone, now_us = tz or local_zone(), SystemClock().now_us()
+    reader = functools.cache(CrontabReader())
+    read, skipped = files.read_crontabs(
+        file, reader, zone, prefix, now_us, system=system, dialect=dialect
+    )
+    notes = not (no_notes or watch)
+    if not _can_import(read, skipped, notes=notes, general=dry_run, skip_bad=skip_bad):
+        return EXIT_USAGE
+    if prune and not watch and any(found.errors for found in read):
+        note("no job is removed, because it could belong to a line that can't be read")
+        prune = False
+    body: dict[str, Any] = {"plan": dry_run} | ({"project": project} if project else {})
+    host, is_elsewhere = importing.machine(run_on, watch=watch)
+    owner = files.owner_of(file, host, user)
+    if watch:
+        _watch(file, read, reader, owner, body, prune=prune)
+        return None
+    choices = Choices(
+        user=user,
+        as_node=as_node,
+        cwd=cwd,
+        misfire=misfire,
+        overlap=overlap,
+        timeout_s=timeout,
+        delivery=delivery and delivery.replace("-", "_"),
+        cron=crontab_steps.cron_variables(dialect, is_elsewhere=is_elsewhere),
+    )
+    if not any(found.entries for found in read):
+        _check_empty(file, read, prune=prune)
+    api = connect(state())
+    nodes = api.call("nodes_list")["data"]
+    bodies = crontab_steps.line_jobs(
+        read, file, choices, nodes, host, run_on, is_elsewhere=is_elsewhere
+    )
+    fitted = crontab_steps.fit_lines(
+        bodies,
+        importing.stored_jobs(api, project or "default"),
+        owner,
+        take_over=take_over,
+        is_here=not is_elsewhere,
+        prune=prune,
+        has_delivery=delivery is not None,
+    )
+    kept = crontab_steps.moved_jobs(api, owner, project, fitted.bodies) if prune else []
+    request = body | {"jobs": [*fitted.bodies, *kept], "owner": str(owner), "prune": prune}
+    request["take_over"] = fitted.take_over
+    places = crontab_steps.places_of(read)
+    if not dry_run:
+        confirm_removals(api, request, places, yes=yes)
+    answer = crontab_steps.send_lines(api, request, places)
+    crontab_steps.add_alerts(api, fitted.alerts, body)
+    _show_import(answer, request["jobs"][: len(bodies)], read, skipped, "" if no_notes else file)
+    return None
+
+
+def _import_spool(directory: str) -> int | None:
+    """Import each user's file of cron's own directory, with the options of this command."""
+    context = click.get_current_context()
+    if context.params["user"] or context.params["system"]:
+        raise UsageError(f"{directory} has the crontabs of users", hint="omit --user and --system")
+    found = files.spool_files(Path(directory))
+    if not found:
+        raise UsageError(f"{directory} has no crontabs")
+    codes = [context.invoke(crontab, **context.params | {"file": str(it)}) for it in found]
+    return next(filter(None, codes), None)
+
+
+def _can_import(
+    read: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, general: bool, skip_bad: bool
+) -> bool:
+    """Print the findings, and return whether the import continues. Raises UsageError."""
+    bad = [one for found in read for one in found.errors]
+    if len(read) == 1 and bad and bad[0].code == "foreign":
+        raise UsageError(bad[0].message, hint=bad[0].hint)
+    if state().form == "table" or bad:
+        crontab_steps.report(read, skipped, notes=notes, general=general)
+    if bad and not skip_bad:
+        say(f"error: can't read {count(len(bad), 'line')}; nothing is imported")
+        say("hint: fix them, or add --skip-bad to import the rest")
+    return skip_bad or not bad
+
+
+def _watch(
+    file: str,
+    read: Sequence[Crontab],
+    reader: Callable[[str], str],
+    owner: Owner,
+    body: Mapping[str, Any],
+    *,
+    prune: bool,
+) -> None:
+    from everbell.cli.importing.watch_crontab import watch
+
+    if prune:
+        raise UsageError("--watch and --prune can't be combined")
+    if file != "-" and Path(file).is_dir():
+        raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
+    if not read[0].entries:
+        _check_empty(file, read, prune=False)
+    watch(connect(state()), read[0], reader(file), owner, body)
+
+
+def _show_import(
+    answer: dict[str, Any],
+    bodies: Sequence[dict[str, Any]],
+    read: Sequence[Crontab],
+    skipped: Sequence[str],
+    file: str,
+) -> None:
+    """Print the result of importing crontabs; with a ``file``, also how to list the differences."""
+    if state().form != "table":
+        findings = [crontab_steps.finding(found, one) for found in read for one in found.findings]
+        data = {**answer["data"], "findings": findings, "jobs": bodies, "skipped": skipped}
+        print_json({**answer, "data": data})
+        return
+    importing.show_jobs(answer, bodies, fields=True)
+    if answer["data"]["applied"] and answer["data"]["added"]:
+        say("next: remove the imported lines from the crontab (`crontab -e`), or they run twice")
+        if file:
+            say(f"`everbell import crontab {file} --dry-run` lists the differences from cron")
+
+
+@import_.command("keiji")
+@click.argument("database", required=False)
+@project_option
+@click.option("--tz", help="Time zone of the schedules (default: from keiji's settings).")
+@click.option("--dry-run", is_flag=True, help="Only show what would be imported.")
+def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run: bool) -> None:
+    """Import the tasks of keiji. DATABASE is its file or URL (default: as in its settings).
+
+    Jobs keep the IDs of their tasks, so that keiji's programs can still control them.
+    """
+    from everbell.compat import keiji as importer
+
+    file = Path.home() / importer.SETTINGS
+    settings = importer.read_settings(read_text(str(file), CONFIGURATION)) if file.exists() else {}
+    tasks = _rows(importer.database_url(database, settings, Path.home()), importer.TASKS)
+    if not tasks:
+        raise UsageError("keiji has no tasks", hint="`keiji task --get` lists them")
+    api = connect(state())
+    names = {job["uuid"]: job["name"] for job in importing.stored_jobs(api, project or "default")}
+    try:
+        bodies, uuids = importer.job_bodies(
+            tasks, tz or settings.get("TIME_ZONE", importer.TIMEZONE), names
+        )
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+    importing.bind(api.call("nodes_list")["data"], bodies, state().host())
+    body = {"jobs": bodies, "owner": f"keiji:{state().host()}", "prune": False, "plan": dry_run}
+    body |= {"uuids": uuids} | ({"project": project} if project else {})
+    answer = send(api, body, [f"task `{task['name']}`" for task in tasks])
+    if state().form != "table":
+        print_json({**answer, "data": {**answer["data"], "jobs": bodies}})
+        return
+    for task in tasks:
+        if task["is_error"]:
+            note(f"`{task['name']}` failed in keiji, so its job is disabled")
+    importing.show_jobs(answer, bodies)
+    if answer["data"]["applied"] and answer["data"]["added"]:
+        say("next: stop keiji's scheduler, or they run twice; `bus.enabled` replaces its bus")
+
+
+@import_.command("scheduler0")
+@click.argument("directory", metavar="DIR")
+@click.option("--tz", help="Time zone of jobs that have none (default: this machine's).")
+@click.option("--dry-run", is_flag=True, help="Only show what would be imported.")
+def scheduler0(directory: str, tz: str | None, *, dry_run: bool) -> None:
+    """Import the projects, jobs and API keys of Scheduler0. DIR is the directory where it runs.
+
+    Importing the same directory again changes nothing.
+    """
+    from everbell.compat.scheduler0 import database as importer
+
+    found = [file for pattern in importer.FILES for file in sorted(Path(directory).glob(pattern))]
+    if not found:
+        hint = "name the directory with `config.yml`; the database is `db.db` in a directory below"
+        raise UsageError(f"{directory} has no Scheduler0 database", hint=hint)
+    projects, rows, credentials = [_rows(str(found[0]), query) for query in importer.QUERIES]
+    if any("callback_url" not in row for row in rows):
+        message = f"{found[0]} is from a version of Scheduler0 that can't be imported"
+        raise UsageError(message, hint="read the jobs with its API, and create them here with ours")
+    api = connect(state())
+    names = _make_projects(api, projects, dry_run=dry_run)
+    stored = {job["uuid"]: job["name"] for job in importing.stored_jobs(api, None)}
+    bodies, uuids = importer.job_bodies(rows, tz or local_zone(), names, stored, note)
+    total = _apply_valid(api, bodies, uuids, dry_run=dry_run)
+    keys = 0 if dry_run else sum(_add_key(api, *one) for one in importer.api_keys(credentials))
+    if state().form != "table":
+        print_json({"data": {**total, "jobs": bodies, "api_keys": keys}, "success": True})
+        return
+    importing.show_jobs({"data": total}, bodies)
+    if keys:
+        say(f"{count(keys, 'API key')} added, with the scopes read, run and write")
+    if total["applied"] and total["added"]:
+        say("next: stop Scheduler0, or the jobs run twice")
+
+
+def _make_projects(
+    api: Api, projects: Sequence[dict[str, Any]], *, dry_run: bool
+) -> dict[int, str]:
+    """Create the projects that are missing. Return the names of all that exist, by their old id."""
+    known = {one["name"] for one in api.pages("projects_list", {}, 1_000_000)["data"]}
+    for one in projects:
+        if one["name"] not in known and not dry_run:
+            body = {"name": one["name"], "description": one["description"]}
+            known.add(api.call("projects_create", body=body)["data"]["name"])
+    return {one["id"]: one["name"] for one in projects if one["name"] in known}
+
+
+def _apply_valid(
+    api: Api, bodies: Sequence[dict[str, Any]], uuids: Mapping[str, str], *, dry_run: bool
+) -> dict[str, Any]:
+    """Apply jobs in parts, and report those that are not valid. Return the steps and counts."""
+    total: dict[str, Any] = {"applied": not dry_run, "steps": []}
+    total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
+    waiting = list(bodies)
+    while waiting:
+        part = waiting[:BATCH_SIZE]
+        given = {body["name"]: uuids[body["name"]] for body in part}
+        body = {"jobs": part, "owner": "scheduler0", "prune": False, "uuids": given}
+        try:
+            data = api.call("jobs_apply", body={**body, "plan": dry_run})["data"]
+        except Invalid as error:
+            found = [(POINTER.match(one.pointer), one) for one in error.fields]
+            wrong = {
+                int(where[1]): f"{one.pointer[where.end() + 1 :]} {one.message} ({one.hint})"
+                for where, one in found
+                if where
+            }
+            if not wrong:
+                raise
+            for index, why in sorted(wrong.items(), reverse=True):
+                note(f"not imported: `{part[index]['name']}`: {why}")
+                del waiting[index]
+            continue
+        for name in total.keys() - {"applied"}:
+            total[name] += data[name]
+        del waiting[:BATCH_SIZE]
+    return total
+
+
+def _add_key(api: Api, old_id: int, body: dict[str, Any]) -> bool:
+    """Keep an API key that programs use. Return whether it is new here."""
+    try:
+        api.call("credentials_create", body=body)
+    except Conflict:
+        return False
+    except Invalid as error:
+        note(f"not imported: API key {old_id}: {error.message}")
+        return False
+    return True
+
+
+def _rows(source: str, query: str) -> list[dict[str, Any]]:
+    """Return the rows of a SQLite or PostgreSQL database. Raises UsageError."""
+    if not source.startswith("postgres"):
+        import sqlite3
+
+        try:
+            with contextlib.closing(
+                sqlite3.connect(f"{Path(source).absolute().as_uri()}?mode=ro", uri=True)
+            ) as database:
+                database.row_factory = sqlite3.Row
+                return [dict(row) for row in database.execute(query)]
+        except sqlite3.Error as error:
+            hint = "name the scheduler's database"
+            raise UsageError(f"can't read {source}: {error}", hint=hint) from None
+    import asyncio
+
+    import asyncpg
+
+    async def fetch() -> list[dict[str, Any]]:
+        connection = await asyncpg.connect(source)
+        try:
+            return [dict(row) for row in await connection.fetch(query)]
+        finally:
+            await connection.close()
+
+    try:
+        return asyncio.run(fetch())
+    except (OSError, asyncpg.PostgresError) as error:
+        raise UsageError(f"can't read {without_password(source)}: {error}") from None
+
+
+def _check_empty(file: str, read: Sequence[Crontab], *, prune: bool) -> None:
+    """Raise UsageError for a crontab without jobs, unless it is there to remove them all."""
+    if not prune:
+        raise UsageError(f"{file} has no lines to import", hint="crontab -l > FILE writes yours")
+    if all(found.is_blank for found in read):
+        message = f"{'stdin' if file == '-' else file} is empty: did the command before it fail?"
+        hint = "to remove all jobs of this crontab, import one that contains only a comment"
+        raise UsageError(message, hint=hint)

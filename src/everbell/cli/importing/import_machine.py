@@ -1,0 +1,203 @@
+"""``everbell import machine``: all crontabs and timers of this machine, in one plan."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+from msgspec.structs import replace
+
+from everbell.cli.api import Api
+from everbell.cli.base import Command, project_option, state, yes_option
+from everbell.cli.connection import connect
+from everbell.cli.importing import crontab_steps, import_systemd, importing
+from everbell.cli.importing.moving import move as moves
+from everbell.cli.importing.moving import record, sources
+from everbell.cli.importing.moving.plan import Plan
+from everbell.cli.importing.moving.sources import Sources
+from everbell.cli.messages import EXIT_FAILED, EXIT_USAGE, UsageError, confirm, plain, say
+from everbell.cli.output import count, print_answer, print_json
+from everbell.compat.crontab import files
+from everbell.core.importing import local_zone
+from everbell.domain.errors import ConflictError
+from everbell.domain.records import FINISHING_ROLE, LIVING
+from everbell.telemetry.clock import SystemClock
+
+COLUMNS = [(it.upper(), it) for it in ("change", "job", "user", "schedule", "source")]
+
+
+@click.command("machine", cls=Command)
+@click.option("--move", is_flag=True, help="Also switch the originals off; no slot runs twice.")
+@click.option(
+    "--include", metavar="NAME", multiple=True, help="Also import this file or timer of a package."
+)
+@click.option("--exclude", metavar="NAME", multiple=True, help="Leave this file or timer alone.")
+@project_option
+@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@click.option("--skip-bad", is_flag=True, help="Leave what can't be read, import the rest.")
+@yes_option
+def machine(**given: Any) -> int | None:
+    """Import all users' crontabs, /etc/crontab, /etc/cron.d and the enabled timers.
+
+    What packages installed stays where it is. Without --move, nothing changes outside Everbell.
+    `everbell service uninstall` restores what --move switched off.
+    """
+    if os.geteuid() != 0:
+        hint = "use sudo; `crontab -l | everbell import crontab -` imports your own"
+        raise UsageError("only root can read all crontabs and timers", hint=hint)
+    host, _ = importing.machine(None, watch=False)
+    api = connect(state())
+    is_moving = given["move"] and not given["dry_run"]
+    with record.locked() if is_moving else contextlib.nullcontext():
+        if interrupted := record.unfinished(record.load()):
+            say(f"warning: {plain(interrupted[0])}")
+            if is_moving:
+                _finish_earlier(api, host, yes=given["yes"])
+            else:
+                say(f"  hint: {interrupted[1]}")
+        return _import(api, host, given)
+
+
+def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
+    zone, dry_run = local_zone(), given["dry_run"]
+    found = Sources(given["include"], given["exclude"], zone, SystemClock().now_us())
+    read = [it.crontab for it in found.tables]
+    crontab_steps.report(read, (), notes=True, general=False)
+    if any(it.entries for it in read) and (limits := sources.files_with_limits()):
+        names = plain(", ".join(map(str, limits)))
+        say(f"warning: jobs get the node's resource limits, not those in {names}")
+        say("  hint: put `ulimit` in front of a command that depends on one")
+    timers, findings = import_systemd.read_timers(
+        list(found.links), host, zone, is_local=True, keeps_users=True
+    )
+    bad = {sources.label(it) for it in found.links if it not in timers}
+    bad |= {f"{it.source.name}:{one.line}" for it in read for one in it.errors}
+    if bad and not given["skip_bad"]:
+        say(f"error: can't import {plain(', '.join(sorted(bad)))}; nothing is imported")
+        say("hint: fix that, or add --skip-bad to leave it where it is and import the rest")
+        return EXIT_USAGE
+    found.stays |= dict.fromkeys(sorted(bad), "can't be imported")
+    plan = Plan(api, found, timers, host, given["project"])
+    answer = plan.send(dry_run=True)  # no batch is stored unless all are valid
+    if not (dry_run or given["move"]):
+        answer = plan.send(dry_run=False)
+    if dry_run or not given["move"]:
+        plan.add_alerts(dry_run=dry_run)
+    rows = _rows(plan, answer)
+    if state().form == "table":
+        _show(rows, found, answer)
+    is_whole = True
+    if not rows:
+        say("there is nothing to import")
+    elif given["move"] and not dry_run:
+        is_whole = _move(api, plan, found, host, given)
+        answer["data"]["applied"] = True
+    elif not dry_run:
+        _say_how_to_switch_off(plan, found, given)
+    if state().form != "table":
+        lines = [crontab_steps.finding(it, one) for it in read for one in it.findings]
+        answer["data"] |= {"jobs": rows, "stays": found.stays, "findings": [*lines, *findings]}
+        print_json(answer)
+    return None if is_whole else EXIT_FAILED
+
+
+def _finish_earlier(api: Api, host: str, *, yes: bool) -> None:
+    for it in record.load():
+        if not it.is_done and it.server != _server(api):
+            message = f"that move stores its jobs in {it.server}, not in {_server(api)}"
+            raise ConflictError(message, hint="name it with --config or --server")
+    _runner(api.call("nodes_list")["data"], host, ())
+    confirm("Finish that move?", yes=yes)
+    moves.finish(api)
+
+
+def _move(api: Api, plan: Plan, found: Sources, host: str, given: Mapping[str, Any]) -> bool:
+    """Move the jobs of a plan; return whether all were moved."""
+    bodies = [body for batch in plan.batches for body in batch.bodies]
+    by_agent = "agent" in _runner(plan.nodes, host, bodies)["roles"]
+    confirm(f"Move {count(len(bodies), 'job')}, and switch the originals off?", yes=given["yes"])
+    about = {"server": _server(api), "by_agent": by_agent, "command": _command(given)}
+    new = [replace(it, **about) for batch in plan.batches for it in batch.originals]
+    paths = {it.path for it in new}
+    moves.keep_copies({it.path: it.data for it in found.tables if str(it.path) in paths})
+    record.save([*record.load(), *new])
+    plan.send(dry_run=False, moving=True)
+    plan.add_alerts(dry_run=False)
+    moves.note_stored(api, given["project"])
+    is_whole = moves.finish(api)
+    if is_whole:
+        say(f"done; `everbell service uninstall{' --agent' * by_agent}` restores the originals")
+    else:
+        say(f"error: not everything was moved\nhint: run `{_command(given)}` again")
+    return is_whole
+
+
+def _runner(nodes: Sequence[Any], host: str, bodies: Sequence[Any]) -> Mapping[str, Any]:
+    """Return the node or agent that will run the jobs. Raises ConflictError if none can."""
+    living = [it for it in nodes if it["state"] in LIVING and FINISHING_ROLE not in it["roles"]]
+    own = [it for it in living if it["host"] == host and {"worker", "agent"} & set(it["roles"])]
+    if not own:
+        message = f"no node or agent is running on {host}, so the jobs would stop"
+        raise ConflictError(message, hint="`everbell service install --no-sandbox` starts one")
+    node: Mapping[str, Any] = min(own, key=lambda it: "agent" in it["roles"])
+    for user in sorted({it["action"].get("user") or "" for it in bodies} - {""}):
+        if "agent" not in node["roles"] and not importing.can_run_as(node["labels"], user):
+            message = f"the node can't run commands as {user}, so the jobs would fail"
+            raise ConflictError(message, hint="run it as the service: `everbell service install`")
+    return node
+
+
+def _server(api: Api) -> str:
+    if api.is_local:
+        return str(state().load(notes=False).directory)
+    return state().server or os.environ.get("EVERBELL_SERVER", "")
+
+
+def _command(given: Mapping[str, Any]) -> str:
+    """Return the command that moves what these options select."""
+    words = ["everbell", "import", "machine", "--move", *["--skip-bad"] * given["skip_bad"]]
+    words += [f"--{it}={name}" for it in ("include", "exclude") for name in given[it]]
+    values = {"project": given["project"], "config": state().config, "server": state().server}
+    return shlex.join([*words, *(f"--{name}={it}" for name, it in values.items() if it)])
+
+
+def _rows(plan: Plan, answer: Mapping[str, Any]) -> list[dict[str, str]]:
+    changes = {step["job"]: step["what"] for step in answer["data"]["steps"]}
+    return [
+        {
+            "change": changes.get(body["name"], "none"),
+            "job": body["name"],
+            "user": body["action"].get("user") or body["action"].get("env", {}).get("USER", ""),
+            "schedule": body["schedule"] or "@reboot",
+            "source": place,
+        }
+        for batch in plan.batches
+        for body, place in zip(batch.bodies, batch.places, strict=True)
+    ]
+
+
+def _show(rows: Sequence[dict[str, str]], found: Sources, answer: dict[str, Any]) -> None:
+    if rows:
+        print_answer({"data": rows}, COLUMNS)
+    for why in dict.fromkeys(found.stays.values()):
+        names = ", ".join(name for name, own in found.stays.items() if own == why)
+        click.echo(plain(f"stays: {names} ({why})"))
+    importing.show_changes(answer, fields=True)
+
+
+def _say_how_to_switch_off(plan: Plan, found: Sources, given: Mapping[str, Any]) -> None:
+    say(f"next: switch the originals off, or they run twice. `{_command(given)}` does it, or:")
+    paths = {it.path for batch in plan.batches for it in batch.originals}
+    for path, _, crontab in (it for it in found.tables if str(it.path) in paths):
+        # `crontab -e` hides the first lines of a file, so their numbers would be wrong there.
+        if files.is_spool(path.parent):
+            say(plain(f"  crontab -e -u {shlex.quote(path.name)}  # remove the imported lines"))
+        else:
+            numbers = ", ".join(str(it.line) for it in crontab.entries)
+            say(plain(f"  edit {path}  # remove line{'s' * (',' in numbers)} {numbers}"))
+    for command in import_systemd.disable_commands(plan.timers):
+        say(plain(f"  {command}"))

@@ -1,0 +1,180 @@
+"""What imports share: the machine and the user of their jobs, and showing the result."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from everbell.cli.api import Api
+from everbell.cli.base import state
+from everbell.cli.files.apply import send, summary
+from everbell.cli.messages import UsageError, note, plain_json, say
+from everbell.cli.output import print_answer
+from everbell.client.errors import Conflict, NotFound
+from everbell.config.addresses import is_shared
+from everbell.config.agent_file import local_agent
+from everbell.config.service import USER, is_sandboxed
+from everbell.core.importing import binding, host_of
+from everbell.domain.errors import OLDER_NODE
+from everbell.domain.machines.machines import USER_LABEL, commands_user, is_isolated
+
+
+def show_jobs(
+    answer: dict[str, Any], bodies: Sequence[dict[str, Any]], *, fields: bool = False
+) -> None:
+    """Print one line for each job that was added, changed or removed, and a summary."""
+    for text in answer.get("notes") or ():
+        note(text)
+    schedules = {
+        body["name"]: body["schedule"] or " ".join(body.get("tags", ())) for body in bodies
+    }
+    rows = [
+        {
+            "change": step["what"],
+            "job": step["job"],
+            "schedule": schedules.get(step["job"], ""),
+            "next": step["next_run"],
+            "timezone": step["timezone"],
+        }
+        for step in answer["data"]["steps"]
+    ]
+    if rows:
+        columns = [("CHANGE", "change"), ("JOB", "job"), ("SCHEDULE", "schedule"), ("NEXT", "next")]
+        print_answer({"data": rows}, columns)
+    show_changes(answer, fields=fields)
+
+
+def show_changes(answer: dict[str, Any], *, fields: bool) -> None:
+    """Print the summary; with ``fields``, each changed field first."""
+    for step in answer["data"]["steps"] if fields else ():
+        for one in step["fields"]:
+            before, after = (plain_json(json.dumps(one[key]))[:200] for key in ("before", "after"))
+            click.echo(f"{step['job']}: {one['field']}: {before} -> {after}")
+    click.echo(summary(answer["data"]))
+
+
+def machine(run_on: str | None, *, watch: bool) -> tuple[str, bool]:
+    """Return the name of the machine whose crontab is imported, and whether it is another one."""
+    if run_on and watch:
+        raise UsageError(
+            "--watch and --run-on can't be combined", hint="with --watch, cron runs them"
+        )
+    own = state().host()
+    loaded = state().load(notes=False)
+    # A machine can have both. Then the crontab is the node's, unless the command names a server.
+    is_remote = state().server or os.environ.get("EVERBELL_SERVER")
+    here = (local_agent(Path(loaded.directory)) if is_remote and not watch else "") or own
+    if not run_on:
+        return here, False
+    host = host_of(run_on)
+    if host != here:
+        note("the home directories of other machines are unknown; if the jobs need one, add --cwd")
+    return host, host != here
+
+
+def send_imported(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[str, Any]:
+    """Apply imported jobs, without ``expect`` if a running node can't read it. Raises ApiError."""
+    names = ", ".join(f"`{it['name']}`" for it in body["jobs"] if "expect" in it)
+    try:
+        return send(api, body, places)
+    except Conflict as error:
+        if not names or not any(one.code == OLDER_NODE for one in error.fields):
+            raise
+    jobs = [{key: it[key] for key in it if key != "expect"} for it in body["jobs"]]
+    answer = send(api, body | {"jobs": jobs}, places)
+    say(f"warning: an older node is running, so only exit code 0 is success for {names:.200}")
+    say("  hint: upgrade every node, then import again")
+    return answer
+
+
+def place(
+    nodes: Sequence[Any],
+    bodies: Sequence[dict[str, Any]],
+    host: str,
+    run_on: str | None,
+    user: str,
+    source: str,
+) -> None:
+    """Bind the jobs of a crontab or timer (``source``) to their machines, and its ``user``."""
+    bind(nodes, bodies, host)
+    for one in bodies if run_on else ():
+        one["run_on"] = run_on
+    own = [it for it in nodes if "agent" not in it["roles"] and it["host"] == host]
+    if user and (own or (host == state().host() and not any(it["host"] == host for it in nodes))):
+        _keep_user(own, bodies, host, user, source)
+    elif actions := [one["action"] for one in bodies if user and "user" not in one["action"]]:
+        for action in actions:
+            action["user"] = user
+        _note_as_node(f"the jobs run as {user}", "as the machine's default user")
+
+
+def bind(nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str) -> None:
+    """Let the jobs run on this machine only, unless the cluster can't have another one."""
+    url = state().load(notes=False).settings.database.url
+    bound = binding(nodes, host, is_shared=is_shared(url))
+    for one in bodies:
+        one.update(bound)
+
+
+def _keep_user(
+    nodes: Sequence[Any], bodies: Sequence[dict[str, Any]], host: str, user: str, source: str
+) -> None:
+    """Let commands run as the crontab's user, with the same rights as under cron.
+
+    Jobs without a user run as the node's user, or as the settings say. If that is the same user,
+    nothing has to be stored.
+    """
+    labels = next((node["labels"] for node in nodes if node["host"] == host), ())
+    if not commands_user(labels):  # no node here yet
+        from everbell.bootstrap.storage import user_labels
+
+        labels = user_labels(state().load(notes=False).settings)
+    node_user = commands_user(labels)
+    if is_sandboxed(state().load(notes=False).directory):
+        _note_once(
+            "the service's sandbox keeps jobs from sudo, mail, /etc and other users' files; for"
+            " cron's rights: everbell service install --no-sandbox"
+        )
+    actions = [one["action"] for one in bodies if "user" not in one["action"]]
+    if not actions or (node_user == user and not is_isolated(labels)):
+        return
+    for action in actions:
+        action["user"] = user
+    other = "a separate user for each project" if node_user == "per-project" else node_user
+    _note_as_node(f"the jobs run as {user}, like the {source}", f"they run as {other}")
+    if not can_run_as(labels, user):
+        say("warning: a node without root's rights can't switch users, so they will fail")
+
+
+def can_run_as(labels: Sequence[str], user: str) -> bool:
+    """Return whether a node with these labels can run commands as a user."""
+    return any(f"{USER_LABEL}={name}" in labels for name in ("root", USER, user))
+
+
+def _note_as_node(text: str, otherwise: str) -> None:
+    """Say what ``--as-node`` would change, if the command has that option."""
+    if "as_node" in click.get_current_context().params:
+        note(f"{text}; with --as-node, {otherwise}")
+
+
+def _note_once(text: str) -> None:
+    """Print a note once, even if the command imports several files."""
+    printed = click.get_current_context().meta.setdefault(__name__, set())
+    if text not in printed:
+        printed.add(text)
+        note(text)
+
+
+def stored_jobs(api: Api, project: str | None, query: Mapping[str, str] | None = None) -> list[Any]:
+    """Return all jobs of a project; None = of all projects."""
+    try:
+        return list(
+            api.pages("jobs_list", {"project": project, **(query or {})}, 1_000_000)["data"]
+        )
+    except NotFound:
+        return []  # the import creates the default project, or reports that there is no such one

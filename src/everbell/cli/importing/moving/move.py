@@ -1,0 +1,141 @@
+"""The steps of a move. The record is written ahead of each, so the next run can finish it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from everbell.cli.api import Api
+from everbell.cli.importing import importing
+from everbell.cli.importing.moving import originals, record
+from everbell.cli.importing.moving.record import MovedJob, Original
+from everbell.cli.messages import note, plain, say
+from everbell.cli.output import count
+from everbell.client.errors import NotFound
+from everbell.compat.crontab.moved import TAG
+from everbell.domain.job import US
+from everbell.domain.schedule import parse_schedule
+from everbell.telemetry.clock import SystemClock
+
+POLL_S = 1.0
+
+
+def keep_copies(contents: Mapping[Path, bytes]) -> None:
+    """Keep the crontabs as they are now. The files of timers are never changed."""
+    name = time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime())
+    for path, data in contents.items():
+        record.keep_copy(name, path, data)
+    if contents:
+        say(f"kept a copy of each crontab in {record.directory() / 'copies' / name}")
+
+
+def note_stored(api: Api, project: str | None) -> None:
+    """Add the ids of the jobs, which are all stored and disabled now, to the record."""
+    stored = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
+
+    def with_id(job: MovedJob) -> MovedJob:
+        return replace(job, uuid=stored[job.name]["uuid"], work=work_of(stored[job.name]))
+
+    record.save(
+        [
+            it if it.is_done else replace(it, jobs=tuple(map(with_id, it.jobs)))
+            for it in record.load()
+        ]
+    )
+
+
+def work_of(job: Mapping[str, Any]) -> str:
+    """Return a digest of what a job runs and when."""
+    work = [job["schedule"], *map(job["action"].get, ("argv", "text", "user"))]
+    return originals.digest(repr(work).encode())[:16]
+
+
+def finish(api: Api) -> bool:
+    """Switch off the originals whose jobs are stored, and enable those jobs.
+
+    Returns False if some stay as they are, and must be imported again.
+    """
+    everything = record.load()
+    done, left = ([it for it in everything if it.is_done is flag] for flag in (True, False))
+    waiting = [it for it in left if all(job.uuid for job in it.jobs)]
+    stored = {job.uuid: stored_job(api, job) for it in waiting for job in it.jobs}
+    is_whole = len(waiting) == len(left)
+    started = set[str]()
+    while waiting:
+        for original in list(waiting):
+            if original.name not in started and all(stored[it.uuid] for it in original.jobs):
+                originals.wait_for_quiet()
+                originals.switch_off(original)
+            if originals.is_running(original):
+                if original.name not in started:
+                    say(f"waiting for {plain(original.service)} to end; its job stays disabled")
+                started.add(original.name)
+                continue
+            jobs = _enable(api, original, stored)
+            is_whole &= len(jobs) == len(original.jobs)
+            waiting.remove(original)
+            done = _with(done, replace(original, jobs=jobs, is_done=True))
+            record.save([*done, *waiting])
+        time.sleep(POLL_S if waiting else 0)  # noqa: TID251  (a command that waits for a service)
+    record.save(done)
+    return is_whole
+
+
+def _enable(api: Api, original: Original, stored: Mapping[str, Any]) -> tuple[MovedJob, ...]:
+    """Enable the jobs whose original is off, and return them."""
+    off = originals.jobs_off(original)
+    for job in original.jobs:
+        if (found := stored[job.uuid]) is None:
+            say(f"warning: `{plain(job.name)}` of {plain(original.name)} was deleted meanwhile")
+        elif job in off:
+            # An enabled job starts with its next slot, so it never catches up on one of cron's.
+            _skip_delayed(api, api.call("jobs_enable", job.uuid)["data"])
+        else:
+            give_back(api, found)
+    if off:
+        say(f"moved {plain(original.name)}: {count(len(off), 'job')}")
+    if len(off) < len(original.jobs):
+        say(f"warning: {plain(original.name)} has changed since the import; what runs there stays")
+    return tuple(off)
+
+
+def _skip_delayed(api: Api, job: Mapping[str, Any]) -> None:
+    """Skip the next run if it is a past slot with a random delay: the original had its own."""
+    if not (job["jitter"] and job["schedule"] and job["next_run"]) or "@every" in job["schedule"]:
+        return
+    now_us, jitter_us = SystemClock().now_us(), int(job["jitter"] * US)
+    schedule = parse_schedule(job["schedule"], job["timezone"])
+    past_us, coming_us = schedule.next_us(now_us - jitter_us), schedule.next_us(now_us)
+    next_us = datetime.fromisoformat(job["next_run"]).timestamp() * US
+    if past_us and past_us <= now_us and (coming_us is None or next_us < coming_us):
+        api.call("jobs_skip_next", job["uuid"], body={})
+        note(
+            f"`{job['name']}` skips its run at {job['next_run']}, which the original may have"
+            " started after its own random delay; if it didn't, use `everbell job run`"
+        )
+
+
+def _with(done: Sequence[Original], new: Original) -> list[Original]:
+    """Add an original to the record; its jobs replace those of an earlier move."""
+    ids = {job.uuid for job in new.jobs}
+    others = (replace(it, jobs=tuple(j for j in it.jobs if j.uuid not in ids)) for it in done)
+    return [it for it in (*others, new) if it.jobs]
+
+
+def stored_job(api: Api, job: MovedJob) -> dict[str, Any] | None:
+    """Return a job as it is now; None if it is gone, or was never stored."""
+    try:
+        return dict(api.call("jobs_get", job.uuid)["data"]) if job.uuid else None
+    except NotFound:
+        return None
+
+
+def give_back(api: Api, job: Mapping[str, Any]) -> None:
+    """Disable a job that cron or systemd runs, and let imports treat it as any other."""
+    tags = [it for it in job["tags"] if it != TAG]
+    api.call("jobs_change", job["uuid"], body={"enabled": False, "tags": tags})

@@ -1,0 +1,184 @@
+"""Fits all sources of a machine to the stored jobs, with the steps of the single imports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from everbell.cli.api import Api
+from everbell.cli.importing import crontab_steps, import_systemd, importing
+from everbell.cli.importing.import_systemd import Timer
+from everbell.cli.importing.moving import originals, record, sources
+from everbell.cli.importing.moving.record import MovedJob, Original
+from everbell.cli.importing.moving.sources import Sources, Table
+from everbell.compat.crontab import Choices, Owner, files, moved
+from everbell.compat.systemd.jobs import Imported
+
+Body = dict[str, Any]
+
+
+class Batch(NamedTuple):
+    """The jobs of one owner, with the place of each, and the crontabs or timers that have them."""
+
+    owner: str
+    bodies: list[Body]
+    places: list[str]
+    originals: list[Original]
+    take_over: bool = False
+
+
+class Plan:
+    """One batch for each owner. No two jobs have the same name.
+
+    Sources whose jobs are in another project are added to ``found.stays``.
+    """
+
+    def __init__(
+        self,
+        api: Api,
+        found: Sources,
+        timers: Mapping[Timer, Imported],
+        host: str,
+        project: str | None,
+    ) -> None:
+        self.batches: list[Batch] = []
+        self.alerts: dict[str, Body] = {}
+        self.timers: list[Timer] = []
+        self.nodes = api.call("nodes_list")["data"]
+        self._api, self._found, self._host, self._project = api, found, host, project
+        self._jobs = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
+        self._ids = {it["id"] for it in self._jobs.values()}
+        self._add_timers(timers)  # first, because lines can take any name
+        groups = list(self._by_owner([it for it in found.tables if it.crontab.entries]))
+        if groups:
+            choices = Choices(cron=crontab_steps.cron_variables("cron", is_elsewhere=False))
+            for owner, tables in groups:
+                self._add_tables(owner, tables, choices)
+
+    def send(self, *, dry_run: bool, moving: bool = False) -> dict[str, Any]:
+        """Apply or check all batches, and return one answer. ``moving``: store them disabled."""
+        common = {"plan": dry_run} | ({"project": self._project} if self._project else {})
+        total: Body = {"applied": not dry_run, "steps": []}
+        total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
+        for batch in self.batches:
+            jobs = [_waiting(it) for it in batch.bodies] if moving else batch.bodies
+            request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
+            request |= common | {"prune": False}
+            data = crontab_steps.send_lines(self._api, request, batch.places)["data"]
+            for name in total.keys() - {"applied"}:
+                total[name] += data[name]
+        return {"data": total, "success": True}
+
+    def add_alerts(self, *, dry_run: bool) -> None:
+        """Create the alerts that MAILTO asks for."""
+        common = {"plan": dry_run} | ({"project": self._project} if self._project else {})
+        crontab_steps.add_alerts(self._api, list(self.alerts.values()), common)
+
+    def _add(self, batch: Batch) -> None:
+        self.batches.append(batch)
+        for body in batch.bodies:
+            self._jobs[body["name"]] = {"enabled": True, "tags": [], **body, "owner": batch.owner}
+
+    def _elsewhere(self, owner: str) -> dict[str, str]:
+        """Return why each job that an owner has in another project must not be imported here."""
+        jobs = importing.stored_jobs(self._api, None, {"owner": owner})
+        why = "was imported into another project; add --project {project}"
+        return {it["name"]: why.format_map(it) for it in jobs if it["id"] not in self._ids}
+
+    def _add_timers(self, timers: Mapping[Timer, Imported]) -> None:
+        owner = import_systemd.owner_of(self._host)
+        fitted = import_systemd.fit_timers(
+            timers, self._jobs, self.nodes, self._host, finds_names=True
+        )
+        batch, elsewhere = Batch(owner, [], [], []), self._elsewhere(owner)
+        for timer, bodies in fitted.items():
+            name = bodies[0]["name"]
+            why = "" if name in self._jobs else elsewhere.get(name, "")
+            if why := why or sources.takes_secret(timer.units.user, timers[timer].bodies):
+                self._found.stays[sources.label(timer)] = why
+                continue
+            original = Original(
+                jobs=tuple(MovedJob(name=it["name"]) for it in bodies),
+                timer=timer.name,
+                service=timers[timer].service,
+                user=sources.user_of(timer),
+                links={str(it): str(it.readlink()) for it in self._found.links[timer]},
+            )
+            self.timers.append(timer)
+            batch.bodies.extend(bodies)
+            batch.places.extend([original.name] * len(bodies))
+            batch.originals.append(original)
+        if batch.bodies:
+            self._add(batch)
+
+    def _by_owner(self, tables: Sequence[Table]) -> Iterator[tuple[Owner, list[Table]]]:
+        """Give each file its own owner, unless /etc/cron.d was imported as a whole."""
+        owners = {job["owner"] for job in self._jobs.values()}
+        groups: dict[Owner, list[Table]] = {}
+        for table in tables:
+            own, whole = (
+                files.owner_of(str(it), self._host, None) for it in (table.path, table.path.parent)
+            )
+            if str(own) not in owners and (
+                elsewhere := self._elsewhere(str(own))
+                or (str(whole) not in owners and self._elsewhere(str(whole)))
+            ):
+                self._found.stays[str(table.path)] = next(iter(elsewhere.values()))
+                continue
+            is_part = str(whole) in owners and str(own) not in owners
+            groups.setdefault(whole if is_part else own, []).append(table)
+        yield from groups.items()
+
+    def _add_tables(self, owner: Owner, tables: Sequence[Table], choices: Choices) -> None:
+        read = [it.crontab for it in tables]
+        bodies = crontab_steps.line_jobs(read, owner.path, choices, self.nodes, self._host)
+        copies = self._of_copies(owner, bodies)
+        for name in copies:
+            self._jobs[name] = self._jobs[name] | {"owner": str(owner)}
+        changed = _rescheduled(tables)
+        stored = [_unmoved(it) if it.get("uuid") in changed else it for it in self._jobs.values()]
+        fitted = crontab_steps.fit_lines(bodies, stored, owner, take_over=False, is_here=True)
+        self.alerts |= {it["name"]: it for it in fitted.alerts}
+        names = (body["name"] for body in fitted.bodies)
+        found = []
+        for path, data, crontab in tables:
+            lines = moved.lines_of(data)
+            jobs = [MovedJob(name=next(names), line=lines[it.line - 1]) for it in crontab.entries]
+            found.append(Original(jobs=tuple(jobs), path=str(path), digest=originals.digest(data)))
+        places = crontab_steps.places_of(read)
+        self._add(Batch(str(owner), fitted.bodies, places, found, fitted.take_over or bool(copies)))
+
+    def _of_copies(self, owner: Owner, bodies: Sequence[Body]) -> list[str]:
+        """Return the jobs that these lines have from a copy, as from ``crontab -l > FILE``."""
+        lines = {_line(body) for body in bodies}
+        lines -= {_line(job) for job in self._jobs.values() if job["owner"] == str(owner)}
+        found = []
+        for name, job in self._jobs.items():
+            kind, host, _, path = [*job["owner"].split(":", 3), "", "", ""][:4]
+            is_copy = not sources.is_crons(path) or Path(path) == Path(owner.path)
+            if (kind, host) == ("crontab", owner.host) and is_copy and _line(job) in lines:
+                found += [] if "copy_of" in job else [name]
+        return found
+
+
+def _rescheduled(tables: Sequence[Table]) -> set[str]:
+    """Return the uuids of moved jobs whose line is back in these crontabs, with other times."""
+    paths = {str(it.path) for it in tables}
+    earlier = (it for it in record.load() if it.is_done and it.path in paths)
+    return {job.uuid for it in earlier for job in originals.jobs_rescheduled(it)}
+
+
+def _unmoved(job: Body) -> Body:
+    return job | {"tags": [it for it in job["tags"] if it != moved.TAG]}
+
+
+def _line(job: Mapping[str, Any]) -> str:
+    return repr([job.get("schedule"), job["action"].get("argv"), job["action"].get("user") or ""])
+
+
+def _waiting(body: Body) -> Body:
+    return body | {
+        "enabled": False,
+        "tags": list(dict.fromkeys([*body.get("tags", ()), moved.TAG])),
+    }

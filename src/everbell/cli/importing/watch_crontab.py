@@ -1,0 +1,74 @@
+"""``everbell import crontab --watch``: cron keeps running the lines, and reports each run."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+
+from everbell.cli.api import Api
+from everbell.cli.files.apply import send, summary
+from everbell.cli.messages import UsageError, say
+from everbell.compat.crontab import Crontab, Entry, Owner
+from everbell.compat.crontab.export import command_line
+from everbell.compat.crontab.names import digest
+from everbell.domain.machines.machines import AT_BOOT
+
+
+def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[str, Any]) -> None:
+    """Create an external job for each line, and print the crontab ``text`` with pings added.
+
+    ``request`` has the ``project`` and ``plan`` of the import. Raises UsageError and ApiError.
+    """
+    mine, project = f"watch:{owner.host[:100]}:{digest(str(owner))}", request.get("project")
+    by_url = {job.get("ping_url"): job["name"] for job in _jobs(api, project)}
+    entries = [entry for entry in crontab.entries if not _has_ping(entry, by_url)]
+    if not entries:
+        raise UsageError("every line reports to Everbell already", hint="see `everbell job list`")
+    names = [f"{entry.name}-in-cron-{digest(str(owner))[:4]}" for entry in entries]
+    bodies = [_body(entry, name) for entry, name in zip(entries, names, strict=True)]
+    places = [f"{crontab.source.name}:{entry.line}" for entry in entries]
+    answer = send(api, {**request, "jobs": bodies, "owner": mine, "prune": False}, places)
+    say(summary(answer["data"]))
+    if not answer["data"]["applied"]:
+        return
+    urls = {job["name"]: job.get("ping_url") for job in _jobs(api, project)}
+    lines = text.replace("\r\n", "\n").removesuffix("\n").split("\n")
+    for entry, name in zip(entries, names, strict=True):
+        start = lines[entry.line - 1][: entry.command_at]
+        lines[entry.line - 1] = start + _with_ping(entry, str(urls[name]), crontab.source.dialect)
+    click.echo("\n".join(lines).encode("utf-8", "surrogateescape"))
+    say("next: install the printed crontab, as with `crontab FILE`, and keep the original")
+
+
+def _jobs(api: Api, project: str | None) -> Sequence[Any]:
+    jobs = api.pages("jobs_list", {"project": project}, 1_000_000)["data"]
+    return [job for job in jobs if job["project"] == "default" or project]
+
+
+def _has_ping(entry: Entry, urls: Mapping[Any, str]) -> bool:
+    return any(word.strip("'") in urls for word in entry.command.split())
+
+
+def _body(entry: Entry, name: str) -> dict[str, Any]:
+    return {
+        "name": name,
+        "description": entry.description,
+        "schedule": None if entry.schedule == AT_BOOT else entry.schedule,
+        "timezone": entry.timezone,
+        "action": {"kind": "external", "grace": 3600 + entry.jitter_s},
+    }
+
+
+def _with_ping(entry: Entry, url: str, dialect: str) -> str:
+    """Return the command of a line inside `everbell ping`, with its standard input."""
+    # Cron's PATH rarely has Everbell.
+    found = shutil.which("everbell", path=os.path.dirname(sys.executable))  # noqa: PTH120
+    program = [found] if found else [sys.executable, "-m", "everbell"]
+    command = shlex.join([*program, "ping", url, "--", entry.shell, "-c", entry.command])
+    return command_line(command, entry.stdin) if dialect == "cron" else command

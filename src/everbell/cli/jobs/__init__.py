@@ -1,0 +1,1 @@
+"""Jobs: their definitions, and checking and changing them."""

@@ -1,0 +1,431 @@
+"""``everbell job``."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from datetime import datetime
+from pathlib import Path
+from shlex import join, quote
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from everbell.cli.base import (
+    LazyGroup,
+    job_argument,
+    project_option,
+    state,
+    yes_option,
+)
+from everbell.cli.connection import connect, get_job
+from everbell.cli.input_files import JOBS, read_text
+from everbell.cli.jobs.holidays import CalendarFiles
+from everbell.cli.messages import UsageError, confirm, note, say
+from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
+from everbell.cli.runs.future_runs import count_future
+from everbell.cli.values import DURATION, count_option, read_data, read_json, read_pairs, time_in
+from everbell.client.errors import ApiError
+from everbell.domain.fields import NEXT_SLOTS
+from everbell.domain.times import duration_text
+from everbell.telemetry.clock import SystemClock
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+
+WAIT_MAX_S = 3600
+COLUMNS: list[Column] = [
+    ("ID", "id"),
+    ("NAME", "name"),
+    ("PROJECT", "project"),
+    ("SCHEDULE", "schedule"),
+    ("ZONE", "timezone"),
+    ("ENABLED", "enabled"),
+    ("NEXT", "next_run"),
+    ("LAST", "last_run"),
+    ("STATUS", "quarantined|parked|last_status"),
+]
+DETAILS: list[Column] = [
+    *COLUMNS[:-1],
+    ("STATUS", "last_status"),
+    ("PARKED", "parked"),
+    ("QUARANTINED", "quarantined"),
+    ("OVERRIDE", "override"),
+    ("EXCLUDE", "exclude"),
+    ("RUN ON", "run_on"),
+    ("ACTION", "action"),
+    ("REPORT WITH", "report"),
+    ("DATA", "data"),
+    ("DESCRIPTION", "description"),
+    ("CHECK", "check"),
+    ("LAST SKIPPED", "last_skipped"),
+    ("THEN", "then"),
+    ("LIMITS", "limits"),
+    ("OVERLAP", "overlap"),
+    ("MISFIRE", "misfire.policy"),
+    ("RETRY", "retry"),
+    ("TIMEOUT", "timeout"),
+    ("FAILURES", "failures"),
+    ("TAGS", "tags"),
+    ("OWNER", "owner"),
+    ("VERSION", "version"),
+    ("UUID", "uuid"),
+    ("CREATED", "created_at"),
+    ("UPDATED", "updated_at"),
+    ("NEEDS", "needs"),
+    ("START URL", "start_url"),
+    ("EXPECTS", "expect"),
+    ("ON DAY OFF", "on_day_off"),
+]
+"""New columns go to the end: programs read the CSV form by position."""
+LAZY = {
+    "create": ("everbell.cli.jobs.job_options:create", "Create a job."),
+    "edit": ("everbell.cli.jobs.job_options:edit", "Change settings of a job."),
+    "erase-actions": ("everbell.cli.history:erase_actions", "Erase a job's earlier actions."),
+    "history": ("everbell.cli.history:history", "Show who changed a job, and what."),
+    "restore": ("everbell.cli.history:restore", "Bring back an earlier version of a job."),
+    "logs": ("everbell.cli.runs.run:job_logs", "Print the output of a job's latest run."),
+}
+HINTS = {
+    "stop": "`everbell job disable NAME` stops planning runs, `everbell run cancel ID` ends one",
+    "pause": "`everbell hold job NAME` starts no new runs until you release the hold",
+    "resume": "`everbell hold release ID --missed once` ends a hold; or `everbell job enable NAME`",
+    "start": "`everbell job run NAME` runs it now, `everbell job enable NAME` enables it",
+}
+
+
+@click.group(cls=LazyGroup, lazy=LAZY, hints=HINTS)
+def job() -> None:
+    """Create, edit, run and list jobs."""
+
+
+def show_changed(answer: dict[str, Any], verb: str, *, new_url: bool = False) -> None:
+    """Print what was done with a job, its next run, and the command for a new ping or start URL."""
+    for text in answer.get("notes") or ():
+        note(text)
+    if state().form != "table":
+        print_answer(answer, COLUMNS)
+        return
+    data = answer["data"]
+    next_run = local_time(str(data["next_run"] or ""), data["timezone"])
+    following = f", next run {next_run}" if next_run else ""
+    click.echo(f"job {data['id']} `{data['name']}` {verb}{following}")
+    if new_url and (command := _ping_command(data)):
+        say(f"report its end with: {command}")
+    if new_url and data.get("start_url"):
+        say(f"start it with: curl -fsS -X POST {data['start_url']}")
+
+
+def _ping_command(job: dict[str, Any]) -> str | None:
+    """Return the command with which another machine reports the end of a job."""
+    url = job.get("ping_url")
+    return f"curl -fsS -m 10 --retry 5 -o /dev/null {url}" if url else None
+
+
+@job.command("list")
+@project_option
+@click.option("--search", help="Part of the name.")
+@click.option("--grep", "text", help="Text in the name, description, command, script or URL.")
+@click.option("--enabled/--disabled", "enabled", default=None, help="Only enabled, or disabled.")
+@click.option("--parked", is_flag=True, default=None, help="Only parked jobs.")
+@click.option("--failing", is_flag=True, default=None, help="Only jobs that failed or are stalled.")
+@click.option("--tag", help="Only jobs with this tag; with `!TAG`, only jobs without it.")
+@click.option("--limit", metavar="N", type=click.IntRange(1), default=1000, show_default=True)
+def list_(limit: int, **query: Any) -> None:
+    """List jobs."""
+    print_answer(connect(state(), reads=True).pages("jobs_list", query, limit), COLUMNS, _status)
+
+
+def _status(job: dict[str, Any]) -> dict[str, Any]:
+    """Put everything about a job's state into one column."""
+    status = job["last_status"] or ""
+    if (job.get("failures") or 0) > 1:
+        times = f"failed {job['failures']} times"
+        status = times if status in {"failed", "timed_out", "lost"} else f"{status}, {times}"
+    for name in ("disabled", "parked", "quarantined"):
+        if job.get(name) or (name == "disabled" and not job["enabled"]):
+            status = name
+    shown = {"enabled": "", "parked": "", "quarantined": "", "last_status": status}
+    return {**_without_next(job), **shown}
+
+
+def _without_next(job: dict[str, Any]) -> dict[str, Any]:
+    """Return a job for display: a parked one has no next run, whatever its schedule says."""
+    return {**job, "next_run": None} if job.get("parked") or job.get("quarantined") else {**job}
+
+
+@job.command("get")
+@job_argument
+@project_option
+def get(key: str, project: str | None) -> None:
+    """Show a job."""
+    api = connect(state(), reads=True)
+    answer = api.call("jobs_get", get_job(api, key, project)["id"])
+    if state().form == "table":
+        data = _without_next(answer["data"])
+        data["failures"] = data["failures"] or None
+        data["report"] = _ping_command(data)
+        data |= {name: _action(data[name]) for name in ("action", "check") if data.get(name)}
+        if needs := data.get("needs"):
+            data["needs"] = f"{', '.join(needs['jobs'])} (up to {duration_text(needs['wait'])})"
+        data["expect"] = data.get("expect") and _expected(data["expect"])
+        if data["parked"]:
+            data["parked"] += f"; it runs again after: everbell job resolve {quote(data['name'])}"
+        if data["quarantined"]:
+            data["quarantined"] += "; it runs on any node that can read it"
+        answer = {"data": data}
+    print_record(answer, DETAILS)
+
+
+def _expected(rules: dict[str, Any]) -> str:
+    # Imported here: short commands don't need the rules of jobs.
+    from everbell.domain.attempts.expect import in_words
+    from everbell.domain.job import Expect
+
+    names = Expect.__struct_fields__
+    return in_words(Expect(**{name: rules.get(name.removesuffix("_s")) for name in names}))
+
+
+def _action(action: dict[str, Any]) -> str:
+    """Return an action in one line: what it runs, then its other settings."""
+    rest = {name: value for name, value in action.items() if value not in (None, {}, [], "", False)}
+    kind = rest.pop("kind")
+    if kind == "command":
+        shown = join(rest.pop("argv"))
+    elif kind == "container":
+        way = "service" if "service" in rest else "container"
+        place, argv = f"{way} {rest.pop(way)}", rest.pop("argv", ())
+        shown = f"{join(argv)} in {place}" if argv else f"start {place}"
+    elif kind == "http":
+        shown = f"{rest.pop('method', 'POST')} {rest.pop('url')}"
+    elif kind == "script":
+        shown = f"script of {count(len(rest.pop('text').splitlines()), 'line')}"
+    elif kind == "external":
+        shown = f"runs elsewhere, and reports within {duration_text(rest.pop('grace'))}"
+        del rest["url_number"]
+    elif kind == "notify":
+        shown = f"message to {', '.join(rest.pop('to'))}"
+    else:
+        shown = kind
+    return ", ".join([shown, *(f"{name} {cell(value)}" for name, value in rest.items())])
+
+
+def _call(operation: str, key: str, project: str | None, verb: str) -> None:
+    api = connect(state())
+    show_changed(api.call(operation, get_job(api, key, project)["id"]), verb)
+
+
+@job.command("enable")
+@job_argument
+@project_option
+def enable(key: str, project: str | None) -> None:
+    """Enable a job: it runs on schedule again, starting now."""
+    _call("jobs_enable", key, project, "enabled")
+
+
+@job.command("disable")
+@job_argument
+@project_option
+def disable(key: str, project: str | None) -> None:
+    """Disable a job: it doesn't run on schedule until it is enabled."""
+    _call("jobs_disable", key, project, "disabled")
+
+
+@job.command("resolve")
+@job_argument
+@project_option
+def resolve(key: str, project: str | None) -> None:
+    """Let a parked job run again."""
+    _call("jobs_resolve", key, project, "resolved")
+
+
+@job.command("delete")
+@job_argument
+@project_option
+@yes_option
+def delete(key: str, project: str | None, *, yes: bool) -> None:
+    """Delete a job and all its runs."""
+    api = connect(state())
+    found = get_job(api, key, project)
+    what = f"job `{found['name']}` (id {found['id']}) of project `{found['project']}`"
+    with contextlib.suppress(ApiError):  # an older server doesn't have this filter
+        for one in api.pages("jobs_list", {"refers_to": found["uuid"]}, 100)["data"]:
+            is_alert = found["name"] in one["action"].get("jobs", ())
+            loss = "reports this job" if is_alert else "starts this job"
+            result = "refer to a job that doesn't exist"
+            if found["name"] in (one.get("needs") or {}).get("jobs", ()):
+                loss, result = "needs this job", "wait and fail without it"
+            say(f"warning: `{one['name']}` {loss}, and will {result}")
+    if future := count_future(api, {"job": found["id"]}):
+        say(f"warning: this cancels {count(future, 'future run')}")
+    confirm(f"Delete {what} and all its runs?", yes=yes)
+    api.call("jobs_delete", found["id"])
+    say(f"{what} deleted")
+
+
+@job.command("run")
+@job_argument
+@project_option
+@click.option("--at", metavar="TIME", help="Run later: 2h, 18:00, tomorrow 09:00, or ISO 8601.")
+@click.option("--reason", default="", help="Reason, stored with the run.")
+@click.option("--data", metavar="JSON", help="Use this data instead of the job's. @FILE reads it.")
+@click.option(
+    "--arg",
+    "args",
+    metavar="VALUE",
+    multiple=True,
+    help="Add an argument (NAME=VALUE for Python functions). Repeatable.",
+)
+@click.option("--env", metavar="NAME=VALUE", multiple=True, help="Set a variable. Repeatable.")
+@click.option("-w", "--wait", is_flag=True, help="Show its output; exit with 3 if it fails.")
+@click.option(
+    "--timeout", type=DURATION, help="With --wait: stop waiting after this time, exit with 8."
+)
+def run(
+    key: str,
+    project: str | None,
+    reason: str,
+    timeout: float | None,
+    *,
+    wait: bool,
+    **given: Any,
+) -> int | None:
+    """Run a job now, or later. Parameters apply to this run only."""
+    from everbell.cli.runs.run import follow_run
+
+    api = connect(state(), timeout=timeout)
+    found = get_job(api, key, project)
+    body = _run_body(given, found["action"]["kind"])
+    if reason:
+        body["reason"] = reason
+    if given["at"] is not None:
+        body["at"] = time_in(given["at"], found["timezone"], "--at")
+        ahead_s = datetime.fromisoformat(body["at"]).timestamp() - SystemClock().now_us() / 1e6
+        if wait and timeout is None and ahead_s > WAIT_MAX_S:
+            hint = "leave out --wait, or say how long to wait with --timeout"
+            raise UsageError("--wait would wait for more than an hour", hint=hint)
+        if given["at"].strip().lower() == "now":
+            body["at"] = "now"  # by the server's clock
+    answer = api.call("jobs_run", found["id"], body=body)
+    run_id = str(answer["data"]["id"])
+    for text in answer.get("notes") or ():
+        note(text)
+    if wait:
+        say(f"run {run_id}")
+        return follow_run(api, run_id, report=state().form != "table")
+    if state().form != "table":
+        print_answer(answer, [("ID", "id"), ("STATE", "state")])
+        return None
+    if "at" in body:
+        click.echo(
+            f"run {run_id} queued for {local_time(answer['data']['slot'], found['timezone'])}"
+        )
+        say(f"cancel it with: everbell run cancel {run_id}")
+        return None
+    _show_run(api.call("runs_get", run_id)["data"])
+    say(f"follow it with: everbell run logs -f {run_id}")
+    return None
+
+
+def _run_body(given: dict[str, Any], kind: str) -> dict[str, Any]:
+    """Return the parameters for one run of a job with this kind of action. Raises UsageError."""
+    body: dict[str, Any] = {}
+    if given.get("data") is not None:
+        body["data"] = read_data(given["data"])
+    if env := read_pairs("--env", given.get("env"), "="):
+        body["env"] = env
+    if kind != "python":
+        return body | ({"args": list(given["args"])} if given.get("args") else {})
+    for text in given.get("args") or ():
+        name, found, value = text.partition("=")
+        if not found or not name.isidentifier():
+            raise UsageError(f"--arg of a Python function needs NAME=VALUE, not `{text}`")
+        kwargs = body.setdefault("kwargs", {})
+        try:
+            kwargs[name] = json.loads(value)
+        except json.JSONDecodeError:
+            kwargs[name] = value
+    return body
+
+
+def _show_run(run: dict[str, Any]) -> None:
+    why = f": {run['why']}" if run["why"] and run["state"] == "queued" else ""
+    click.echo(f"run {run['id']} {run['state']}{why}")
+
+
+@job.command("next")
+@job_argument
+@project_option
+@click.option("-n", "--n", "number", metavar="N", **count_option(NEXT_SLOTS))
+def next_(key: str, project: str | None, number: int) -> None:
+    """Show the next scheduled runs of a job."""
+    api = connect(state(), reads=True)
+    found = get_job(api, key, project)
+    answer = api.call("jobs_next", found["id"], query={"n": number})
+    for row in answer["data"]:
+        row["timezone"] = found["timezone"]
+    print_answer(answer, [("AT", "local"), ("UTC", "at"), ("NOTE", "note")])
+
+
+@job.command("import")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@project_option
+def import_(file: str, project: str | None) -> None:
+    """Create jobs from a JSON file (- = stdin) with an object or a list."""
+    jobs = read_json(read_text(file), "stdin" if file == "-" else file, JOBS)
+    listed = jobs if isinstance(jobs, list) else [jobs]
+    if not all(isinstance(one, dict) for one in listed):
+        raise UsageError("jobs must be JSON objects", hint='[{"name": ..., "schedule": ...}, ...]')
+    calendars = CalendarFiles(Path(file).parent)
+    for one in listed:
+        calendars.fill(one)
+    if project:
+        listed = [{"project": project, **one} for one in listed]
+    answer = connect(state()).call("jobs_create", body=listed)
+    for text in answer.get("notes") or ():
+        note(text)
+    print_answer(answer, COLUMNS)
+
+
+# --- single slots --------------------------------------------------------------------------------
+
+_slot = click.option("--slot", metavar="TIME", help="Scheduled time to skip (default: the next).")
+_reason = click.option("--reason", default="", help="Reason, stored with the skipped run.")
+
+
+@job.command("skip-next")
+@job_argument
+@project_option
+@_slot
+@_reason
+def skip_next(**given: Any) -> None:
+    """Skip the next scheduled run of a job."""
+    _skip("jobs_skip_next", **given)
+
+
+@job.command("run-instead")
+@job_argument
+@project_option
+@_slot
+@click.option("--at", metavar="TIME", help="When to run instead (default: now).")
+@_reason
+def run_instead(**given: Any) -> None:
+    """Skip the next scheduled run of a job, and run it now or at another time instead."""
+    _skip("jobs_run_instead", **given)
+
+
+def _skip(operation: str, key: str, project: str | None, **given: Any) -> None:
+    api: Api = connect(state())
+    found = get_job(api, key, project)
+    body = {name: value for name, value in given.items() if value}
+    for name in body.keys() & {"slot", "at"}:
+        body[name] = time_in(body[name], found["timezone"], f"--{name}")
+    answer = api.call(operation, found["id"], body=body)
+    if state().form != "table":
+        columns = [("SKIPPED", "skipped.slot"), ("ID", "skipped.id"), ("WHY", "skipped.why")]
+        print_answer(answer, [*columns, ("INSTEAD", "instead.id"), ("AT", "instead.due_at")])
+        return
+    skipped, run = answer["data"]["skipped"], answer["data"]["instead"]
+    click.echo(f"skipped the run at {local_time(skipped['slot'], found['timezone'])}")
+    if run:
+        _show_run(api.call("runs_get", run["id"])["data"])

@@ -1,0 +1,558 @@
+"""``everbell job create`` and ``job edit``: their options, and the fields of a job they set."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, get_args
+
+import click
+
+from everbell.cli.base import job_argument, project_option, state
+from everbell.cli.connection import connect, get_job, note_if_no_node
+from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
+from everbell.cli.jobs.job import show_changed
+from everbell.cli.jobs.job_action import action_body, keep_place, use_full_paths
+from everbell.cli.messages import UsageError, note, say
+from everbell.cli.takes_command import TakesCommand
+from everbell.cli.values import (
+    DURATION,
+    default_help,
+    field_type,
+    read_data,
+    time_in,
+    zones,
+)
+from everbell.client.errors import ApiError
+from everbell.domain.fields import WEEKDAYS
+from everbell.domain.job import (
+    Definition,
+    Dst,
+    ExternalAction,
+    HttpAction,
+    Misfire,
+    Needs,
+    OnDayOff,
+    OnFailure,
+    Retry,
+    Then,
+    ThenOn,
+)
+from everbell.domain.times import duration_text, parse_duration
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+
+RULES = (
+    click.option(
+        "--exclude",
+        metavar="WHEN",
+        multiple=True,
+        callback=lambda _context, _option, given: tuple(CalendarFiles().expand(given)),
+        help="Excluded times: 2026-12-25, --12-24..--01-06, sat,sun 22:00-06:00, or the events of"
+        " a calendar: @holidays.ics. Repeatable.",
+    ),
+    click.option(
+        "--on-day-off",
+        type=click.Choice(get_args(OnDayOff)),
+        help="Move runs on weekends and excluded days to the next or previous working day.",
+    ),
+    click.option(
+        "--dst-gap",
+        type=field_type(Dst, "gap"),
+        help="Times that a clock change skips: run once right after it, or skip"
+        f" {default_help(Dst, 'gap')}.",
+    ),
+    click.option(
+        "--dst-overlap",
+        type=field_type(Dst, "overlap"),
+        help=f"Times that a clock change repeats: when to run {default_help(Dst, 'overlap')}.",
+    ),
+    click.option(
+        "--week-start",
+        type=click.Choice(WEEKDAYS),
+        help=f"Day of `weekly` {default_help(Definition, 'week_start')}.",
+    ),
+)
+"""Rules that the schedule's text doesn't contain; `everbell schedule` takes them, too."""
+
+_SCHEDULE = (
+    click.option("--schedule", metavar="TEXT", help="Any schedule text."),
+    click.option("--cron", metavar="EXPR", help='Cron expression, such as "0 2 * * 1-5".'),
+    click.option("--every", metavar="DURATION", help="Interval, such as 10s or 1h30m."),
+    click.option("--at", metavar="TIME", help="Once, such as 2026-12-24T18:00."),
+    click.option("--times", metavar="LIST", help="Every day at these times: 02:00,14:30:15."),
+    click.option("--interval", metavar="SPAN", help="Interval as MM:SS or HH:MM:SS."),
+    click.option("--override", metavar="TEXT", help="Replaces the schedule until it is removed."),
+    click.option("--override-times", metavar="LIST", help="Override as times of day."),
+    click.option("--override-interval", metavar="SPAN", help="Override as MM:SS or HH:MM:SS."),
+    click.option(
+        "--tz",
+        "--timezone",
+        "tz",
+        shell_complete=zones,
+        help="Time zone of the schedule (default: the setting server.timezone, or UTC).",
+    ),
+    click.option("--start-at", metavar="TIME", help="Don't run before."),
+    click.option("--end-at", metavar="TIME", help="Don't run after."),
+    click.option("--anchor-at", metavar="TIME", help="Start of intervals (default: creation)."),
+    click.option("--jitter", type=DURATION, help="Shift all runs by a fixed delay up to this."),
+    click.option("--once/--repeat", "once", default=None, help="Run once, or repeatedly."),
+    *RULES,
+)
+_ACTION = (
+    click.option("--http", metavar="URL", help="Call this address."),
+    click.option(
+        "--method", metavar="METHOD", help=f"HTTP method {default_help(HttpAction, 'method')}."
+    ),
+    click.option("--header", "headers", metavar="NAME:VALUE", multiple=True, help="Repeatable."),
+    click.option("--body", metavar="TEXT|@FILE", help="Send this instead of Everbell's body."),
+    click.option("--batch", is_flag=True, help="Send simultaneous runs in one request."),
+    click.option("--script", metavar="FILE", help="Run this script; - reads it from stdin."),
+    click.option("--interpreter", help="Interpreter (default: the #! line, or sh)."),
+    click.option(
+        "--container",
+        metavar="NAME",
+        help="Run the command in this container; without one, start it.",
+    ),
+    click.option(
+        "--service", metavar="PROJECT/NAME", help="Like --container, for a Compose service."
+    ),
+    click.option("--queue", metavar="DRIVER", help="Send a message to the queue of this driver."),
+    click.option(
+        "--external", is_flag=True, help="Another machine runs it and reports with `everbell ping`."
+    ),
+    click.option(
+        "--grace",
+        type=DURATION,
+        help=f"How late its ping may arrive {default_help(ExternalAction, 'grace_s')}.",
+    ),
+    click.option("--cwd", metavar="DIR", help="Working directory."),
+    click.option(
+        "--user",
+        metavar="NAME",
+        help="Run as this user; outside containers, the node must be root.",
+    ),
+    click.option("--umask", metavar="OCTAL", help="Umask, such as 022 (default: the node's)."),
+    click.option(
+        "--keep-background/--stop-background",
+        default=None,
+        help="Leave its background programs running when it exits, or stop them.",
+    ),
+    click.option(
+        "--leftovers",
+        type=click.Choice(["wait", "stop", "stop-group"]),
+        help="When it exits: wait while its other processes work (default), stop them at once,"
+        " or stop all but daemons.",
+    ),
+    click.option("--env", "env", metavar="NAME=VALUE", multiple=True, help="Repeatable."),
+)
+_POLICIES = (
+    click.option(
+        "--check", metavar="CMD", help="Run CMD before scheduled runs; exit code 1 skips the run."
+    ),
+    click.option(
+        "--check-url", metavar="URL", help="Check with an HTTP GET; status 204 skips the run."
+    ),
+    click.option(
+        "--then",
+        metavar="JOB[:WHEN[:DELAY]]",
+        multiple=True,
+        help="Start JOB after each run: on success, failure or always"
+        f" {default_help(Then, 'on')}. Repeatable.",
+    ),
+    click.option(
+        "--needs",
+        metavar="JOB",
+        multiple=True,
+        help="Each slot waits until JOB has succeeded for that time. Repeatable.",
+    ),
+    click.option(
+        "--needs-wait",
+        type=DURATION,
+        help=f"How long a slot waits for them {default_help(Needs, 'wait_s')}.",
+    ),
+    click.option(
+        "--limit",
+        "limits",
+        metavar="NAME",
+        multiple=True,
+        help="Share a limit with other jobs (`everbell limit set`). Repeatable.",
+    ),
+    click.option(
+        "--start-url/--no-start-url",
+        default=None,
+        help="Give it a secret URL at which a webhook starts it, or remove that URL.",
+    ),
+    click.option("--description"),
+    click.option(
+        "--timeout", type=DURATION, help="Stop a run after this time (commands: no limit)."
+    ),
+    click.option(
+        "--retries",
+        metavar="N",
+        type=field_type(Retry, "max"),
+        help="Number of retries after a failure.",
+    ),
+    click.option("--retry-delay", type=DURATION, help="Wait before the first retry."),
+    click.option("--data", metavar="JSON", help="Data for the target; @FILE reads it from FILE."),
+    click.option(
+        "--overlap",
+        type=field_type(Definition, "overlap"),
+        help=f"If the previous run is still active {default_help(Definition, 'overlap')}.",
+    ),
+    click.option(
+        "--max-running",
+        metavar="N",
+        type=field_type(Definition, "max_running"),
+        help=f"Runs at once {default_help(Definition, 'max_running')}.",
+    ),
+    click.option(
+        "--misfire",
+        type=field_type(Misfire, "policy"),
+        help="Runs missed while no node was up: run none, the latest, or all"
+        f" {default_help(Misfire, 'policy')}.",
+    ),
+    click.option(
+        "--misfire-window",
+        type=DURATION,
+        help=f"How late a missed run may start {default_help(Misfire, 'window_s')}.",
+    ),
+    click.option(
+        "--park-after",
+        metavar="N",
+        type=field_type(OnFailure, "park_after"),
+        help="Stop the job after this many failures in a row (0 = never).",
+    ),
+    click.option(
+        "--delivery",
+        type=field_type(Definition, "delivery"),
+        help="If a node dies: run again, or mark the run as lost"
+        f" {default_help(Definition, 'delivery')}.",
+    ),
+    click.option(
+        "--run-on",
+        metavar="LABEL",
+        help="Only on this machine (host=NAME or another label); `each`: on every machine.",
+    ),
+    click.option("--tag", "tags", multiple=True, help="Tag for filtering jobs. Repeatable."),
+)
+_EXPECT = (
+    click.option(
+        "--ok-code",
+        metavar="N",
+        type=int,
+        multiple=True,
+        help="An exit code that is success (default: 0). Repeatable.",
+    ),
+    click.option("--min-duration", type=DURATION, help="Fail a run that ends sooner."),
+    click.option(
+        "--expect-text",
+        metavar="TEXT",
+        multiple=True,
+        help="Fail a run whose output lacks this text. Repeatable.",
+    ),
+    click.option(
+        "--fail-on-text",
+        metavar="TEXT",
+        multiple=True,
+        help="Fail a run whose output contains this text. Repeatable.",
+    ),
+)
+
+
+def definition_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add all options that define a job."""
+    for option in reversed((*_SCHEDULE, *_ACTION, *_EXPECT, *_POLICIES)):
+        function = option(function)
+    return function
+
+
+@click.command("create", cls=TakesCommand)
+@click.argument("name")
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@project_option
+@click.option("--disabled", is_flag=True, help="Don't run it until it is enabled.")
+@definition_options
+def create(
+    name: str, command: tuple[str, ...], project: str | None, *, disabled: bool, **given: Any
+) -> None:
+    """Create a job. Put the command to run after `--`.
+
+    Example: everbell job create hello --every 10s -- echo hi
+    """
+    body = {"name": name, **job_body({**given, "zone": _server_zone}, command)}
+    if "action" not in body:
+        hint = "add --http URL, --script FILE, or a command after `--`"
+        raise UsageError(f"job `{name}` has nothing to run", hint=hint)
+    if project:
+        body["project"] = project
+    if disabled:
+        body["enabled"] = False
+    api = connect(state())
+    if api.is_local:
+        use_full_paths(body)
+    copied = _with_schedule(api, body, project, {})
+    show_changed(api.call("jobs_create", body=body), "created", new_url=True)
+    if copied:
+        note(copied)
+    program = (body["action"].get("argv") or [""])[0]
+    is_here = api.is_local and body["action"]["kind"] == "command"
+    if is_here and program and not shutil.which(program):
+        where = "an executable file here" if "/" in program else "in this shell's PATH"
+        note(f"`{program}` is not {where}; make sure that the node finds it")
+    if "schedule" not in body and not given["start_url"] and not given["external"]:
+        say(f"no schedule; start it with `everbell job run {name}`")
+    if not given["external"]:
+        note_if_no_node(api)
+
+
+@click.command("edit", cls=TakesCommand)
+@job_argument
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@project_option
+@click.option("--name", "new_name", help="New name.")
+@click.option("--no-schedule", is_flag=True, help="Remove the schedule: run only on request.")
+@click.option("--no-override", is_flag=True, help="Remove the override of the schedule.")
+@click.option("--no-exclude", is_flag=True, help="Remove all excluded times.")
+@click.option("--no-on-day-off", is_flag=True, help="Don't move runs off days off.")
+@click.option("--no-check", is_flag=True, help="Remove the check.")
+@click.option("--no-container", is_flag=True, help="Run the new command outside its container.")
+@click.option("--no-then", is_flag=True, help="Start no other jobs.")
+@click.option("--no-needs", is_flag=True, help="Wait for no other jobs.")
+@click.option("--no-expect", is_flag=True, help="Remove its rules for success, such as --ok-code.")
+@click.option("--no-limit", is_flag=True, help="Share no limits.")
+@click.option("--new-ping-url", is_flag=True, help="Replace the ping URL of an external job.")
+@click.option("--new-start-url", is_flag=True, help="Replace the start URL.")
+@definition_options
+def edit(
+    key: str,
+    command: tuple[str, ...],
+    project: str | None,
+    new_name: str | None,
+    **given: Any,
+) -> None:
+    """Change the given settings of a job. All others stay as they are."""
+    is_off = any(given[name] is False for name in ("start_url", "once", "keep_background"))
+    is_given = any(value is not False and value not in (None, ()) for value in given.values())
+    if not (command or new_name or is_off or is_given):
+        raise UsageError("nothing to change", hint="see `everbell job edit --help`")
+    api = connect(state())
+    found = get_job(api, key, project)
+    body = job_body({**given, "zone": lambda: found["timezone"]}, command, partial=True)
+    keep_place(body, found["action"], leaves=given["no_container"])
+    if new_name:
+        body["name"] = new_name
+    _remove_fields(body, given, found)
+    keep_timer_weekdays(body, found)
+    if given["new_ping_url"]:
+        if "ping_url" not in found:
+            raise UsageError(f"job `{found['name']}` has no ping URL")
+        body.setdefault("action", {})["url_number"] = found["action"]["url_number"] + 1
+    if given["new_start_url"]:
+        if not body.get("start_by_url", found.get("start_by_url")):
+            raise UsageError(f"job `{found['name']}` has no start URL", hint="add --start-url")
+        body["start_url_number"] = found.get("start_url_number", 1) + 1
+    if api.is_local and not found["action"].get("cwd"):
+        use_full_paths(body)
+    copied = _with_schedule(api, body, found["project_id"], found)
+    changed = api.call("jobs_change", found["id"], body=body)
+    with_url = ("new_ping_url", "external", "new_start_url", "start_url")
+    show_changed(changed, "changed", new_url=any(given[name] for name in with_url))
+    if copied:
+        note(copied)
+
+
+def _remove_fields(body: dict[str, Any], given: dict[str, Any], stored: dict[str, Any]) -> None:
+    """Set the fields of the ``--no-...`` options to null. Raises UsageError."""
+    for flag in (
+        "schedule",
+        "override",
+        "exclude",
+        "on_day_off",
+        "check",
+        "then",
+        "needs",
+        "limit",
+    ):
+        field = "limits" if flag == "limit" else flag
+        if given[f"no_{flag}"] and field in body:
+            raise UsageError(f"--no-{flag} and --{flag} can't be combined".replace("_", "-"))
+        if given[f"no_{flag}"]:
+            body[field] = None
+    if given["no_expect"]:
+        # Rules that are given with it replace the stored ones, instead of being merged with them.
+        rules = body.get("expect")
+        body["expect"] = rules and dict.fromkeys(stored.get("expect") or ()) | rules
+
+
+def _with_schedule(
+    api: Api, body: dict[str, Any], project: str | int | None, stored: dict[str, Any]
+) -> str:
+    """Give a job with ``--needs`` a schedule if it has none; return a note, or ""."""
+    needs = body.get("needs") or {}
+    if needs and "jobs" not in needs and not stored.get("needs"):
+        raise UsageError("--needs-wait requires --needs", hint="name a job: --needs JOB")
+    has_schedule = any(name in body or stored.get(name) for name in ("schedule", "override"))
+    if has_schedule or "jobs" not in needs:
+        return ""
+    from everbell.cli.pipelines.job_needs import copy_schedule
+
+    return copy_schedule(api, body, project)
+
+
+_FIELDS = {
+    "tz": "timezone",
+    "start_at": "start_at",
+    "end_at": "end_at",
+    "anchor_at": "anchor_at",
+    "jitter": "jitter",
+    "week_start": "week_start",
+    "exclude": "exclude",
+    "on_day_off": "on_day_off",
+    "dst_gap": "dst.gap",
+    "dst_overlap": "dst.overlap",
+    "description": "description",
+    "timeout": "timeout",
+    "retries": "retry.max",
+    "retry_delay": "retry.delay",
+    "overlap": "overlap",
+    "max_running": "max_running",
+    "misfire": "misfire.policy",
+    "misfire_window": "misfire.window",
+    "park_after": "on_failure.park_after",
+    "delivery": "delivery",
+    "leftovers": "leftovers",
+    "run_on": "run_on",
+    "start_url": "start_by_url",
+    "needs": "needs.jobs",
+    "needs_wait": "needs.wait",
+    "ok_code": "expect.codes",
+    "min_duration": "expect.min_duration",
+    "expect_text": "expect.text",
+    "fail_on_text": "expect.no_text",
+    "limits": "limits",
+    "tags": "tags",
+}
+"""The field of the job that an option sets, for options whose value is taken as it is."""
+
+_TIMES = ("start_at", "end_at", "anchor_at")
+_WITH_DASHES = ("dst_gap", "dst_overlap", "delivery", "leftovers")
+
+
+def job_body(
+    given: dict[str, Any], argv: tuple[str, ...], *, partial: bool = False
+) -> dict[str, Any]:
+    """Return the fields of a job that the options set. Raises UsageError.
+
+    ``given`` holds the options, and in ``zone`` a function that returns the job's time zone.
+    ``partial``: parts of an action may be given alone, to be merged into the job's own.
+    """
+    body: dict[str, Any] = {}
+    schedule = _schedule_text(given, ("schedule", "cron", "every", "at", "times", "interval"))
+    override = _schedule_text(given, ("override", "override_times", "override_interval"))
+    if schedule is not None:
+        body["schedule"] = schedule
+    if override is not None:
+        body["override"] = override
+    if action := action_body(given, argv, partial=partial):
+        body["action"] = action
+    for option, field in _FIELDS.items():
+        value = given.get(option)
+        if value is None or value == ():
+            continue
+        if option in _TIMES:
+            value = _time(value, given, f"--{option.replace('_', '-')}")
+        elif option in _WITH_DASHES:
+            value = value.replace("-", "_")
+        name, _, inner = field.partition(".")
+        into = body.setdefault(name, {}) if inner else body
+        into[inner or name] = value
+    if given.get("once") is not None:
+        body["repeat"] = not given["once"]
+    if check := _check(given.get("check"), given.get("check_url")):
+        body["check"] = check
+    if given.get("then"):
+        body["then"] = [_then(text) for text in given["then"]]
+    if given.get("data") is not None:
+        body["data"] = read_data(given["data"])
+    return body
+
+
+def _check(command: str | None, url: str | None) -> dict[str, Any] | None:
+    if command is not None and url is not None:
+        raise UsageError("--check and --check-url can't be combined", hint="use one of them")
+    if url is not None:
+        return {"kind": "http", "url": url, "method": "GET"}
+    if command is None:
+        return None
+    try:
+        return {"kind": "command", "argv": shlex.split(command)}
+    except ValueError as error:
+        raise UsageError(f"can't read --check: {str(error).lower()}") from None
+
+
+_WHEN = "|".join(get_args(ThenOn))
+_THEN = re.compile(rf"([^:]+)|(.+):({_WHEN})(?::([^:]+))?")
+"""A name may contain colons, so the word after it must be a known one."""
+
+
+def _then(text: str) -> dict[str, Any]:
+    found = _THEN.fullmatch(text)
+    if found is None:
+        message = f"--then needs JOB[:{_WHEN}[:DELAY]], not `{text}`"
+        raise UsageError(message, hint="examples: report, alarm:failure, clean-up:always:5m")
+    name, name_before, when, delay = found.groups()
+    then: dict[str, Any] = {"job": name or name_before}
+    if when:
+        then["on"] = when
+    if delay:
+        then["delay"] = DURATION.convert(delay, None, None)
+    return then
+
+
+_PREFIX = {"every": "@every ", "at": "@at ", "times": "times ", "interval": "interval "}
+# Texts that the schedule dialect reads itself are stored as they were typed.
+_GO_DURATION = re.compile(r"(\d+(\.\d+)?(h|m|s|ms))+")
+_ISO = re.compile(r"\d{4}-?\d\d.*|@.*")
+
+
+def _schedule_text(given: dict[str, Any], names: tuple[str, ...]) -> str | None:
+    """Return the schedule that one of these options gives. Raises UsageError for two of them."""
+    named = [name for name in names if given.get(name) is not None]
+    if not named:
+        return None
+    if len(named) > 1:
+        options = " and ".join(f"--{name.replace('_', '-')}" for name in named)
+        raise UsageError(f"{options} can't be combined", hint="use one of them")
+    value, kind = str(given[named[0]]), named[0].split("_")[-1]
+    if kind == "cron" and re.fullmatch(r"[\d*/,-]+", value.strip()):
+        hint = 'put the expression in quotes, or the shell splits it: --cron "0 2 * * *"'
+        raise UsageError(f"--cron got only one field: `{value}`", hint=hint)
+    if kind == "every" and not value.startswith("@") and not _GO_DURATION.fullmatch(value):
+        try:
+            value = duration_text(parse_duration(value), days=False)
+        except ValueError as error:
+            raise UsageError(f"--every: `{value}` {error}") from None
+    elif kind == "at":
+        value = _time(value, given, "--at")
+    return value if value.startswith("@") else _PREFIX.get(kind, "") + value
+
+
+def _server_zone() -> str:
+    """Return the time zone that the server gives to a job without one."""
+    try:
+        return str(connect(state()).call("status_get")["data"].get("timezone", "UTC"))
+    except ApiError as error:
+        if error.status not in {403, 404}:  # no right to read, or an older server
+            raise
+        return "UTC"
+
+
+def _time(text: str, given: dict[str, Any], option: str) -> str:
+    """Return a relative time, such as ``tomorrow 09:00``, as an absolute one."""
+    if _ISO.fullmatch(text.strip()):
+        return text
+    return time_in(text, given.get("tz") or given["zone"](), option)

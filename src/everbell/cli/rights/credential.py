@@ -1,0 +1,419 @@
+"""``everbell credential`` and ``everbell secret``."""
+
+from __future__ import annotations
+
+import asyncio
+from getpass import getpass
+from pathlib import Path
+from typing import Any
+
+import click
+
+from everbell.cli.base import LazyGroup, project_option, state, yes_option
+from everbell.cli.connection import connect, get_credential
+from everbell.cli.input_files import SECRET, reading
+from everbell.cli.messages import UsageError, can_ask, confirm, say
+from everbell.cli.output import Column, cell, count, print_answer, print_record
+from everbell.cli.values import DURATION, TIME
+from everbell.client.errors import Conflict
+from everbell.config.addresses import is_shared
+from everbell.config.loader import Loaded, without_password
+from everbell.config.secrets import (
+    Secrets,
+    create_secrets,
+    keep_old_secrets,
+    new_secret_key,
+    require_secrets,
+    save_encryption_key,
+    secrets_path,
+)
+from everbell.domain.errors import ConflictError
+from everbell.domain.records import LIVING, ROTATION_GRACE_S, SCOPES
+from everbell.domain.secrets.secrets import key_id
+from everbell.domain.times import duration_text
+from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.usecases.secrets import change_key
+
+COLUMNS: list[Column] = [
+    ("ID", "id"),
+    ("NAME", "name"),
+    ("API KEY", "api_key"),
+    ("SCOPES", "scopes"),
+    ("PROJECT", "project|project_id"),
+    ("REVOKED", "archived"),
+    ("CREATED", "created_at"),
+    ("EXPIRES", "expires_at"),
+]
+
+
+@click.group(cls=LazyGroup)
+def credential() -> None:
+    """Manage API keys and this node's secrets."""
+
+
+@credential.command("init")
+@click.option("--generate", is_flag=True, help="Generate the values that are not given.")
+@click.option("--secret-key", help="Key for hashes and signatures, at least 16 characters.")
+@click.option("--username", help="User name for authentication between nodes.")
+@click.option("--password", help="Password for authentication between nodes.")
+@click.option("--force", is_flag=True, help="Replace the secrets; the old file is kept.")
+@yes_option
+def init(
+    secret_key: str | None,
+    username: str | None,
+    password: str | None,
+    *,
+    generate: bool,
+    force: bool,
+    yes: bool,
+) -> None:
+    """Write the secrets of this directory to .everbell (mode 0600)."""
+    from everbell.cli.server.config import generate_secrets
+
+    chosen = state().config
+    if chosen is None:
+        home = Path(state().load(notes=False, own=True).directory)
+    else:
+        home = Path(chosen).expanduser().absolute().parent
+    given = {"--username": username, "--password": password, "--secret-key": secret_key}
+    path = secrets_path(home)
+    if path.exists() and not force:
+        if generate and not any(given.values()):
+            say(f"{path} exists; nothing was changed (--force replaces it)")
+            return
+        hint = "--force replaces it, but then the database here can't be opened anymore"
+        raise ConflictError(f"{path} exists", hint=hint)
+    missing = [option for option, value in given.items() if not value]
+    if generate:
+        made = generate_secrets()
+        values = [made.auth_username, made.auth_password, made.secret_key]
+        given |= {o: v for o, v in zip(given, values, strict=True) if o in missing}
+    elif missing and not can_ask():
+        message = f"{', '.join(missing)} missing, and this is not a terminal"
+        raise UsageError(message, hint="add them, or --generate")
+    for option in () if generate else missing:
+        hidden = option != "--username"
+        text = option.removeprefix("--").replace("-", " ").capitalize()
+        given[option] = click.prompt(text, hide_input=hidden, confirmation_prompt=hidden, err=True)
+    secrets = Secrets(
+        secret_key=str(given["--secret-key"]),
+        auth_username=str(given["--username"]),
+        auth_password=str(given["--password"]),
+    )
+    if path.exists():
+        _keep_old(path, yes=yes)
+    say(f"wrote {create_secrets(home, secrets, force=force)} (mode 0600)")
+    say("next: everbell create credential")
+
+
+def _keep_old(path: Path, *, yes: bool) -> None:
+    """Copy the secrets that are replaced; ask first if there is a database that needs them."""
+    from everbell.bootstrap.storage import database_exists
+
+    loaded = state().load(notes=False, own=True)
+    if not yes and database_exists(loaded):
+        url = without_password(loaded.settings.database.url)
+        confirm(f"Replace {path}? The database {url} can't be opened with new secrets.", yes=False)
+    say(f"kept the old secrets as {keep_old_secrets(path, SystemClock().now_us())}")
+
+
+@credential.command("create")
+@click.option("--name", default="", help="What it is for.")
+@click.option(
+    "--scope",
+    "scopes",
+    multiple=True,
+    type=click.Choice(list(SCOPES)),
+    metavar="SCOPE",
+    help="read (see jobs and runs), run (start and cancel runs), write (change jobs), exec (with "
+    "write: jobs that run commands) or admin (everything). Repeatable. Default: all but admin; "
+    "with --project, also without exec.",
+)
+@click.option("--project", help="Only for this project.")
+@click.option("--expires-in", type=DURATION, help="Expires after this time, such as 90d.")
+@click.option("--expires-at", type=TIME, help="Expires at this time.")
+def create(name: str, scopes: tuple[str, ...], **given: Any) -> None:
+    """Create an API key. Its secret is shown only once."""
+    body = {"name": name, "scopes": list(scopes) or None, **given}
+    body = {key: value for key, value in body.items() if value is not None}
+    # Users of Scheduler0 run this right after `config init` and `credential init`.
+    _show_secret(connect(state(), create=True).call("credentials_create", body=body))
+
+
+def _show_secret(answer: dict[str, Any]) -> None:
+    if state().form != "table":
+        print_answer(answer, [*COLUMNS, ("API SECRET", "api_secret")])
+        return
+    click.echo(f"api_key     {answer['data']['api_key']}")
+    click.echo(f"api_secret  {answer['data']['api_secret']}")
+    say(f"scopes: {cell(answer['data']['scopes'])}")
+    say("store the secret now: it is not shown again")
+
+
+@credential.command("grant")
+@click.argument("key")
+@click.argument(
+    "scopes", nargs=-1, required=True, type=click.Choice(list(SCOPES)), metavar="SCOPE..."
+)
+def grant(key: str, scopes: tuple[str, ...]) -> None:
+    """Add scopes to a credential: read, run, write, exec or admin.
+
+    `exec` allows jobs that run commands, scripts or Python functions, or write to queues. For a
+    credential of a single project, it needs the setting execution.project_uids.
+    """
+    api = connect(state())
+    found = get_credential(api, key)
+    body = {"scopes": [*found["scopes"], *scopes]}
+    print_record(api.call("credentials_change", found["id"], body=body), COLUMNS)
+
+
+@credential.command("list")
+@click.option("--limit", metavar="N", type=click.IntRange(1), default=1000, show_default=True)
+def list_(limit: int) -> None:
+    """List API keys."""
+    api = connect(state())
+    answer = api.pages("credentials_list", {}, limit)
+    if state().form == "table" and any(one["project_id"] for one in answer["data"]):
+        names = {one["id"]: one["name"] for one in api.pages("projects_list", {}, 10_000)["data"]}
+        for one in answer["data"]:
+            one["project"] = names.get(one["project_id"])
+    print_answer(answer, COLUMNS, _short)
+
+
+def _short(row: dict[str, Any]) -> dict[str, Any]:
+    """Omit less important columns, so that keys and scopes fit into 80 characters."""
+    if state().wide:
+        return row
+    expires = row["expires_at"] and row["expires_at"][:10]
+    revoked = row["archived"] or None
+    return {**row, "archived": revoked, "created_at": None, "expires_at": expires}
+
+
+@credential.command("get")
+@click.argument("key")
+def get(key: str) -> None:
+    """Show a credential, by name, id, uuid or API key."""
+    print_record({"data": get_credential(connect(state()), key), "success": True}, COLUMNS)
+
+
+@credential.command("rotate")
+@click.argument("key")
+@click.option(
+    "--grace",
+    type=DURATION,
+    help=f"How long the old secret stays valid (default: {duration_text(ROTATION_GRACE_S)}).",
+)
+def rotate(key: str, grace: float | None) -> None:
+    """Create a new secret for an API key."""
+    api = connect(state())
+    found = get_credential(api, key)
+    body = {} if grace is None else {"grace": grace}
+    _show_secret(api.call("credentials_rotate", found["id"], body=body))
+
+
+@credential.command("revoke")
+@click.argument("key")
+@yes_option
+def revoke(key: str, *, yes: bool) -> None:
+    """Revoke a credential immediately."""
+    api = connect(state())
+    found = get_credential(api, key)
+    name = f"`{found['name']}`" if found["name"] else found["api_key"]
+    what = f"credential {name} (id {found['id']})"
+    confirm(f"Revoke {what}?", yes=yes)
+    api.call("credentials_revoke", found["id"])
+    say(f"{what} revoked")
+
+
+# --- secrets -------------------------------------------------------------------------------------
+
+SECRETS: list[Column] = [
+    ("NAME", "name"),
+    ("PROJECT", "project"),
+    ("ONLY FOR HOSTS", "hosts"),
+    ("UPDATED", "updated_at"),
+    ("KEY", "key_id"),
+]
+_file = click.option(
+    "-f", "--file", type=click.Path(exists=True, dir_okay=False), help="Read the value from a file."
+)
+
+
+@click.group(cls=LazyGroup)
+def secret() -> None:
+    """Store passwords and tokens that jobs use as ${secret.NAME}. No one can read them back."""
+
+
+@secret.command("set")
+@click.argument("name")
+@project_option
+@_file
+@click.option(
+    "--host", "hosts", multiple=True, help="Send it only in callbacks to this host. Repeatable."
+)
+@click.option("--any-host", is_flag=True, help="Remove the restriction to hosts.")
+def set_secret(
+    name: str, project: str | None, file: str | None, hosts: tuple[str, ...], *, any_host: bool
+) -> None:
+    """Store a secret, or replace its value.
+
+    The value is read from stdin, a file or a prompt. A trailing newline is removed.
+    """
+    if hosts and any_host:
+        raise UsageError("--host and --any-host can't be combined")
+    body: dict[str, Any] = {"value": _value(file)}
+    if hosts or any_host:
+        body["hosts"] = list(hosts)
+    query = {"project": project}
+    _show_stored(connect(state()).call("secrets_set", name, body=body, query=query))
+
+
+@secret.command("rotate")
+@click.argument("name")
+@project_option
+@_file
+def rotate_secret(name: str, project: str | None, file: str | None) -> None:
+    """Replace the value of an existing secret.
+
+    The value is read from stdin, a file or a prompt. Runs that start from now on use it.
+    """
+    body, query = {"value": _value(file)}, {"project": project}
+    _show_stored(connect(state()).call("secrets_rotate", name, body=body, query=query))
+
+
+@secret.command("list")
+@project_option
+def list_secrets(project: str | None) -> None:
+    """List secrets, without their values."""
+    print_answer(connect(state()).pages("secrets_list", {"project": project}, 100_000), SECRETS)
+
+
+@secret.command("get")
+@click.argument("name")
+@project_option
+def get_secret(name: str, project: str | None) -> None:
+    """Show a secret, without its value."""
+    print_record(connect(state()).call("secrets_get", name, query={"project": project}), SECRETS)
+
+
+_AFTER_REKEY = """\
+if .everbell has leaked, this is not enough. Anyone with the old file can still:
+  - use the admin credential in it, and any credential created with that
+  - sign callbacks and compute the ping URLs and start URLs
+  - join a cluster and read its database
+`everbell secret rekey --leaked` replaces these. Then rotate the values of the secrets."""
+_AFTER_LEAK = """\
+these steps remain:
+  - give each program a new API key: `everbell credential create`
+  - give receivers of callbacks their project's new signing secret: `everbell project secret`
+  - give each job that runs elsewhere its new ping URL: `everbell job get NAME`
+  - give each webhook its new start URL: `everbell job get NAME`
+  - change each password and token at its issuer, then `everbell secret rotate NAME`
+  - look for jobs and changes that aren't yours in the audit log: GET /audit
+  - make a new backup: older ones need the old secrets"""
+
+
+@secret.command("rekey")
+@click.option(
+    "--leaked",
+    is_flag=True,
+    help="Also revoke all credentials, and replace the secret key, the ping and start URLs, the "
+    "secrets that sign callbacks and the login between nodes.",
+)
+@yes_option
+def rekey(*, leaked: bool, yes: bool) -> None:
+    """Encrypt all secrets with a new key, which is added to .everbell. Stop all nodes first.
+
+    The values stay the same. Older keys remain in the file, for older backups. If the file has
+    leaked, add --leaked.
+    """
+    from everbell.cli.rights import leaked_key
+
+    loaded = state().load_here("rekey")
+    if leaked:
+        leaked_key.refuse_variables()
+        changed = "all ping URLs, start URLs and signing secrets"
+        confirm(f"Revoke all credentials, and change {changed}?", yes=yes)
+    if not (leaked and leaked_key.finish_interrupted(loaded)):
+        number, secrets = asyncio.run(_rekey(loaded))
+        key = key_id(secrets.keys_of_values[0])
+        say(f"encrypted {count(number, 'secret')} with the new key {key}")
+        if leaked:
+            leaked_key.replace_secrets(loaded, secrets)
+    for line in (_AFTER_LEAK if leaked else _AFTER_REKEY).splitlines():
+        say(line)
+    path = secrets_path(loaded.directory)
+    if leaked and loaded.settings.cluster.members:
+        say(
+            f"next: stop `--database-only` on all machines, copy {path} to all, and start the nodes"
+        )
+    elif is_shared(loaded.settings.database.url):
+        say(f"next: copy {path} to all machines, then start the nodes")
+    else:
+        say("next: start the node, and keep a copy of .everbell apart from the backups")
+
+
+async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
+    from everbell.bootstrap.storage import open_checked
+
+    entropy = SystemEntropy()
+    store = await open_checked(loaded, require_secrets(loaded.directory))
+    try:
+        now_us = SystemClock().now_us()
+        living = [it for it in await store.list_nodes() if it.state in LIVING and not it.is_agent]
+        if running := [node.name for node in living if node.lease_until_us > now_us]:
+            message = f"node {running[0]} is running and can't read secrets with a new key"
+            raise ConflictError(message, hint="stop all nodes first: `everbell stop`")
+        secrets = save_encryption_key(loaded.directory, new_secret_key(entropy.token_bytes(32)))
+        return await change_key(store, secrets.keys_of_values, entropy), secrets
+    finally:
+        await store.close()
+
+
+@secret.command("delete")
+@click.argument("name")
+@project_option
+@yes_option
+def delete_secret(name: str, project: str | None, *, yes: bool) -> None:
+    """Delete a secret. If jobs use it, they are listed first."""
+    api, query = connect(state()), {"project": project}
+    owner = api.call("secrets_get", name, query=query)["data"]["project"]
+    what = f"secret `{name}` of project `{owner}`"
+    confirm(f"Delete {what}?", yes=yes)
+    try:
+        api.call("secrets_delete", name, query=query)
+    except Conflict as error:
+        say(error.message)
+        confirm("Delete it anyway?", yes=yes)
+        api.call("secrets_delete", name, query={**query, "force": True})
+    say(f"{what} deleted")
+
+
+def _show_stored(answer: dict[str, Any]) -> None:
+    if state().form != "table":
+        print_record(answer, SECRETS)
+        return
+    data = answer["data"]
+    verb = "set" if data["created_at"] == data["updated_at"] else "replaced"
+    only = f", only for callbacks to {', '.join(data['hosts'])}" if data["hosts"] else ""
+    say(f"secret `{data['name']}` of project `{data['project']}` {verb}{only}")
+
+
+def _value(file: str | None) -> str:
+    """Return the value from the file, the terminal or stdin. Raises UsageError if it is empty."""
+    if file is None and can_ask():
+        data, source = getpass("Value (not shown): ").encode(), "the value"
+    else:
+        source = file or "stdin"
+        with reading(source):
+            data = SECRET.read_bytes("-" if file is None else Path(file))
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        message, hint = f"{source} is not text", "encode it first: base64 < FILE"
+        raise UsageError(message, hint=hint) from None
+    value = text.removesuffix("\n").removesuffix("\r")
+    if not value.strip():
+        hint = "is it an empty shell variable? nothing was changed"
+        raise UsageError(f"{source} is empty", hint=hint)
+    return value

@@ -1,0 +1,91 @@
+"""Replaces everything that a leaked `.everbell` file gives access to."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from everbell.bootstrap.storage import open_store
+from everbell.cli.messages import say
+from everbell.cli.output import count
+from everbell.cli.server.config import create_admin_key, generate_secrets, open_api
+from everbell.config.loader import Loaded
+from everbell.config.secrets import (
+    Secrets,
+    keep_old_secrets,
+    read_secrets_file,
+    secrets_path,
+    write_secrets_file,
+)
+from everbell.domain.errors import ConfigError
+from everbell.domain.secrets.secrets import key_check
+from everbell.telemetry.clock import SystemClock
+
+_VARIABLES = ("EVERBELL_SECRET_KEY", "EVERBELL_AUTH_USERNAME", "EVERBELL_AUTH_PASSWORD")
+
+
+def refuse_variables() -> None:
+    """Raise ConfigError if the environment would override the new secrets with the old ones."""
+    for name in _VARIABLES:
+        if os.environ.get(name):
+            message = f"{name} is set, and would override the new value in .everbell"
+            raise ConfigError(message, hint="put its value in .everbell, and unset it on all nodes")
+
+
+def replace_secrets(loaded: Loaded, old: Secrets) -> None:
+    """Revoke all credentials, and give the database and the directory new secrets.
+
+    All values must be encrypted with the first of ``old.encryption_keys``. The new file is written
+    before the database changes, so that ``finish_interrupted`` can always complete the change.
+    """
+    with contextlib.closing(open_api(loaded, old)) as api:
+        found = api.pages("credentials_list", {}, 1_000_000)["data"]
+        active = [one for one in found if not one["archived"]]
+        for one in active:
+            api.call("credentials_revoke", one["id"])
+    say(f"revoked {count(len(active), 'credential')}")
+    kept = keep_old_secrets(secrets_path(loaded.directory), SystemClock().now_us())
+    say(f"kept the old secrets as {kept}, only for older backups")
+    new = replace(
+        generate_secrets(), encryption_keys=old.encryption_keys[:1], databases=old.databases
+    )
+    write_secrets_file(_pending(loaded), new, force=True)
+    asyncio.run(_stored_check(loaded, key_check(new.key)))
+    _finish(loaded, new)
+
+
+def finish_interrupted(loaded: Loaded) -> bool:
+    """Complete a change that was interrupted after it reached the database; False = none was."""
+    new = read_secrets_file(_pending(loaded))
+    if new is None or asyncio.run(_stored_check(loaded)) != key_check(new.key):
+        return False
+    _finish(loaded, new)
+    return True
+
+
+def _finish(loaded: Loaded, new: Secrets) -> None:
+    # Before the file is replaced: a cluster's database still expects the login from the old one.
+    if new.cli is None:
+        with contextlib.closing(open_api(loaded, new)) as api:
+            new = replace(new, cli=create_admin_key(api, "admin"))
+        write_secrets_file(_pending(loaded), new, force=True)
+    path = _pending(loaded).replace(secrets_path(loaded.directory))
+    say(f"wrote {path} with a new secret key, and an admin credential for commands here")
+
+
+def _pending(loaded: Loaded) -> Path:
+    path = secrets_path(loaded.directory)
+    return path.with_name(f"{path.name}.new")
+
+
+async def _stored_check(loaded: Loaded, new: str | None = None) -> str:
+    """Return the value by which the database knows its secret key, after storing ``new``."""
+    store = await open_store(loaded.settings, loaded.directory)
+    try:
+        return await store.meta("secret_check", new, overwrite=True)
+    finally:
+        await store.close()

@@ -1,0 +1,79 @@
+"""``everbell person``: people who sign in to the dashboard with a password."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from everbell.cli.base import LazyGroup, state, yes_option
+from everbell.cli.connection import connect
+from everbell.cli.messages import confirm, note, say
+from everbell.cli.output import Column, print_answer
+from everbell.cli.rights.sign_in import MOST, print_link
+from everbell.domain.rights.access import ROLES
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+
+COLUMNS: list[Column] = [
+    ("ID", "id"),
+    ("NAME", "name"),
+    ("ROLE", "role"),
+    ("PROJECT", "project_id"),
+    ("INVITED UNTIL", "invited_until"),
+]
+_ROLE = click.Choice(list(ROLES))
+
+
+@click.group("person", cls=LazyGroup)
+def person() -> None:
+    """Invite people who sign in to the dashboard with a password."""
+
+
+def _show_link(api: Api, answer: dict[str, Any]) -> None:
+    print_link(api, {"data": answer["data"]["link"]})
+    note(f"send it to {answer['data']['name']}; it works once, for a day")
+
+
+@person.command("invite")
+@click.argument("name")
+@click.option("--role", type=_ROLE, required=True, help="What the person may do.")
+@click.option("--project", help="Only in this project.")
+def invite(name: str, role: str, project: str | None) -> None:
+    """Print a link with which the person NAME chooses a password."""
+    api, body = connect(state()), {"name": name, "role": role, "project": project}
+    _show_link(api, api.call("people_invite", body=body))
+
+
+@person.command("list")
+def list_() -> None:
+    """List people."""
+    print_answer(connect(state(), reads=True).pages("people_list", {}, MOST), COLUMNS)
+
+
+@person.command("reset")
+@click.argument("name")
+def reset(name: str) -> None:
+    """End the password and the sessions of NAME, and print a new link."""
+    api = connect(state())
+    _show_link(api, api.call("people_reset", name))
+
+
+@person.command("role")
+@click.argument("name")
+@click.argument("role", type=_ROLE)
+def set_role(name: str, role: str) -> None:
+    """Give NAME another role, which signs them out."""
+    print_answer(connect(state()).call("people_change", name, body={"role": role}), COLUMNS)
+
+
+@person.command("remove")
+@click.argument("name")
+@yes_option
+def remove(name: str, *, yes: bool) -> None:
+    """Remove NAME, and end their sessions. API keys that they created stay valid."""
+    api = connect(state())
+    confirm(f"Remove `{name}`?", yes=yes)
+    api.call("people_remove", name)
+    say(f"`{name}` removed")

@@ -1,0 +1,150 @@
+"""``everbell open`` and ``everbell sign-in``: access to the dashboard."""
+
+from __future__ import annotations
+
+import os
+import socket
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from everbell.cli.base import Command, LazyGroup, state
+from everbell.cli.connection import connect
+from everbell.cli.messages import UsageError, note, say
+from everbell.cli.output import Column, count, print_answer
+from everbell.domain.errors import ForbiddenError, NotFoundError
+from everbell.domain.records import LIVING
+from everbell.domain.rights.access import ROLES, Person, rules_for
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+    from everbell.config.schema import Server
+
+COLUMNS: list[Column] = [
+    ("ID", "id"),
+    ("NAME", "name"),
+    ("KIND", "kind"),
+    ("METHOD", "method"),
+    ("SCOPES", "scopes"),
+    ("PROJECT", "project_id"),
+    ("SINCE", "created_at"),
+    ("EXPIRES", "expires_at"),
+]
+MOST = 100_000
+
+
+def browser_address(server: Server, listening: str) -> str:
+    """Return the address for a browser, of a node on this machine that is ``listening`` at one."""
+    if server.public_url:
+        return server.url
+    scheme, _, rest = listening.partition("://")
+    host, _, port = rest.rpartition(":")
+    if loopback := {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host):  # noqa: S104 - not bound
+        # A certificate is valid for the machine's name, not for its loopback address.
+        host = socket.gethostname() if scheme == "https" else loopback
+    return f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
+
+
+@click.command("open", cls=Command)
+def open_() -> None:
+    """Print a link that signs in to the dashboard. It works once, for ten minutes.
+
+    On a node's machine, it signs you in as administrator. With --server, you get the rights of
+    your API key.
+    """
+    api = connect(state())
+    print_link(api, api.call("sessions_link"))
+
+
+def print_link(api: Api, answer: dict[str, Any]) -> None:
+    """Print a link to the dashboard, with the address that a browser needs."""
+    at = state()
+    if server := at.server or os.environ.get("EVERBELL_SERVER"):
+        address = (server if "://" in server else f"http://{server}").rstrip("/")
+        address = address.removesuffix("/api/v1")
+    else:
+        address = _own_address(api)
+    answer["data"]["url"] = address + answer["data"]["path"]
+    if at.form in {"table", "id", "name"}:
+        click.echo(answer["data"]["url"])
+    else:
+        print_answer(answer, [("URL", "url"), ("EXPIRES", "expires_at")])
+
+
+def _own_address(api: Api) -> str:
+    """Return the address of a running node, whose port may differ from that in the settings."""
+    at = state()
+    server = at.load(notes=False).settings.server
+    nodes = [it for it in api.call("nodes_list")["data"] if it["state"] in LIVING]
+    nodes = [it for it in nodes if "agent" not in it["roles"]]
+    serving = [it for it in nodes if it["address"]]
+    here = [it["address"] for it in serving if it["host"] == at.host()]
+    configured = f"{server.scheme}://{server.host}:{server.port}"
+    address = browser_address(server, configured if configured in here or not here else here[0])
+    if not nodes:
+        note("no node is running; start one with `everbell start`")
+    elif not server.public_url and not here:
+        note("no node of this machine serves the dashboard; set server.public_url to its address")
+    elif not server.public_url and address not in here:
+        note("on another machine, replace the host in this link, or set server.public_url")
+    return address
+
+
+@click.group("sign-in", cls=LazyGroup)
+def sign_in() -> None:
+    """Check the dashboard's access rules, and list and end its sessions."""
+
+
+@sign_in.command("check")
+@click.option("--email", help="The person's verified email.")
+@click.option("--group", "groups", multiple=True, help="A group of the person. Repeatable.")
+@click.option("--subject", help="The person's id at the provider, or the name from the proxy.")
+def check(email: str | None, groups: tuple[str, ...], subject: str | None) -> None:
+    """Print the access rules that would apply to a person; exit code 4 if none does."""
+    if not (email or groups or subject):
+        raise UsageError("no person is given", hint="add --email, --group or --subject")
+    texts = state().load_here("sign-in check").settings.sign_in.access
+    rules = rules_for(texts, Person(subject=subject or "", email=email or "", groups=groups))
+    if not rules:
+        hint = "see `sign_in.access` in `everbell config show`"
+        raise ForbiddenError("no access rule matches, so this person can't sign in", hint=hint)
+    rows = [
+        {"rule": it.text, "role": it.role, "project": it.project or None, "scopes": ROLES[it.role]}
+        for it in rules
+    ]
+    if state().form == "table":
+        click.echo("\n".join(it.text for it in rules))
+    else:
+        print_answer({"data": rows}, [("RULE", "rule"), ("ROLE", "role"), ("PROJECT", "project")])
+
+
+@sign_in.command("list")
+def list_() -> None:
+    """List the people who are signed in, and unused links."""
+    print_answer(connect(state(), reads=True).pages("sessions_list", {}, MOST), COLUMNS)
+
+
+@sign_in.command("revoke")
+@click.argument("name")
+def revoke(name: str) -> None:
+    """End all sessions of the person NAME at once, or the session with this id.
+
+    A person whom an access rule still matches can sign in again.
+    """
+    api = connect(state())
+    known = api.pages("sessions_list", {}, MOST)["data"]
+    found = [it for it in known if name.lower() in _spellings(it["name"])]
+    found = found or [it for it in known if str(it["id"]) == name]
+    if not found:
+        raise NotFoundError(f"`{name}` has no session", hint="see `everbell sign-in list`")
+    for it in found:
+        api.call("sessions_revoke", it["id"])
+    if state().form == "table":
+        say(f"{count(len(found), 'session')} of {found[0]['name']} revoked")
+    else:
+        print_answer({"data": found}, COLUMNS)
+
+
+def _spellings(name: str) -> set[str]:
+    """Return a session's name, also without the subject that follows an unverified one."""
+    return {name.lower(), name.lower().rpartition(" (")[0]} - {""}

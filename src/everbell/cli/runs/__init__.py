@@ -1,0 +1,1 @@
+"""Runs: requesting, stopping and reading them."""

@@ -1,0 +1,373 @@
+"""``everbell run``."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any, get_args
+
+import click
+
+from everbell.cli.base import Command, LazyGroup, job_argument, project_option, state, yes_option
+from everbell.cli.connection import connect, get_job
+from everbell.cli.messages import (
+    EXIT_OK,
+    EXIT_PENDING,
+    EXIT_RUN_FAILED,
+    UsageError,
+    for_terminal,
+    say,
+)
+from everbell.cli.output import Column, count, print_answer, print_record
+from everbell.cli.runs.future_runs import without_future
+from everbell.cli.values import DURATION, PAST, Choices
+from everbell.domain.errors import NotFoundError
+from everbell.domain.machines.machines import label_wanted
+from everbell.domain.run import State, Trigger
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+    from everbell.client.base import Output
+    from everbell.client.records import Run
+
+COLUMNS: list[Column] = [
+    ("ID", "id"),
+    ("JOB", "job"),
+    ("SLOT", "slot"),
+    ("TRIGGER", "trigger"),
+    ("STATE", "state"),
+    ("CODE", "code"),
+    ("STARTED", "started_at"),
+    ("MS", "duration_ms"),
+    ("WHY", "why"),
+]
+DETAILS: list[Column] = [
+    *COLUMNS,
+    ("PARENT", "parent"),
+    ("THEN", "then"),
+    ("INPUT", "input"),
+    ("ATTEMPT", "attempt"),
+    ("EARLIER", "earlier"),
+    ("NODE", "node"),
+    ("LATE MS", "lateness_ms"),
+    ("FINISHED", "finished_at"),
+    ("OUTPUT", "output_bytes"),
+    ("TRUNCATED", "truncated"),
+    ("UNTIL", "until"),
+    ("COUNT", "count"),
+    ("NEEDS", "needs"),
+]
+_run_id = click.argument("run_id", metavar="[ID]", required=False)
+_job = click.option("--job", "job_key", metavar="JOB", help="The latest run of this job.")
+
+
+@click.group(cls=LazyGroup)
+def run() -> None:
+    """List runs, read their output, cancel and retry them."""
+
+
+@run.command("list")
+@click.option("--job", "job_key", metavar="JOB", help="Only runs of this job.")
+@project_option
+@click.option(
+    "--state",
+    "states",
+    metavar="STATE",
+    type=Choices(get_args(State)),
+    multiple=True,
+    help="Such as failed, or missed,failed. Repeatable.",
+)
+@click.option("--since", "from", type=PAST, help="Scheduled after: 2h, yesterday 18:00.")
+@click.option("--until", "to", type=PAST, help="Scheduled before.")
+@click.option(
+    "--trigger",
+    "triggers",
+    metavar="TRIGGER",
+    type=click.Choice(get_args(Trigger)),
+    multiple=True,
+    help="What started them, such as schedule, manual or chain. Repeatable.",
+)
+@click.option("--node", metavar="NAME", help="Only runs on this node or host.")
+@click.option("--grep", metavar="TEXT", help="Only runs that printed this text; not a pattern.")
+@click.option("--future", is_flag=True, help="Only runs for a later time, soonest first.")
+@click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
+def list_(
+    job_key: str | None,
+    project: str | None,
+    states: tuple[str, ...],
+    triggers: tuple[str, ...],
+    limit: int,
+    **query: Any,
+) -> None:
+    """List runs, latest first."""
+    api = connect(state(), reads=True)
+    query |= {"state": states or None, "trigger": triggers or None, "project": project}
+    if job_key:
+        query |= {"job": _job_with_runs(api, job_key, project), "project": None}
+    future = 0
+    if not query["future"]:
+        query, future = without_future(api, query | {"future": None})
+    print_answer(api.pages("runs_list", query, limit), COLUMNS, _row)
+    if future and state().form == "table":
+        say(
+            f"{count(future, 'future run')}; add --future to list {'it' if future == 1 else 'them'}"
+        )
+
+
+def _job_with_runs(api: Api, key: str, project: str | None) -> int:
+    """Return the id of a job. Raises UsageError if only its copies have runs."""
+    job = get_job(api, key, project)
+    if label_wanted(job.get("run_on", "")) is not None and not job["last_run"]:
+        hint = f"name one, as in `{job['name']}@web1`; `everbell job list` shows them"
+        raise UsageError(f"job `{job['name']}` runs on each machine", hint=hint)
+    return int(job["id"])
+
+
+def _row(run: dict[str, Any]) -> dict[str, Any]:
+    """Return a run for a table: without fractions, and without a reason that explains nothing."""
+    why = "" if (run["trigger"], run["state"]) == ("chain", "succeeded") else run["why"]
+    if run["count"] > 1:  # a row for several slots
+        why = f"{run['count']} runs" + (f": {why}" if why else "")
+    return {**run, "why": why, "duration_ms": run["duration_ms"] and round(run["duration_ms"])}
+
+
+@run.command("get")
+@_run_id
+@_job
+@project_option
+@click.option("--tree", is_flag=True, help="Show the runs that it needs, and what those need.")
+def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: bool) -> None:
+    """Show a run."""
+    api, chosen = _choose(run_id, job_key, project)
+    answer = api.call("runs_get", chosen)
+    if tree:
+        from everbell.cli.pipelines.run_needs import print_tree
+
+        print_tree(api, answer)
+        return
+    if state().form == "table":
+        data = _row(answer["data"])
+        data["lateness_ms"] = data["lateness_ms"] and round(data["lateness_ms"])
+        data |= {"truncated": data["truncated"] or None, "count": None}
+        nodes = api.call("nodes_list")["data"] if data["node"] else []
+        data["node"] = next((it["name"] for it in nodes if it["id"] == data["node"]), data["node"])
+        data["earlier"] = [
+            f"attempt {one['attempt']} {one['state']}"
+            + (f" ({one['error']})" if one["error"] else "")
+            for one in data["attempts"]
+        ]
+        if data["parent"]:
+            data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
+        data["needs"] = [f"{it['job']} ({it['state']})" for it in data.get("needs", ())]
+        data["then"] = [_named(one) for one in _followers(api, data)]
+        answer = {"data": data}
+    print_record(answer, DETAILS)
+
+
+def _named(run: dict[str, Any]) -> str:
+    return f"{run['id']} ({run['job']}, {run['state']})"
+
+
+def _followers(api: Api, run: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the runs that a run started. All runs of a chain have the slot of the first one."""
+    query = {"project": run["project_id"], "trigger": "chain"}
+    query |= {"from": run["slot"], "to": run["slot"], "limit": 200}
+    same_slot = api.call("runs_list", query=query)["data"]
+    return [one for one in same_slot if one["parent"] == run["id"]]
+
+
+@run.command("logs")
+@_run_id
+@_job
+@project_option
+@click.option("-f", "--follow", is_flag=True, help="Continue until the run ends.")
+@click.option(
+    "--attempt", metavar="N", type=click.IntRange(1), help="Only this attempt (default: the last)."
+)
+def logs(**given: Any) -> None:
+    """Print the output of a run. With --job, of the latest run that has started."""
+    _print_logs(**given)
+
+
+@click.command("logs", cls=Command)
+@job_argument
+@project_option
+@click.option("-f", "--follow", is_flag=True, help="Follow the latest run until it ends.")
+def job_logs(key: str, project: str | None, *, follow: bool) -> None:
+    """Print the output of a job's latest run that has started."""
+    _print_logs(None, key, project, None, follow=follow)
+
+
+def _print_logs(
+    run_id: str | None,
+    job_key: str | None,
+    project: str | None,
+    attempt: int | None,
+    *,
+    follow: bool,
+) -> None:
+    api, chosen = _choose(run_id, job_key, project, started=not follow)
+    if follow:
+        follow_run(api, chosen)
+        return
+    output = api.output(chosen, attempt)
+    if not output:
+        found = api.call("runs_get", chosen)["data"]
+        say(f"run {chosen} has no output; it is " + _state(found["state"], found["why"]))
+    elif sys.stdout.isatty():
+        click.echo(for_terminal(output.decode(errors="replace")), nl=False)
+    else:
+        sys.stdout.flush()
+        sys.stdout.buffer.write(output)
+        sys.stdout.buffer.flush()
+
+
+@run.command("watch")
+@_run_id
+@_job
+@project_option
+@click.option("--timeout", type=DURATION, help="Stop waiting after this time, exit with 8.")
+def watch(
+    run_id: str | None, job_key: str | None, project: str | None, timeout: float | None
+) -> int:
+    """Follow a run until it ends; exit with 0 if it succeeded, 3 if not."""
+    api, chosen = _choose(run_id, job_key, project, timeout=timeout)
+    return follow_run(api, chosen, report=state().form != "table")
+
+
+def _choose(
+    run_id: str | None,
+    job_key: str | None,
+    project: str | None,
+    *,
+    started: bool = False,
+    timeout: float | None = None,
+) -> tuple[Api, str]:
+    """Return the id of the given run, or of a job's latest one; ``started``: that has started."""
+    if (run_id is None) == (job_key is None):
+        hint = "add its ID, or --job JOB for the latest run of a job"
+        raise UsageError("which run?", hint=hint)
+    api = connect(state(), reads=True, timeout=timeout)
+    if run_id is not None:
+        return api, run_id
+    assert job_key is not None
+    query = {"job": _job_with_runs(api, job_key, project), "limit": 50 if started else 1}
+    latest = api.call("runs_list", query=without_future(api, query)[0])["data"]
+    if not latest:
+        hint = f"start one with `everbell job run {job_key}`"
+        raise NotFoundError(f"job `{job_key}` has no runs yet", hint=hint)
+    has_started = [one for one in latest if one["started_at"] or one["attempt"] > 1]
+    return api, str((has_started if started and has_started else latest)[0]["id"])
+
+
+@run.command("cancel")
+@click.argument("run_id", metavar="ID")
+def cancel(run_id: str) -> None:
+    """Cancel a run."""
+    answer = connect(state()).call("runs_cancel", run_id)
+    ended = answer["data"]["state"] == "cancelled"
+    _show_run(answer, "cancelled" if ended else "is being cancelled, waiting for a node to end it")
+
+
+@run.command("retry")
+@click.argument("run_id", metavar="ID")
+@click.option("--downstream", is_flag=True, help="Also retry the runs that gave up waiting for it.")
+@yes_option
+def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
+    """Repeat a run with the same scheduled time and parameters, as a new run.
+
+    Runs that still wait for it continue when it succeeds.
+    """
+    if downstream:
+        from everbell.cli.pipelines.run_needs import retry_downstream
+
+        retry_downstream(connect(state()), run_id, yes=yes)
+        return
+    _show_run(connect(state()).call("runs_retry", run_id), f"queued, retries {run_id}")
+
+
+def _show_run(answer: dict[str, Any], result: str) -> None:
+    if state().form == "table":
+        click.echo(f"run {answer['data']['id']} {result}")
+    else:
+        print_answer(answer, COLUMNS)
+
+
+# --- following a run -----------------------------------------------------------------------------
+
+
+def follow_run(api: Api, run_id: str, *, report: bool = False) -> int:
+    """Print the output of all attempts as it is written; return the exit code for the result.
+
+    EXIT_PENDING if the connection's deadline passes first. With ``report``, the run is printed at
+    the end, in the chosen format, instead of its output.
+    """
+    from everbell.client.base import Output
+    from everbell.client.errors import AnswerLost, Unreachable
+
+    found = api.call("runs_get", run_id)["data"]
+    if found["state"] in {"queued", "claimed"} and (why := found.get("why")):
+        say(f"run {run_id} is {_state('queued', why)}")
+    printer, ended = _Printer(), None
+    try:
+        for event in api.follow(run_id):
+            if not isinstance(event, Output):
+                ended = event.run
+            elif not report:
+                printer.add(event)
+    except TimeoutError:
+        pass
+    except (Unreachable, AnswerLost):
+        printer.end_line()
+        say(f"run {run_id} may continue; `everbell run watch {run_id}` follows it again")
+        raise
+    except KeyboardInterrupt:
+        printer.end_line()
+        say(f"run {run_id} continues; `everbell run cancel {run_id}` ends it")
+        raise
+    printer.end_line()
+    if report:
+        print_answer(api.call("runs_get", run_id), [("ID", "id"), ("STATE", "state")])
+    if ended is None:
+        found = api.call("runs_get", run_id)["data"]
+        say(f"run {run_id} is still {_state(found['state'], found.get('why', ''))}")
+        return EXIT_PENDING
+    return _show_result(ended)
+
+
+def _state(name: str, why: str) -> str:
+    return f"{name}: {why}" if why else name
+
+
+def _show_result(run: Run) -> int:
+    """Print how a run ended. Return 0 if it succeeded, otherwise 3."""
+    if run.state == "succeeded":
+        say(f"run {run.id} succeeded")
+        return EXIT_OK
+    say(f"run {run.id} {_state(run.state, run.why)}")
+    return EXIT_RUN_FAILED
+
+
+class _Printer:
+    """Prints the output of a run, and puts our own messages on separate lines."""
+
+    def __init__(self) -> None:
+        self._attempt = 1
+        self._line_is_open = False
+
+    def add(self, output: Output) -> None:
+        """Print a piece of output, and where another attempt begins."""
+        if output.attempt != self._attempt:
+            self.end_line()
+            say(f"attempt {output.attempt}")
+            self._attempt = output.attempt
+        stream = sys.stderr if output.stream == "stderr" else sys.stdout
+        text = for_terminal(output.text) if stream.isatty() else output.text
+        click.echo(text, nl=False, file=stream)
+        if text:
+            self._line_is_open = not text.endswith("\n")
+
+    def end_line(self) -> None:
+        """End a line that the run left open, on stderr: stdout has only the run's bytes."""
+        if self._line_is_open:
+            say("")
+            self._line_is_open = False

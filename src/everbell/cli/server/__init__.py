@@ -1,0 +1,1 @@
+"""The server on this machine: its settings, its process and the demo."""

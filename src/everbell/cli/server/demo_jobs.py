@@ -1,0 +1,67 @@
+"""The sample jobs of ``everbell demo``: those of a small shop. They only print and sleep."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from everbell.shapes.job import to_draft
+from everbell.usecases.server.samples import Sample
+
+PROJECT = "demo"
+MONTH_H = 29.5 * 24
+"""A little less than runs are kept."""
+WEEK_H = 7.5 * 24
+_REPORT = "connecting to the warehouse\ncollecting orders ....... 18,204 rows\n"
+_ERROR = 'ERROR: relation "sales_current" does not exist'
+_FAILS = f"""cat <<END\n{_REPORT}END\necho '{_ERROR}' >&2\nexit 1\n"""
+_STEPS = 'for i in $(seq 90); do echo "part $i of 90"; sleep 1; done'
+_FLAKY = "echo attempt $EVERBELL_ATTEMPT; test $EVERBELL_ATTEMPT -ge 3"
+
+
+def samples(address: str) -> list[Sample]:
+    """Return the jobs; each shows a different feature. ``address`` is that of the node."""
+    health = {"kind": "http", "method": "GET", "url": f"{address}/healthz"}
+    even = {"kind": "command", "argv": ["sh", "-c", "test $(($(date +%s) % 2)) -eq 0"]}
+    return [
+        _sample("nightly-report", "0 2 * * *", "has failed for three nights", 41, _REPORT, _FAILS)
+        ._replace(failing_h=(72, 0), errors=f"{_ERROR}\n"),
+        _sample("backup-database", "0 1 * * *", "runs every night", 190, "dumped 2.4 GB\n"),
+        _sample("sync-orders", "*/10 * * * *", "recovered from a failure", 8, "12 new orders\n")
+        ._replace(failing_h=(17, 16.2), errors="the shop's API timed out\n"),
+        _sample("refresh-prices", "*/20 6-20 * * *", "runs by day", 3, "431 prices updated\n"),
+        _sample("export-to-warehouse", "15 * * * *", "starts `rebuild-index`", 25, "exported\n",
+                then=[{"job": "rebuild-index", "delay": 1.0}]),
+        _sample("rebuild-index", None, "has no schedule", 5, "index rebuilt\n"),
+        _sample("exchange-rates", "0 16 * * mon-fri", "has its own time zone", 1, "31 rates\n",
+                timezone="Europe/Berlin"),
+        _sample("send-invoices", "0 22 L * *", "runs at the end of the month", 75, "214 sent\n"),
+        _sample("probe-checkout", "@every 1m", "sends a signed request to this node", 0.004,
+                action=health)._replace(age_h=WEEK_H),
+        _sample("load-clickstream", "@every 2m", "has output to follow", 90, "90 parts\n", _STEPS)
+        ._replace(age_h=WEEK_H),
+        _sample("send-order-mails", "*/15 * * * *", "fails twice, then succeeds", 2, "", _FLAKY,
+                retry={"max": 3, "delay": 1.0}),
+        _sample("clean-up-carts", "30 */4 * * *", "runs if its check finds work", 2, "cleaned\n",
+                check=even),
+    ]  # fmt: skip
+
+
+def _sample(
+    name: str,
+    schedule: str | None,
+    about: str,
+    takes_s: float,
+    output: str = "",
+    script: str = "",
+    **more: Any,
+) -> Sample:
+    action = {"kind": "command", "argv": ["echo", output.strip()]}
+    body = {
+        "name": name,
+        "project": PROJECT,
+        "description": f"A sample job that {about}.",
+        "schedule": schedule,
+        "action": {"kind": "script", "text": script} if script else action,
+        "tags": ["sample"],
+    }
+    return Sample(to_draft(body | more)[0], MONTH_H, takes_s, output)

@@ -1,0 +1,400 @@
+"""``everbell service install``: from an installed package to a running service."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+import pwd
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Mapping
+from functools import partial
+from importlib import metadata
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+
+from everbell.cli.agents import JOIN, allow_http_option
+from everbell.cli.base import LazyGroup, state
+from everbell.cli.messages import UsageError, confirm, note, plain, say
+from everbell.config.agent_file import FILE_NAME, read_agent_file
+from everbell.config.secrets import write_private
+from everbell.config.service import (
+    AGENT_HOME,
+    AGENT_USER,
+    CONFIG,
+    HOME,
+    RESTART_LINES,
+    SANDBOX,
+    SECRETS,
+    TMP_LINES,
+    TMP_UNIT,
+    UNIT,
+    USER,
+    restart_stops_jobs,
+)
+from everbell.domain.agents.agents import Token
+from everbell.domain.errors import ConfigError
+
+SYSTEMD = Path("/run/systemd/system")
+"""Exists if systemd runs this machine (``sd_booted``)."""
+LINK = Path("/usr/local/bin/everbell")
+SHIPPED_PROGRAM = "/opt/everbell/bin/everbell"
+UNPRIVILEGED = 65534
+_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+EARLIER_UNITS = {
+    "85a827751a38b4b706498f52ef9a9746": True,
+    "95965879a970357916236f4451245b48": False,
+}
+"""The ``_digest`` of each unit of an earlier release, and whether it has the sandbox."""
+NAMED = 10
+"""How many running jobs a warning lists."""
+_RESTARTS = (
+    "# A restart lets running jobs finish. In a stop, they have execution.shutdown_grace (30 s).",
+    *RESTART_LINES,
+)
+_STOPS = (
+    "# Only the node gets SIGTERM; running jobs have execution.shutdown_grace (30 s) to finish.",
+    "KillMode=mixed",
+)
+_KEEPS_TMP = (
+    "# Without this unit, a restart would delete the files that running jobs have in /tmp.",
+    "[Unit]",
+    *TMP_LINES,
+    "\n",
+)
+
+AGENT_ENVIRONMENT = Path("/etc/everbell-agent.env")
+_NETWORK = ("SSL_CERT_FILE", "HTTPS_PROXY", "NO_PROXY", "https_proxy", "no_proxy")
+"""Variables that an agent needs to reach its server."""
+
+
+class Kind(NamedTuple):
+    """A service. ``changes`` turn the shipped unit, which is a node's, into its own."""
+
+    user: str
+    home: Path
+    mode: int
+    unit: Path
+    changes: tuple[tuple[str, str], ...] = ()
+
+
+NODE = Kind(USER, HOME, 0o750, UNIT)
+AGENT = Kind(
+    AGENT_USER,
+    AGENT_HOME,
+    0o751,  # `import crontab` reads the agent's name
+    UNIT.with_name("everbell-agent.service"),
+    (
+        # No second agent can start while one finishes its runs.
+        ("\n".join(_RESTARTS), "\n".join(_STOPS)),
+        ("\n".join(_KEEPS_TMP), ""),
+        ("Everbell cron server", "Everbell agent"),
+        ("service install` installs", "service install --agent` installs"),
+        ("systemctl edit everbell", "systemctl edit everbell-agent"),
+        ("=everbell\n", f"={AGENT_USER}\n"),
+        ("StateDirectoryMode=0750", "StateDirectoryMode=0751"),
+        (f"={HOME}\n", f"={AGENT_HOME}\nEnvironmentFile=-{AGENT_ENVIRONMENT}\n"),
+        (f"{SHIPPED_PROGRAM} start", f"{SHIPPED_PROGRAM} agent start"),
+        ("RestartSec=2", "RestartSec=10"),
+        ("ExitStatus=2", "ExitStatus=2 4"),  # 4: it was removed
+    ),
+)
+
+
+class Step(NamedTuple):
+    """Something that isn't done yet, in words, and the function that does it."""
+
+    text: str
+    do: Callable[[], object]
+
+
+LAZY = {
+    "uninstall": (
+        "everbell.cli.server.service_uninstall:uninstall",
+        "Stop the service and remove it; its data stays.",
+    )
+}
+
+
+@click.group(cls=LazyGroup, lazy=LAZY)
+def service() -> None:
+    """Run Everbell as a systemd service."""
+
+
+@service.command("install")
+@click.option("--agent", is_flag=True, help=f"Install an agent; {JOIN} has its token.")
+@allow_http_option
+@click.option(
+    "--sandbox/--no-sandbox",
+    default=None,
+    help="Restrict jobs (default), or leave them all rights that they have under cron.",
+)
+@click.option("--dry-run", is_flag=True, help="Only show what is missing.")
+@click.option("--yes", "-y", is_flag=True, help="Don't ask.")
+def install(
+    *, agent: bool, allow_http: bool, sandbox: bool | None, dry_run: bool, yes: bool
+) -> None:
+    """Create the user, directory, configuration and unit of a service, and start it.
+
+    It shows the steps first, and keeps everything that exists, except the unit of an older version.
+    """
+    if allow_http and not agent:
+        raise UsageError("--allow-http is only for agents", hint="add --agent")
+    if os.geteuid() != 0:
+        hint = f"sudo {JOIN}=TOKEN {own_program()} service install --agent"
+        raise UsageError(
+            "only root can install a service",
+            hint=hint if agent else f"sudo {own_program()} service install",
+        )
+    program = own_program()
+    _check_usable(program)
+    kind = AGENT if agent else NODE
+    set_up = _join_steps(program, allow_http=allow_http) if agent else _init_steps(program)
+    steps = _missing(kind, program, set_up, sandbox=sandbox)
+    for step in steps:
+        say(f"will {step.text}")
+    if not steps:
+        say("the service is installed; nothing to change")
+    if dry_run:
+        return
+    if steps:
+        confirm("Continue?", yes=yes)
+    for step in steps:
+        step.do()
+    if not SYSTEMD.is_dir():
+        note(f"systemd isn't running, so start it yourself, as {kind.user} in {kind.home}")
+    if agent:
+        say(f"settings: {kind.home / CONFIG} · log: journalctl -u {kind.unit.stem}")
+        return
+    say(f"settings: {HOME / CONFIG} · log: journalctl -u everbell · commands: sudo everbell status")
+    say("this link signs in to the dashboard once; `sudo everbell open` prints another one")
+    click.echo(_as_service(kind, program, "open").strip())
+
+
+def own_program() -> Path:
+    """Return the path of this installation's ``everbell``."""
+    beside = Path(sys.executable).with_name("everbell")
+    return beside if beside.exists() else Path(shutil.which("everbell") or sys.argv[0]).resolve()
+
+
+def _check_usable(program: Path) -> None:
+    """Raise ConfigError if only root can run the program, as with one in a home directory."""
+    try:
+        run_program(str(program), "--version", user=UNPRIVILEGED, group=UNPRIVILEGED)
+    except ConfigError as error:
+        hint = (
+            "install it where every user can read it; in the checkout:"
+            " sudo python3 -m venv /opt/everbell && sudo /opt/everbell/bin/pip install ."
+        )
+        message = f"the service's user couldn't run {program} ({error.message})"
+        raise ConfigError(message, hint=hint) from None
+
+
+def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | None) -> list[Step]:
+    """Return the steps that are left, in order. ``sandbox``: None = as it is."""
+    quoted = f'"{program}"' if " " in str(program) else str(program)
+    restricted = _shipped_unit(kind).replace(SHIPPED_PROGRAM, quoted)
+    unrestricted = restricted.partition(SANDBOX)[0] + "".join(restricted.partition("[Install]")[1:])
+    found = kind.unit.read_text(errors="replace") if kind.unit.exists() else None
+    had_sandbox = EARLIER_UNITS.get(_digest((found or "").replace(quoted, SHIPPED_PROGRAM)))
+    is_earlier = had_sandbox is not None
+    sandbox = had_sandbox if sandbox is None else sandbox
+    unit = unrestricted if sandbox is False else restricted
+    if found is not None and found not in {restricted, unrestricted} and not is_earlier:
+        _keep_edited(kind, found)
+    is_switched = sandbox is not None and found in {restricted, unrestricted} - {unit}
+    useradd = ("useradd", "--system", "--user-group", "--home-dir", str(kind.home), kind.user)
+    is_booted = SYSTEMD.is_dir()
+    is_running = is_booted and _succeeds("systemctl", "is-active", "--quiet", kind.unit.name)
+    is_written = found is None or is_earlier or is_switched
+    has_tmp = kind is NODE and "PrivateTmp=" in (unit if is_written else found or "")
+    # The signal of the new unit would kill a node of that release, so the old unit stops it.
+    must_stop = is_running and kind is NODE and (is_earlier or found is None)
+    if must_stop:
+        _warn_of_stop(program)
+    steps: tuple[tuple[bool, str, Callable[[], object]], ...] = (
+        (has_user(kind), f"create the system user {kind.user}", partial(run_program, *useradd)),
+        (
+            kind.home.exists(),
+            f"create {kind.home}, which belongs to {kind.user}",
+            partial(_create_home, kind),
+        ),
+        *((False, step.text, step.do) for step in set_up),
+        (os.path.lexists(LINK), f"link {LINK} to {program}", partial(LINK.symlink_to, program)),
+        (
+            not has_tmp or TMP_UNIT.exists(),
+            f"write {TMP_UNIT}, which keeps the temporary files of jobs in a restart",
+            lambda: _write_unit(TMP_UNIT, _shipped(TMP_UNIT.name)),
+        ),
+        (not must_stop, "stop it", partial(run_program, "systemctl", "stop", kind.unit.name)),
+        (
+            not is_written,
+            f"write {kind.unit}, {'without' if sandbox is False else 'with'} a sandbox for jobs",
+            partial(_write_unit, kind.unit, unit),
+        ),
+        (
+            not ((is_switched or (set_up and kind is AGENT)) and is_running),
+            "restart it",
+            partial(_systemctl, kind, "restart"),
+        ),
+        (
+            (kind.unit.parent / "multi-user.target.wants" / kind.unit.name).exists()
+            or not is_booted,
+            "start it at every boot",
+            partial(_systemctl, kind, "enable"),
+        ),
+        (
+            (is_running and not must_stop) or not is_booted,
+            "start it now",
+            partial(_systemctl, kind, "start"),
+        ),
+    )
+    return [Step(text, do) for is_done, text, do in steps if not is_done]
+
+
+def _digest(unit: str) -> str:
+    return hashlib.sha256(unit.encode()).hexdigest()[:32]
+
+
+def _keep_edited(kind: Kind, unit: str) -> None:
+    """Say that an edited unit stays, and which lines it lacks."""
+    note(f"keeping {kind.unit}, which differs from this version's; remove it to get a new one")
+    if kind is NODE and restart_stops_jobs():
+        tmp = ("[Unit]", *TMP_LINES) if "PrivateTmp=" in unit else ()
+        note(
+            "with it, a restart stops running jobs. To change that, `systemctl stop everbell`,"
+            " add these lines with `systemctl edit everbell`, and start it again:"
+        )
+        for line in (*tmp, "[Service]", *RESTART_LINES):
+            say(f"    {line}")
+
+
+def _warn_of_stop(program: Path) -> None:
+    """Warn that the node is stopped, and name the jobs that are running."""
+    say(
+        "warning: the node must stop once to get the new unit; jobs that are still running after"
+        " execution.shutdown_grace are stopped"
+    )
+    with contextlib.suppress(ConfigError):  # the warning holds without the names
+        runs = json.loads(_as_service(NODE, program, "status", "--json"))["data"]["running"]
+        names = sorted({plain(run["job"]) for run in runs})
+        more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
+        say(f"running now: {', '.join(names[:NAMED]) or 'no job'}{more}")
+
+
+def _init_steps(program: Path) -> list[Step]:
+    if (HOME / CONFIG).exists() and (HOME / SECRETS).exists():
+        return []
+    text = "write configuration, secrets and database there"
+    return [Step(text, partial(_as_service, NODE, program, "init"))]
+
+
+def _join_steps(program: Path, *, allow_http: bool) -> list[Step]:
+    """Return the steps that give an agent its credential. Raises UserError without a token."""
+    token, saved = os.environ.get(JOIN, ""), read_agent_file(AGENT_HOME / FILE_NAME)
+    if not token and saved is None:
+        hint = "`everbell agent add NAME` on the server prints one; put it after sudo"
+        raise UsageError(f"{JOIN} has no token", hint=hint)
+    given = Token.parse(token) if token else None
+    if given is None or (saved is not None and saved.key == given.key):
+        return []
+    url = state().server or given.url
+    network = {name: os.environ[name] for name in _NETWORK if os.environ.get(name)}
+    if "SSL_CERT_FILE" in network:
+        network["SSL_CERT_FILE"] = str(Path(network["SSL_CERT_FILE"]).absolute())
+    words = ("agent", "start", "--join-only", "--server", url, *["--allow-http"] * allow_http)
+    join = partial(_as_service, AGENT, program, *words, env={**network, JOIN: token})
+    steps = [Step(f"join {url}", join)]
+    if network:
+        lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in network.items())
+        keep = partial(write_private, AGENT_ENVIRONMENT, lines.encode(), replace=True)
+        steps.append(Step(f"write {', '.join(network)} to {AGENT_ENVIRONMENT}", keep))
+    return steps
+
+
+def _shipped(name: str) -> str:
+    """Return a unit of a checkout, or else the one that was installed with the package."""
+    checkout = Path(__file__).resolve().parents[4] / "deploy" / name
+    installed = (it for it in metadata.files("everbell") or () if it.name == name)
+    return checkout.read_text() if checkout.exists() else next(installed).read_text()
+
+
+def _shipped_unit(kind: Kind) -> str:
+    text = _shipped(UNIT.name)
+    for old, new in kind.changes:
+        text = text.replace(old, new)
+    return text
+
+
+def has_user(kind: Kind) -> bool:
+    """Return whether the service's user exists."""
+    try:
+        pwd.getpwnam(kind.user)
+    except KeyError:
+        return False
+    return True
+
+
+def _create_home(kind: Kind) -> None:
+    kind.home.mkdir(mode=kind.mode, parents=True)
+    shutil.chown(kind.home, kind.user, pwd.getpwnam(kind.user).pw_gid)
+
+
+def _write_unit(path: Path, text: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+    path.chmod(0o644)
+
+
+def _systemctl(kind: Kind, verb: str) -> None:
+    run_program("systemctl", "daemon-reload")
+    run_program("systemctl", verb, kind.unit.name)
+
+
+def _as_service(
+    kind: Kind, program: Path, *words: str, env: Mapping[str, str] | None = None
+) -> str:
+    """Run a command of Everbell as the service's user in its directory, and return its output."""
+    account = pwd.getpwnam(kind.user)
+    return run_program(
+        str(program), *words, user=account.pw_uid, group=account.pw_gid, cwd=kind.home, env=env
+    )
+
+
+def _succeeds(*words: str) -> bool:
+    return subprocess.run(words, check=False).returncode == 0
+
+
+def run_program(
+    *words: str,
+    user: int | None = None,
+    group: int | None = None,
+    cwd: Path = Path("/"),
+    env: Mapping[str, str] | None = None,
+) -> str:
+    """Return a program's output. Raises ConfigError with its own message if it fails."""
+    hint = "fix that, then run this command again; `journalctl -u 'everbell*'` has the log"
+    try:
+        done = subprocess.run(
+            words,
+            capture_output=True,
+            text=True,
+            check=False,
+            cwd=cwd,
+            env={"PATH": _PATH, "LANG": "C.UTF-8", **(env or {})},
+            user=user,
+            group=group,
+            extra_groups=None if user is None else [],
+        )
+    except OSError as error:
+        raise ConfigError(f"can't run {words[0]}: {error.strerror}", hint=hint) from None
+    if done.returncode:
+        said = " ".join(done.stderr.split())[-500:]
+        raise ConfigError(f"`{shlex.join(words)}` failed: {said}", hint=hint)
+    return done.stdout

@@ -1,0 +1,265 @@
+"""``everbell service uninstall``: stops and removes a service, and gives cron its jobs back."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from everbell.cli.api import Api
+from everbell.cli.base import Command, State, state, yes_option
+from everbell.cli.connection import connect
+from everbell.cli.importing import importing
+from everbell.cli.importing.moving import move, originals, record
+from everbell.cli.importing.moving.record import MovedJob, Original
+from everbell.cli.messages import (
+    EXIT_NOT_FOUND,
+    EXIT_OK,
+    UsageError,
+    can_ask,
+    confirm,
+    note,
+    plain,
+    say,
+)
+from everbell.cli.output import count
+from everbell.cli.server import service
+from everbell.cli.server.service import AGENT, NODE, Kind, Step, run_program
+from everbell.client.errors import ClientError
+from everbell.config.agent_file import local_agent
+from everbell.config.service import CONFIG, TMP_UNIT
+from everbell.domain.errors import ConflictError, EverbellError
+from everbell.domain.machines.machines import AT_BOOT, matches
+from everbell.domain.records import LIVING
+
+NAMED = 50
+Jobs = Mapping[str, Mapping[str, Any]]
+"""Stored jobs by their uuid."""
+
+
+@click.command("uninstall", cls=Command)
+@click.option("--agent", is_flag=True, help="Uninstall the agent.")
+@click.option(
+    "--restore/--no-restore",
+    default=None,
+    help="Switch on again what `import machine --move` switched off (default: ask; with -y: do).",
+)
+@click.option("--delete-data", is_flag=True, help="Also delete its directory, settings and user.")
+@click.option("--dry-run", is_flag=True, help="Only show the steps.")
+@yes_option
+def uninstall(
+    *, agent: bool, restore: bool | None, delete_data: bool, dry_run: bool, yes: bool
+) -> None:
+    """Stop the service and remove it; its data stays.
+
+    It shows the steps and the jobs that will stop first, and offers to restore the crontab lines
+    and timers that `import machine --move` switched off.
+    """
+    if os.geteuid() != 0:
+        hint = f"sudo everbell service uninstall{' --agent' * agent}"
+        raise UsageError("only root can uninstall a service", hint=hint)
+    kind = AGENT if agent else NODE
+    moved = [it for it in record.load() if _is_of(kind, it)]
+    if not (kind.unit.exists() or moved or (delete_data and kind.home.exists())):
+        say(f"{kind.unit.name} is not installed; nothing to change")
+        return
+    api, jobs, stopping = _look(kind)
+    if moved and restore is None and not (yes or dry_run) and can_ask():
+        names = _some([it.name for it in moved])
+        restore = click.confirm(f"Switch {names} on again?", default=True, err=True)
+    back = [(it, _to_restore(it, jobs)) for it in moved if restore is not False]
+    steps = [*_stop_steps(kind, is_readable=api is not None)]
+    steps += [Step(_restore_text(it, own), partial(_restore, api, it, own)) for it, own in back]
+    steps += _remove_steps(kind, delete_data=delete_data)
+    for step in steps:
+        say(f"will {plain(step.text)}")
+    _say_what_stops(moved, [job for _, own in back for job in own], jobs, stopping)
+    if dry_run:
+        return
+    confirm("Continue?", yes=yes)
+    with record.locked() if moved else contextlib.nullcontext():
+        if moved != [it for it in record.load() if _is_of(kind, it)]:
+            raise ConflictError("jobs were moved meanwhile", hint="run this command again")
+        if back:
+            originals.wait_for_quiet()
+        for step in steps:
+            step.do()
+    say(f"{kind.unit.name} is uninstalled")
+    if agent:
+        note("on the server, `everbell agent remove NAME` revokes its credential")
+    if kind.home.exists():
+        note(f"{kind.home} is kept; `service install` uses it again, and --delete-data deletes it")
+    if record.directory().exists():
+        note(f"{record.directory()} keeps the record of the move, and copies of the crontabs")
+    note(f"the program stays: {service.own_program()}")
+
+
+def _is_of(kind: Kind, original: Original) -> bool:
+    """Return whether this service runs the jobs of an original."""
+    is_its_server = original.server == str(kind.home) or "://" in original.server
+    return original.by_agent == (kind is AGENT) and (original.by_agent or is_its_server)
+
+
+def _look(kind: Kind) -> tuple[Api | None, Jobs | None, list[Mapping[str, Any]]]:
+    """Return the API, all jobs, and those that will stop; None if they can't be read."""
+    at = state()
+    if kind is NODE:
+        if at.server or os.environ.get("EVERBELL_SERVER"):
+            hint = "omit --server and EVERBELL_SERVER; for an agent, add --agent"
+            raise UsageError("`service uninstall` works on this machine's node", hint=hint)
+        at = State()
+        at.config = str(kind.home / CONFIG)
+    elif not (at.server or os.environ.get("EVERBELL_SERVER")):
+        return None, None, []
+    try:
+        api = connect(at)
+        jobs, nodes = importing.stored_jobs(api, None), api.call("nodes_list")["data"]
+        running = api.pages("runs_list", {"state": "running"}, NAMED)["data"]
+        host = local_agent(kind.home) if kind is AGENT else at.host()
+    except (EverbellError, ClientError) as error:
+        say(f"warning: can't read the jobs: {error}")
+        return None, None, []
+    own = [it for it in nodes if it["host"] == host and ("agent" in it["roles"]) == (kind is AGENT)]
+    others = [it for it in nodes if it not in own and it["state"] in LIVING]
+    servers = [it for it in others if "agent" not in it["roles"]]
+
+    def stops(job: Mapping[str, Any]) -> bool:
+        run_on = job.get("run_on") or ""
+        if not servers:
+            return True
+        is_here = any(matches(run_on, it["labels"]) for it in own)
+        able = others if run_on else servers
+        return is_here and not any(matches(run_on, it["labels"]) for it in able)
+
+    stopping = [
+        it for it in jobs if it["enabled"] and it["action"]["kind"] != "notify" and stops(it)
+    ]
+    if names := sorted({it["job"] for it in running} & {it["name"] for it in stopping}):
+        say(f"warning: stopped after execution.shutdown_grace if still running: {_some(names)}")
+    return api, {it["uuid"]: it for it in jobs}, stopping
+
+
+def _to_restore(original: Original, jobs: Jobs | None) -> list[MovedJob]:
+    """Return the jobs to give back: not those that a person has disabled or deleted since."""
+    on = originals.jobs_on(original)
+    there = [*originals.jobs_off(original), *on]
+    if jobs is None or not original.is_done:
+        return there
+    return [it for it in there if it in on or jobs.get(it.uuid, {}).get("enabled")]
+
+
+def _restore_text(original: Original, jobs: Sequence[MovedJob]) -> str:
+    names = _some([it.name for it in original.jobs if it not in jobs])
+    if not jobs:
+        return f"leave {original.name} as it is: disabled or removed since the move: {names}"
+    what = f"{count(len(jobs), 'line')} of {original.path}" if original.path else original.name
+    return f"restore {what}" + (f", but not what was disabled or removed: {names}" if names else "")
+
+
+def _restore(api: Api | None, original: Original, jobs: Sequence[MovedJob]) -> None:
+    originals.wait_for_quiet()  # or cron could run the slot that the node has just run
+    originals.switch_on(original, jobs)
+    for job in jobs:
+        # Otherwise both would run it after the next `service install`.
+        if api and (stored := move.stored_job(api, job)):
+            move.give_back(api, stored)
+    if jobs and api is None:
+        names = _some([it.name for it in jobs])
+        say(f"warning: disable these jobs before Everbell runs here again: {names}")
+    record.save([it for it in record.load() if it != original])
+
+
+def _say_what_stops(
+    moved: Sequence[Original],
+    restored: Sequence[MovedJob],
+    jobs: Jobs | None,
+    stopping: Sequence[Mapping[str, Any]],
+) -> None:
+    ids = {it.uuid for it in restored}
+    if restored:
+        say(f"cron and systemd will run again: {_some([it.name for it in restored])}")
+    if jobs is None:
+        names = [job.name for it in moved for job in it.jobs if job.uuid not in ids]
+        among = f", including {_some(names)}" if names else ""
+        say(f"warning: all {'other ' * bool(ids)}jobs of this machine will stop{among}")
+        return
+    changed = [it for it in restored if it.uuid in jobs and it.work != move.work_of(jobs[it.uuid])]
+    if changed:
+        names = [jobs[it.uuid]["name"] for it in changed]
+        say(f"warning: edited since the move, but restored as they were: {_some(names)}")
+    left = [it for it in stopping if it["uuid"] not in ids]
+    if left:
+        say(f"warning: {count(len(left), 'job')} will stop: {_some([it['name'] for it in left])}")
+    else:
+        say(f"no {'other ' * bool(ids)}job will stop")
+    if changed or any(it["schedule"] or AT_BOOT in it["tags"] for it in left):
+        say("  hint: `everbell export --crontab --system` writes jobs as a crontab;")
+        say("  after the uninstall, call the program by its full path")
+
+
+def _units(kind: Kind) -> list[Path]:
+    return [it for it in (kind.unit, *[TMP_UNIT] * (kind is NODE)) if it.exists()]
+
+
+def _stop_steps(kind: Kind, *, is_readable: bool) -> Iterator[Step]:
+    """Yield the steps after which the service runs nothing."""
+    if service.SYSTEMD.is_dir() and kind.unit.exists():
+        stop = partial(run_program, "systemctl", "disable", "--now", kind.unit.name)
+        yield Step(f"stop and disable {kind.unit.name}", stop)
+    if kind is NODE and is_readable:
+        yield Step(f"stop any other node in {kind.home}", partial(_stop_others, kind))
+
+
+def _stop_others(kind: Kind) -> None:
+    """Stop nodes that systemd doesn't reach, such as one that was started by hand."""
+    words = (str(service.own_program()), "--config", str(kind.home / CONFIG), "stop")
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    if done.returncode not in {EXIT_OK, EXIT_NOT_FOUND}:
+        message = f"a node is still running in {kind.home}: {' '.join(done.stderr.split())}"
+        raise ConflictError(message, hint="stop it, then run this command again")
+
+
+def _remove_steps(kind: Kind, *, delete_data: bool) -> Iterator[Step]:
+    for unit in reversed(_units(kind)):
+        yield Step(f"remove {unit}", partial(_remove_unit, unit))
+    if delete_data:
+        drop_ins = kind.unit.with_name(f"{kind.unit.name}.d")
+        if drop_ins.is_dir():
+            yield Step(f"delete {drop_ins}", partial(shutil.rmtree, drop_ins))
+        if kind is AGENT and service.AGENT_ENVIRONMENT.exists():
+            yield Step(f"delete {service.AGENT_ENVIRONMENT}", service.AGENT_ENVIRONMENT.unlink)
+        if kind.home.exists():
+            lost = "its credential" if kind is AGENT else "the jobs, history and secrets in it"
+            yield Step(f"delete {kind.home}, with {lost}", partial(_delete, kind.home))
+        if service.has_user(kind):
+            yield Step(f"delete the user {kind.user}", partial(run_program, "userdel", kind.user))
+    is_needed = (AGENT if kind is NODE else NODE).unit.exists()
+    link = service.LINK
+    if link.is_symlink() and link.readlink() == service.own_program() and not is_needed:
+        yield Step(f"remove the link {link}", link.unlink)
+
+
+def _remove_unit(unit: Path) -> None:
+    is_booted = service.SYSTEMD.is_dir()
+    if is_booted:
+        run_program("systemctl", "stop", unit.name)
+    (unit.parent / "multi-user.target.wants" / unit.name).unlink(missing_ok=True)
+    unit.unlink()
+    if is_booted:
+        run_program("systemctl", "daemon-reload")
+
+
+def _delete(directory: Path) -> None:
+    run_program("rm", "-rf", "--one-file-system", "--", str(directory))
+
+
+def _some(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMED:,} more" if len(names) > NAMED else ""
+    return plain(", ".join(names[:NAMED])) + more

@@ -1,0 +1,233 @@
+"""``everbell start``."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import sys
+import traceback
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from everbell import __version__, compat
+from everbell.cli.base import Command, state
+from everbell.cli.messages import UsageError, note, say
+from everbell.cli.rights.sign_in import browser_address
+from everbell.cli.server.config import (
+    apply_assignments,
+    set_option,
+)
+from everbell.config.loader import Loaded, without_password
+from everbell.config.secrets import permission_note, require_secrets
+from everbell.domain.errors import StoreError
+from everbell.domain.machines.machines import MAX_PORT
+
+if TYPE_CHECKING:
+    from everbell.bootstrap.assembly import Program
+    from everbell.config.schema import Settings
+    from everbell.config.secrets import Secrets
+    from everbell.usecases.context import Services
+
+
+def other_flags(function: Any) -> Any:
+    """Accept the flags of other schedulers too, without listing them in the help."""
+    for name in compat.START_FLAGS:
+        function = click.option(f"--{name}", name, hidden=True)(function)
+    return function
+
+
+@click.command(cls=Command)
+@click.option("--host", help="Listen on this address (server.host).")
+@click.option("--port", metavar="N", type=click.IntRange(0, MAX_PORT), help="Listen on this port.")
+@click.option("--log-level", help="ERROR, WARN, INFO or DEBUG (log.level).")
+@click.option(
+    "--app", "target", metavar="MODULE:NAME", help="Also run the jobs of this Python program."
+)
+@click.option(
+    "--processes",
+    metavar="N",
+    type=click.IntRange(1, 64),
+    default=1,
+    help="Run N nodes on this port, to use N cores.",
+)
+@click.option("--init", "prepare", is_flag=True, help="Run `everbell init` first.")
+@click.option(
+    "--database-only", is_flag=True, help="In a cluster: no jobs and no API, to migrate or restore."
+)
+@click.option(
+    "--link/--no-link",
+    default=None,
+    help="Print a link that signs in to the dashboard (default: only on a terminal).",
+)
+@set_option
+@other_flags
+def start(
+    assignments: tuple[str, ...],
+    host: str | None,
+    port: int | None,
+    log_level: str | None,
+    target: str | None,
+    processes: int,
+    *,
+    prepare: bool,
+    database_only: bool,
+    link: bool | None,
+    **others: str | None,
+) -> int:
+    """Start a node: scheduler, workers and API. Stop it with Ctrl-C or `everbell stop`."""
+    at = state()
+    if at.server:
+        raise UsageError("`start` starts a node here, not on a --server", hint="use --host")
+    apply_assignments(at, assignments)
+    at.overrides |= compat.settings_from_flags({k: v for k, v in others.items() if v is not None})
+    for name, value in (("host", host), ("port", port)):
+        if value is not None:
+            at.overrides[f"server.{name}"] = str(value)
+    if log_level:
+        at.overrides["log.level"] = log_level
+    program = _program(target) if target else None
+    if program is not None:
+        for name, value in program.settings.items():
+            at.overrides.setdefault(name, value)
+    if prepare:
+        from everbell.cli.server.config import set_up as set_up_directory
+
+        set_up_directory(at, Path(at.config).expanduser().parent if at.config else Path())
+    loaded = at.load(own=True)
+    if processes > 1:
+        _refuse_unshared(loaded.settings)
+    return serve(loaded, program, database_only=database_only, link=link, processes=processes)
+
+
+def _refuse_unshared(settings: Settings) -> None:
+    """Raise UsageError for settings that several processes on one port can't share."""
+    own_ports = "start one node for each core instead, each with its own --port"
+    for is_set, why, hint in (
+        (settings.database.url == "memory:", "a database in memory", "set database.url"),
+        (settings.cluster.members, "cluster.members", "add machines to the cluster instead"),
+        # Each scrape would reach another process, so the counters would jump.
+        (settings.telemetry.metrics, "telemetry.metrics", own_ports),
+    ):
+        if is_set:
+            raise UsageError(f"--processes can't be used with {why}", hint=hint)
+
+
+def serve(
+    loaded: Loaded,
+    program: Any = None,
+    *,
+    database_only: bool = False,
+    link: bool | None = None,
+    processes: int = 1,
+) -> int:
+    """Run a node until it is stopped, and return the exit code.
+
+    ``link``: whether to print a link that signs in; None = on a terminal, so that no log gets it.
+    """
+    if database_only and not loaded.settings.cluster.members:
+        raise UsageError("--database-only needs a cluster", hint="set cluster.members")
+    scheme, _, file = loaded.settings.database.url.partition(":///")
+    database = Path(loaded.directory) / file if scheme == "sqlite" else None
+    secrets = require_secrets(loaded.directory, os.environ, database)
+    if warning := permission_note(loaded.directory):
+        note(warning)
+    import asyncio
+
+    from everbell.bootstrap.cluster import serve_database
+    from everbell.bootstrap.running import run_node
+    from everbell.telemetry.logs import set_up
+
+    set_up(loaded.settings.log, loaded.directory)
+    if database_only:
+        text = "the database of the cluster is ready; no jobs run here · Ctrl-C to stop"
+        asyncio.run(serve_database(loaded, secrets, lambda: say(text)))
+        return 0
+    runs = program.program() if program is not None else None
+    if not (sys.stderr.isatty() if link is None else link):
+        return run_node(loaded, secrets, partial(_show_ready, loaded), runs, processes)
+    return _serve_with_link(loaded, secrets, runs, processes)
+
+
+def _serve_with_link(
+    loaded: Loaded, secrets: Secrets, program: Program | None, processes: int
+) -> int:
+    """Run a node, and print a link that signs an administrator in when it is ready."""
+    from everbell.bootstrap.assembly import Program
+    from everbell.bootstrap.running import run_node
+    from everbell.usecases.context import LOCAL
+    from everbell.usecases.rights import sessions
+
+    tokens: list[str] = []
+
+    async def prepare(services: Services) -> None:
+        if program is not None:
+            await program.prepare(services)
+        try:
+            tokens.append(await sessions.create_link(services, LOCAL))
+        except StoreError as error:
+            note(f"can't create a link to the dashboard: {error}")
+
+    def ready(address: str) -> None:
+        for token in tokens:
+            link = sessions.link_url(browser_address(loaded.settings.server, address), token)
+            say(f"dashboard: {link}")
+            say("this link signs in once, within ten minutes")
+        _show_ready(loaded, address)
+
+    extended = program._replace(prepare=prepare) if program else Program(None, prepare)
+    return run_node(loaded, secrets, ready, extended, processes)
+
+
+def _program(target: str) -> Any:
+    """Import ``module:name`` from this directory. Raises UsageError if it isn't an Everbell app."""
+    module_name, _, name = target.partition(":")
+    name = name or "app"
+    sys.path.insert(0, str(Path.cwd()))
+    try:
+        module = importlib.import_module(module_name)
+    except ModuleNotFoundError as error:
+        if error.name != module_name.partition(".")[0]:
+            raise _import_error(module_name, error) from None
+        hint = "run this in the module's directory, or install it; the format is module:name"
+        raise UsageError(f"no module {module_name!r}", hint=hint) from None
+    except Exception as error:  # noqa: BLE001  (the program's own code may raise anything)
+        raise _import_error(module_name, error) from None
+    found = getattr(module, name, None)
+    if not hasattr(found, "program"):
+        known = [
+            one
+            for one, value in vars(module).items()
+            if hasattr(value, "program") and not isinstance(value, type)
+        ]
+        hint = (
+            f"did you mean {module_name}:{known[0]}?" if known else "create one: app = Everbell()"
+        )
+        raise UsageError(f"{module_name} has no Everbell object {name!r}", hint=hint)
+    return found
+
+
+def _import_error(module_name: str, error: Exception) -> UsageError:
+    """Return why a module can't be imported, and the line of the program where it fails."""
+    own = [
+        frame
+        for frame in traceback.extract_tb(error.__traceback__)
+        if "importlib" not in frame.filename and Path(frame.filename) != Path(__file__)
+    ]
+    where = f"{Path(own[-1].filename).name}, line {own[-1].lineno}" if own else ""
+    if isinstance(error, SyntaxError):
+        where = f"{Path(error.filename or '').name}, line {error.lineno}"
+    message = f"module {module_name!r} can't be imported: {type(error).__name__}: {error}"
+    return UsageError(message, hint=f"see {where}" if where else "")
+
+
+def _show_ready(loaded: Loaded, address: str) -> None:
+    settings = loaded.settings
+    url = without_password(settings.database.url)
+    say(f"everbell {__version__} · {address} · API {address}/api/v1")
+    page = browser_address(settings.server, address)
+    prefix = "docker exec CONTAINER " if "container" in os.environ else ""  # the image sets it
+    say(f"dashboard {page}/ui/ · `{prefix}everbell open` prints a link that signs in")
+    say(f"config {loaded.path or 'defaults'} · database {url} · Ctrl-C to stop")

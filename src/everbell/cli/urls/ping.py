@@ -1,0 +1,162 @@
+"""``everbell ping``: reports a job that runs outside of Everbell."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import secrets
+import sys
+from threading import Thread
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+import click
+
+from everbell.cli.base import project_option, state
+from everbell.cli.connection import connect, get_job
+from everbell.cli.messages import EXIT_OK, UsageError, say
+from everbell.cli.takes_command import TakesCommand
+from everbell.cli.urls.ping_command import execute
+from everbell.domain.errors import EverbellError
+from everbell.domain.urls.pings import MAX_TEXT
+
+if TYPE_CHECKING:
+    from everbell.client.errors import ClientError
+
+TOKEN = re.compile(r"[0-9]+-[0-9a-f]{32}")
+TIMEOUT_S = 10.0
+PAUSES_S = (1.0, 2.0, 4.0, 8.0, 16.0)
+"""Pauses between attempts to reach the server."""
+LOCAL = frozenset({"localhost", "127.0.0.1", "::1"})
+"""Hosts that are never called through a proxy."""
+
+
+@click.command("ping", cls=TakesCommand)
+@click.argument("target", metavar="JOB|TOKEN|URL")
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@project_option
+@click.option("--start", "event", flag_value="start", help="The job has started.")
+@click.option("--fail", "event", flag_value="fail", help="The job has failed.")
+@click.option("--log", "event", flag_value="log", help="Send output of the job from stdin.")
+def ping(target: str, command: tuple[str, ...], project: str | None, event: str | None) -> int:
+    """Report that a job which runs elsewhere has succeeded, or run it and report the result.
+
+    Example: everbell ping backup -- /usr/local/bin/backup --all
+    """
+    if command:
+        if event:
+            raise UsageError(f"--{event} and a command can't be combined")
+        return _run(target, project, command)
+    url = _url(target, project)
+    text = b""
+    while event == "log" and (more := sys.stdin.buffer.read(MAX_TEXT)):
+        text = (text + more)[-MAX_TEXT:]
+    if error := _send(_with_event(url, event or ""), text):
+        raise error
+    return EXIT_OK
+
+
+def _url(target: str, project: str | None) -> str:
+    """Return the ping URL of a job. Raises UsageError, NotFoundError."""
+    if "://" in target:
+        with contextlib.suppress(ValueError):
+            parts = urlsplit(target)
+            if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
+                return target
+        hint = "`everbell job get NAME` shows it"
+        raise UsageError(f"`{target}` is not a valid ping URL", hint=hint)
+    if TOKEN.fullmatch(target):
+        server = state().server or os.environ.get("EVERBELL_SERVER") or "127.0.0.1:9091"
+        return f"{server if '://' in server else f'http://{server}'}/ping/{target}"
+    found = get_job(connect(state(), reads=True), target, project)
+    if "ping_url" not in found:
+        hint = f"`everbell job edit {target} --external` changes that"
+        raise UsageError(f"job `{target}` does not run elsewhere", hint=hint)
+    return str(found["ping_url"])
+
+
+def _with_event(url: str, event: str, rid: str = "") -> str:
+    """Return a ping URL with an event in its path; ``rid`` replaces the one in its query."""
+    parts = urlsplit(url)
+    query = [it for it in parts.query.split("&") if it and not (rid and it.startswith("rid="))]
+    query += [f"rid={rid}"] if rid else []
+    path = f"{parts.path.rstrip('/')}/{event}".rstrip("/")
+    return parts._replace(path=path, query="&".join(query), fragment="").geturl()
+
+
+def _send_by_proxy(url: str, text: bytes) -> str | None:
+    """Send a ping through the environment's proxy.
+
+    Return None if it arrived, or else the problem, which is empty if there is no proxy for the URL.
+    """
+    from http.client import HTTPException
+    from urllib import request
+
+    parts = urlsplit(url)
+    is_direct = parts.hostname in LOCAL or request.proxy_bypass(parts.netloc)
+    if is_direct or parts.scheme not in request.getproxies():
+        return ""
+    opener = request.OpenerDirector()  # without redirects, which would turn the POST into a GET
+    for handler in (request.ProxyHandler, request.HTTPHandler, request.HTTPSHandler):
+        opener.add_handler(handler())
+    opener.add_handler(request.UnknownHandler())
+    try:
+        with opener.open(url, text, TIMEOUT_S) as reply:
+            return None if reply.status < 300 else f"status {reply.status}"
+    except (OSError, HTTPException) as error:
+        return str(getattr(error, "reason", error))
+    except ValueError:  # its message may have the password
+        return "its address is not valid"
+
+
+def _send(
+    url: str, text: bytes = b"", pauses_s: tuple[float, ...] | None = None
+) -> ClientError | None:
+    """Send a ping, again after each pause until it arrives; return the last error."""
+    from everbell.client import wire
+    from everbell.client.errors import AnswerLost, Unreachable, api_error
+    from everbell.client.sync.transport import Transport
+
+    transport = Transport(TIMEOUT_S, None)
+    request = wire.Request("ping", "POST", url, {}, text, repeatable=True)
+    error: ClientError | None = None
+    for pause_s in (*(PAUSES_S if pauses_s is None else pauses_s), None):
+        if (problem := _send_by_proxy(url, text)) is None:
+            return None
+        if problem and error is None:
+            say(f"the ping through the proxy failed ({problem}); trying without it")
+        try:
+            reply = transport.send(request)
+        except (Unreachable, AnswerLost) as lost:
+            error = lost
+        else:
+            transport.close()
+            if reply.status < 300:
+                return None
+            error = api_error(reply.status, reply.body)
+            if reply.status not in wire.RETRY_CODES:
+                return error
+        if pause_s is not None:
+            transport.sleep(pause_s)
+    return error
+
+
+def _run(target: str, project: str | None, command: tuple[str, ...]) -> int:
+    """Run the command, report its start and its end, and return its exit code."""
+    from everbell.client.errors import ClientError
+
+    try:
+        url = _url(target, project)
+    except (EverbellError, ClientError) as problem:
+        say(f"the command runs, but can't be reported: {problem}")
+        return execute(command)[0]
+    rid = secrets.token_hex(8)
+    # The command doesn't wait for the server. If the start is lost, the end still counts.
+    starting = Thread(target=_send, args=(_with_event(url, "start", rid), b"", ()), daemon=True)
+    starting.start()
+    code, text = execute(command)
+    starting.join()
+    if error := _send(_with_event(url, str(code), rid), text):
+        say(f"could not report exit code {code}: {error}")
+    return code

@@ -1,0 +1,60 @@
+"""Runs the command of ``everbell ping JOB -- COMMAND``."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import selectors
+import signal
+import subprocess
+import sys
+
+from everbell.cli.messages import say
+from everbell.domain.urls.pings import MAX_TEXT
+from everbell.telemetry.clock import SystemClock
+
+NOT_FOUND, NOT_EXECUTABLE = 127, 126
+"""Exit codes of a command that can't be started, as in a shell."""
+FILTERS_S = 1.0
+"""How long to wait for more output after the command has exited, as from ``tee``."""
+POLL_S = 0.1
+
+
+def execute(command: tuple[str, ...]) -> tuple[int, bytes]:
+    """Run a command and pass its output on; return its exit code and the end of its output."""
+    try:
+        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    except OSError as error:
+        message = f"{command[0]}: {error.strerror}"
+        say(message)
+        code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+        return code, message.encode()
+    signal.signal(signal.SIGINT, lambda *_: None)  # a terminal sends it to the command, too
+    signal.signal(signal.SIGTERM, lambda number, _: process.send_signal(number))
+    assert process.stdout is not None
+    assert process.stderr is not None
+    end, until_s, clock = b"", None, SystemClock()
+    with process, selectors.DefaultSelector() as pipes:
+        pipes.register(process.stdout, selectors.EVENT_READ, (sys.stdout.buffer, 1))
+        pipes.register(process.stderr, selectors.EVENT_READ, (sys.stderr.buffer, 2))
+        while pipes.get_map() and (until_s is None or clock.monotonic() < until_s):
+            for key, _ in pipes.select(POLL_S):
+                if not (data := os.read(key.fd, MAX_TEXT)):
+                    pipes.unregister(key.fd)
+                end = (end + data)[-MAX_TEXT:]
+                with contextlib.suppress(OSError):  # the command would block if reading stopped
+                    key.data[0].write(data)
+                    key.data[0].flush()
+            if until_s is None and process.poll() is not None:
+                until_s = clock.monotonic() + FILTERS_S
+        for key in pipes.get_map().values():
+            _pass_on(key.fd, key.data[1])
+    code = process.wait()
+    return code if code >= 0 else 128 - code, end
+
+
+def _pass_on(pipe: int, target: int) -> None:
+    """Leave a reader for a background program, which would otherwise be killed when it writes."""
+    files = [(os.POSIX_SPAWN_DUP2, pipe, 0), (os.POSIX_SPAWN_DUP2, target, 1)]
+    with contextlib.suppress(OSError):
+        os.posix_spawnp("cat", ["cat"], {}, file_actions=files)

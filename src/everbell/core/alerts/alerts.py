@@ -1,0 +1,185 @@
+"""Alerts in the store: finds them, and prepares the runs that send their messages."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+
+from msgspec import msgpack
+
+from everbell.core.health.health import Examiner
+from everbell.core.lookup import all_jobs
+from everbell.domain.alerts.alerts import (
+    FIRST,
+    HOUR_US,
+    MARGIN_US,
+    REST,
+    TURNS,
+    URGENT_US,
+    AlertEvent,
+    Period,
+    decode_event,
+    encode_event,
+    has_event,
+    is_alert,
+    is_late,
+    name_of,
+    period_us,
+    quiet_at,
+    reported_scope,
+    scope_of,
+    summary_due_us,
+    urgent_per_hour,
+)
+from everbell.domain.errors import NotFoundError
+from everbell.domain.job import US, AlertOn, Job, NotifyAction
+from everbell.domain.remembered import Topic, topic
+from everbell.domain.run import PLANNED, NewRun, Run, RunKey
+from everbell.ports.clock import Clock
+from everbell.ports.store import DefinitionStore, JobFilter, RunFilter, Store
+
+
+async def read_alerts(
+    store: DefinitionStore, project_ids: tuple[int, ...] | None, on: AlertOn | None = None
+) -> list[Job]:
+    """Return the enabled alerts of projects (None = all), or only those that report ``on``."""
+    where = JobFilter(project_ids=project_ids, notifies=True, enabled=True, parked=False)
+    alerts = [job async for job in all_jobs(store, where) if is_alert(job)]
+    return alerts if on is None else [alert for alert in alerts if has_event(alert, on)]
+
+
+async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: int) -> bool:
+    """Return whether an alert is to report a run as late.
+
+    A job that stays late is reported once, like one that keeps failing. A drain is no news.
+    """
+    if not is_late(run, job, now_us) or await store.recall([reported_scope(alert, "late", run)]):
+        return False
+    if any(is_late(one, job, now_us) for one in await runs_before(store, run, 1)):
+        return False
+    return not await Examiner(store, now_us).is_drained(job)
+
+
+async def runs_before(store: Store, run: Run, count: int) -> list[Run]:
+    """Return the planned runs of the same job before a run, the latest first."""
+    where = RunFilter(job_id=run.key.job_id, triggers=tuple(PLANNED), to_us=run.key.slot_us - 1)
+    return await store.list_runs(where, count)
+
+
+async def messages(
+    store: DefinitionStore, clock: Clock, alert: Job, event: AlertEvent, reason: str
+) -> tuple[NewRun, ...]:
+    """Store an event, and return the runs that report the events of its period.
+
+    All events of a period return the same runs, and the store queues each run only once. So a
+    thousand failures cause two messages: the first event, and the others. The first failure of a
+    job doesn't wait for the end of a long period: it gets a short one.
+    """
+    definition = alert.definition
+    assert isinstance(definition.action, NotifyAction)
+    is_urgent = await _is_urgent(store, alert, definition.action, event, clock.now_us())
+    while True:
+        period = await _period(store, alert, definition.action, clock.now_us())
+        if not period.is_quiet and urgent_per_hour(definition.action):
+            scope, name = topic("first", alert.id, period.start_us), name_of(event).encode()
+            is_first = await store.remember(scope, "", name, clock.now_us()) in {None, name}
+            if is_urgent and not is_first and period.end_us > clock.now_us() + 2 * URGENT_US:
+                most = urgent_per_hour(definition.action)
+                period = await _urgent_period(store, alert, most, clock.now_us()) or period
+        scope = scope_of(RunKey(period.start_us, alert.id))
+        await store.remember(scope, name_of(event), encode_event(event), clock.now_us())
+        if clock.now_us() < period.end_us + MARGIN_US // 2:
+            break
+        # The period ended meanwhile. If its summary is without this event, the next one reports it.
+        await clock.sleep(max(period.end_us + MARGIN_US - clock.now_us(), 0) / US)
+        if name_of(event) in map(name_of, await close_period(store, scope, clock.now_us())):
+            break
+    runs = [(REST, summary_due_us(definition.action, definition.timezone, period))]
+    if not period.is_quiet:
+        runs.insert(0, (FIRST, event.at_us))
+    return tuple(
+        NewRun(
+            key=RunKey(period.start_us, alert.id, part),
+            project_id=alert.project_id,
+            version=alert.version,
+            trigger="chain",
+            due_us=due_us,
+            reason=reason,
+            parent=event.run,
+        )
+        for part, due_us in runs
+    )
+
+
+async def close_period(store: DefinitionStore, scope: Topic, now_us: int) -> list[AlertEvent]:
+    """Return the events of a period that has ended. The first call decides which ones count."""
+    names = msgpack.encode([name for _, name, _ in await store.recall([scope])])
+    first = await store.remember(topic("closed", scope), "", names, now_us)
+    counted = set(msgpack.decode(first or names))
+    return [decode_event(it) for _, name, it in await store.recall([scope]) if name in counted]
+
+
+async def _period(store: DefinitionStore, alert: Job, action: NotifyAction, now_us: int) -> Period:
+    """Return the quiet hours, or the period that began with the first event since the last one.
+
+    Time is divided into parts as long as a period, and one period can begin in each. So all nodes
+    find the same one.
+    """
+    if quiet := quiet_at(action.quiet, alert.definition.timezone, now_us):
+        return quiet
+    length_us, scope = period_us(action), topic("periods", alert.id)
+    found = await store.recall([scope], now_us - 2 * length_us)
+    start_us = await _start(store, scope, found, length_us, now_us)
+    return Period(start_us, start_us + length_us, is_quiet=False)
+
+
+async def _start(
+    store: DefinitionStore,
+    scope: Topic,
+    found: Iterable[tuple[str, str, bytes]],
+    length_us: int,
+    now_us: int,
+) -> int:
+    """Return the start of the running period, among those ``found``, or begin a new one."""
+    part = now_us // length_us
+    start_us = {name: int(value) for _, name, value in found}.get(str(part - 1), 0)
+    if start_us + length_us <= now_us:
+        first = await store.remember(scope, str(part), str(now_us).encode(), now_us)
+        start_us = int(first or now_us)
+    return start_us
+
+
+async def _is_urgent(
+    store: DefinitionStore, alert: Job, action: NotifyAction, event: AlertEvent, now_us: int
+) -> bool:
+    """Remember an event; return whether it is a failure of a job that has worked for an hour.
+
+    So a job that keeps failing and recovering can't use up the reserved messages.
+    """
+    if not urgent_per_hour(action) or event.on not in TURNS:
+        return False
+    scope, name = topic("events", alert.id, event.job_id), name_of(event)
+    await store.remember(scope, name, b"", now_us)
+    if event.on == "recovered":
+        return False
+    return all(other == name for _, other, _ in await store.recall([scope], now_us - HOUR_US))
+
+
+async def _urgent_period(
+    store: DefinitionStore, alert: Job, most: int, now_us: int
+) -> Period | None:
+    """Return a short period with only a summary; None = there were ``most`` in the last hour."""
+    scope = topic("urgent periods", alert.id)
+    found = await store.recall([scope], now_us - HOUR_US)
+    if len(found) >= most and max(int(value) for _, _, value in found) + URGENT_US <= now_us:
+        return None
+    # One microsecond later, because the start names a period, and a long one may begin now too.
+    start_us = await _start(store, scope, found, URGENT_US, now_us) + 1
+    return Period(start_us, start_us + URGENT_US, is_quiet=True)
+
+
+async def enqueue(store: Store, clock: Clock, found: Iterable[NewRun]) -> None:
+    """Queue messages, except those of alerts that were deleted meanwhile. Raises StoreError."""
+    for run in {run.key: run for run in found}.values():
+        with contextlib.suppress(NotFoundError):
+            await store.enqueue(run, clock.now_us())

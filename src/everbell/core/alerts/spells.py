@@ -1,0 +1,147 @@
+"""Keeps the spells of a job in the store, so that all nodes together report each of them once."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from everbell.core.health.health import read_results
+from everbell.domain.alerts.alerts import has_event, reported_scope
+from everbell.domain.alerts.spells import (
+    Spell,
+    decode_spell,
+    encode_spell,
+    knows_failure,
+    knows_stall,
+    spell_scope,
+)
+from everbell.domain.health.health import failed_runs, failures_in_a_row, last_success
+from everbell.domain.job import AlertOn, Job, NotifyAction
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import Run, Settlement
+from everbell.ports.store import Store
+
+
+def after_of(alert: Job) -> int:
+    """Return how many runs must fail in a row before an alert reports that."""
+    assert isinstance(alert.definition.action, NotifyAction)
+    return alert.definition.action.after
+
+
+class Spells:
+    """What the alerts have said about one job. Methods raise StoreError."""
+
+    def __init__(self, store: Store, job: Job, stored: dict[str, bytes], now_us: int) -> None:
+        self._store = store
+        self._job = job
+        self._stored = stored
+        self._now_us = now_us
+        self._results: Sequence[Run] = ()
+
+    @classmethod
+    async def read(cls, store: Store, job: Job, now_us: int) -> Spells:
+        """Read the spells of a job."""
+        found = await store.recall([spell_scope(job.id)])
+        return cls(store, job, {key: value for _, key, value in found}, now_us)
+
+    def of(self, alert: Job) -> Spell | None:
+        """Return the latest spell that an alert reported."""
+        value = self._stored.get(str(alert.id))
+        return None if value is None else decode_spell(value)
+
+    def is_open(self, alert: Job) -> bool:
+        """Return whether an alert has reported a problem, and no recovery since."""
+        return (spell := self.of(alert)) is not None and spell.is_open
+
+    async def note(self, alert: Job, spell: Spell) -> bool:
+        """Store what an alert reports; return False if another node has stored something first."""
+        scope, key, new = spell_scope(self._job.id), str(alert.id), encode_spell(spell)
+        if (old := self._stored.get(key)) is None:
+            return await self._store.remember(scope, key, new, self._now_us) is None
+        return await self._store.revise(scope, key, self._now_us, old=old, new=new)
+
+    async def _read_results(self, alert: Job) -> Sequence[Run]:
+        if len(self._results) < after_of(alert):
+            self._results = await read_results(
+                self._store, self._job.id, self._now_us, after_of(alert)
+            )
+        return self._results
+
+    async def _success_us(self, alert: Job) -> int:
+        success = last_success(await self._read_results(alert))
+        return (success.finished_us or 0) if success else 0
+
+    async def knows_failure(self, alert: Job) -> bool:
+        """Return whether an alert has reported the job's present failure, on any release."""
+        if knows_failure(self.of(alert), self._job, await self._success_us(alert)):
+            return True
+        failed = failed_runs(self._job, await self._read_results(alert))
+        scopes = [reported_scope(alert, "failure", run) for run in failed]
+        return bool(scopes and await self._store.recall(scopes))
+
+    async def knows_stall(self, alert: Job, since_us: int) -> bool:
+        """Return whether an alert has reported the job since that time, or as failing."""
+        success_us = await self._success_us(alert) if self.is_open(alert) else 0
+        return knows_stall(self.of(alert), self._job, success_us, since_us)
+
+    async def on_missed(self, alert: Job, run_id: str, since_us: int) -> bool:
+        """Return whether missed slots, from ``since_us`` to that of ``run_id``, are news."""
+        spell = self.of(alert)
+        if spell is not None and (spell.on, spell.run, spell.is_recorded) == (
+            "missed",
+            run_id,
+            True,
+        ):
+            return True  # the decision wasn't stored, so its messages may not be
+        new = Spell(on="missed", run=run_id, at_us=self._now_us, is_recorded=True)
+        return not await self.knows_stall(alert, since_us) and await self.note(alert, new)
+
+    async def on_end(self, alert: Job, run: Run, end: Settlement) -> tuple[AlertOn, int] | None:
+        """Return the event that the end of a run is for an alert, with the failures in a row.
+
+        The end isn't stored yet. If that fails, and the run ends in the same way again, the answer
+        is the same.
+        """
+        if end.state == "succeeded":
+            return await self._on_success(alert, run)
+        return await self._on_failure(alert, run, end) if end.state in FAILED else None
+
+    async def _on_success(self, alert: Job, run: Run) -> tuple[AlertOn, int] | None:
+        job, spell = self._job, self.of(alert)
+        is_repeated = spell is not None and (spell.on, spell.run) == ("recovered", run.id)
+        is_open = spell is not None and spell.is_open and not spell.is_lasting
+        if not (is_open or is_repeated or job.failures >= after_of(alert)):
+            return None
+        results = await self._read_results(alert)
+        if spell is not None and not is_repeated and job.failures < after_of(alert):
+            is_new = not spell.is_counted or await self._success_us(alert) < spell.at_us
+        else:
+            failed = failed_runs(job, results)
+            last_us = (failed[0].finished_us or 0) if failed else self._now_us
+            is_new = spell is None or spell.is_open or is_repeated or spell.at_us < last_us
+        ended = Spell(on="recovered", run=run.id, at_us=self._now_us)
+        if await self.note(alert, ended) and is_new and has_event(alert, "recovered"):
+            return "recovered", failures_in_a_row(job, results)
+        return None
+
+    async def _on_failure(
+        self, alert: Job, run: Run, end: Settlement
+    ) -> tuple[AlertOn, int] | None:
+        job, spell, after = self._job, self.of(alert), after_of(alert)
+        count = failures_in_a_row(job, await self._read_results(alert)) + 1
+        counted = job.failures + (end.failures == "count")
+        new = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=counted >= after)
+        if 0 < end.park_after <= counted and has_event(alert, "parked"):
+            await self.note(alert, replace(new, on="parked"))
+            return "parked", counted
+        has_given_up = end.state == "failed" and end.failures == "keep"  # reported at once
+        if (count < after and not has_given_up) or not has_event(alert, "failure"):
+            return None
+        is_repeated = spell is not None and (spell.on, spell.run) == ("failure", run.id)
+        is_known = not is_repeated and await self.knows_failure(alert)
+        # Nodes of release 1.0 look for this.
+        await self._store.remember(reported_scope(alert, "failure", run), "", b"", self._now_us)
+        if is_known and spell is not None and spell.is_open and spell.is_counted == new.is_counted:
+            return None
+        return ("failure", count) if await self.note(alert, new) and not is_known else None

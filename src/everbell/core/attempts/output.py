@@ -1,0 +1,33 @@
+"""Reads the output of a run as text."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from everbell.domain.attempts.terminal import last_drawn
+from everbell.domain.hidden import HIDDEN
+from everbell.ports.output import OutputChunk
+
+_ESCAPE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[ -/]+[0-~])")
+_CONTROL = re.compile(rf"[\x00-\x08\x0b-\x1f{HIDDEN}]")
+
+
+def end_of_text(chunks: Iterable[OutputChunk], most_bytes: int) -> str:
+    """Return the end of a run's output as text, without its result."""
+    data = b"".join(it.data for it in chunks if it.stream != "result")[-most_bytes:]
+    return data.decode("utf-8", "replace").lstrip("\ufffd")
+
+
+def readable(output: str) -> str:
+    """Return output as a terminal shows it: without color codes and overwritten progress bars."""
+    return "\n".join(map(_line, _ESCAPE.sub("", output).split("\n")))
+
+
+def _line(written: str) -> str:
+    data = written.encode(errors="replace")
+    first, *rest = data[last_drawn(data) :].partition(b"\r")[0].decode().split("\b")
+    kept = list(first)
+    for part in rest:
+        kept[-1:] = part
+    return _CONTROL.sub("", "".join(kept))

@@ -1,0 +1,109 @@
+"""Prepares an attempt, for a node's own workers and for agents."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from everbell.core.attempts.outcomes import refused
+from everbell.core.pipelines.chains import receive
+from everbell.core.pipelines.needed import needs_of
+from everbell.core.rights import Chains
+from everbell.core.secrets.redaction import Redaction
+from everbell.core.secrets.secrets import Filled, SecretReader
+from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
+from everbell.domain.errors import RefusedError
+from everbell.domain.job import Action, Job, Leftovers, NotifyAction, Rights
+from everbell.domain.pipelines.needs import refusal
+from everbell.domain.records import Project
+from everbell.domain.run import PLANNED, Outcome, Run, is_later
+from everbell.domain.run_input import NOTHING, Parent, RunInput, input_problems, with_input
+from everbell.domain.runs.later import allowed_rights
+from everbell.ports.store import Store
+
+
+class Prepared(NamedTuple):
+    """What an attempt runs. ``check`` None = it has none this time.
+
+    ``unmet``: how the run ends without a start, because of the jobs that it needs. ``refusal``: how
+    the attempt fails, because a secret can't be used. With either, nothing may be run.
+    """
+
+    action: Action
+    timeout_s: float
+    check: Action | None = None
+    data: Any = None
+    parent: Parent | None = None
+    secrets: tuple[str, ...] = ()
+    redaction: Redaction | None = None
+    leftovers: Leftovers = "wait"
+    unmet: Outcome | None = None
+    refusal: Outcome | None = None
+
+
+def reads_database(run: Run, job: Job, *, has_secrets: bool) -> bool:
+    """Return whether ``Preparation.prepare`` may wait for the database; most runs don't."""
+    definition = job.definition
+    return (
+        has_secrets
+        or definition.needs is not None
+        or run.trigger not in PLANNED
+        or isinstance(definition.action, NotifyAction)
+    )
+
+
+class Preparation:
+    """Turns a run and its job into what is executed. ``keys`` decrypt secrets."""
+
+    def __init__(self, store: Store, keys: Sequence[bytes], defaults: Defaults) -> None:
+        self._store = store
+        self._secrets = SecretReader(store, keys)
+        self._defaults = defaults
+
+    async def _outdated(self, run: Run, job: Job, given: RunInput) -> str:
+        """Return why a job can no longer take what was requested earlier; "" = it can."""
+        allowed, again = allowed_rights(run.key), "check the parameters, and request the run again"
+        if allowed < Rights.ANY_USER:
+            needed = await Chains(self._store, job.project_id).rights(job.definition)
+            if needed > allowed:
+                scope = "the scope `exec`" + (" for all projects" if needed > Rights.EXEC else "")
+                why = f"parameters for this job now need {scope}, which the run's requester lacked"
+                return f"{why}; {again}"
+        for problem in input_problems(job.definition, given):
+            return f"the job has changed: `{problem.pointer[1:]}` {problem.message}; {again}"
+        return ""
+
+    async def prepare(self, run: Run, job: Job, project: Project, *, has_secrets: bool) -> Prepared:
+        """Return what an attempt runs, or why it must not. Only reads; raises StoreError."""
+        definition = job.definition
+        timeout_s = timeout_of(definition, self._defaults)
+        # 1. The jobs that it needs must have succeeded, whatever made the run due. A run that is
+        #    marked as running has passed this, before the reply to its agent was lost.
+        must_wait = definition.needs is not None and run.state != "running"
+        if must_wait and (unmet := refusal(await needs_of(self._store, job, run.key))):
+            return Prepared(definition.action, timeout_s, unmet=unmet)
+        # 2. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
+        #    who can run a job can't necessarily read its secrets.
+        filled = Filled(definition)
+        if has_secrets or isinstance(definition.action, NotifyAction):
+            try:
+                filled = await self._secrets.fill(definition, project)
+            except RefusedError as error:
+                return Prepared(definition.action, timeout_s, refusal=refused(error.message))
+        # 3. Add what the run has received from a person or from the job before it.
+        received = NOTHING
+        if run.trigger not in PLANNED:
+            received = await receive(self._store, run)
+            if is_later(run.key) and (why := await self._outdated(run, job, received.input)):
+                return Prepared(definition.action, timeout_s, refusal=refused(why))
+        definition = with_input(filled.definition, received.input)
+        return Prepared(
+            definition.action,
+            timeout_s,
+            definition.check if wants_check(definition, run) else None,
+            definition.data,
+            received.parent,
+            filled.values,
+            filled.redaction,
+            definition.leftovers or "wait",
+        )

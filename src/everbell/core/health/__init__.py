@@ -1,0 +1,1 @@
+"""Health: which jobs and nodes need attention."""

@@ -1,0 +1,50 @@
+"""Reads how long the runs of a job usually take, and finds those that end much sooner."""
+
+from __future__ import annotations
+
+from everbell.domain.health.long_run import HISTORY, SHORTEST_S, is_short
+from everbell.domain.job import US, ExternalAction, Job
+from everbell.domain.run import PLANNED, Run
+from everbell.ports.store import RunFilter, Store
+
+QUICK_US = 300 * US
+"""For how long a job is known to have a quick run among its last ten."""
+QUICK_MAX = 10_000
+
+
+async def of_successes(store: Store, run: Run) -> list[float]:
+    """Return the seconds that the last successful runs of a run's job took. Raises StoreError."""
+    where = RunFilter(
+        project_ids=(run.project_id,),
+        job_id=run.key.job_id,
+        states=("succeeded",),
+        future=False,
+        now_us=run.started_us or run.key.slot_us,
+    )
+    return [
+        (one.finished_us - one.started_us) / US
+        for one in await store.list_runs(where, HISTORY)
+        if one.started_us is not None and one.finished_us is not None
+    ]
+
+
+class ShortRuns:
+    """Finds short runs. It remembers which jobs are quick anyway, so those cost few queries."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._quick: set[int] = set()
+        self._forget_us = 0
+
+    async def is_short(self, run: Run, job: Job, now_us: int) -> bool:
+        """Return whether a success that isn't stored yet is short. Raises StoreError."""
+        if now_us >= self._forget_us or len(self._quick) >= QUICK_MAX:
+            self._quick, self._forget_us = set(), now_us + QUICK_US
+        if job.id in self._quick or run.started_us is None:
+            return False
+        if isinstance(job.definition.action, ExternalAction) and run.trigger not in PLANNED:
+            return False  # an unexpected ping is a run that ends as soon as it begins
+        before = await of_successes(self._store, run)
+        if before and before[0] < SHORTEST_S:
+            self._quick.add(job.id)
+        return is_short(((run.finished_us or now_us) - run.started_us) / US, before)

@@ -1,0 +1,94 @@
+"""Explains a failed run: the last line of its error output, and what changed since a success."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import NamedTuple
+
+from everbell.core.attempts.output import readable
+from everbell.core.lookup import node_names
+from everbell.domain.health.health import last_success
+from everbell.domain.job import US
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import Run
+from everbell.domain.times import duration_text
+from everbell.ports.store import RunFilter, Store
+
+LINE_LENGTH = 200
+SEARCHED_BYTES = 65_536
+"""How much of the end of the output is searched for the last line."""
+SUCCESSES = 5
+"""How many successes are read: a later retry of the same slot may be among them."""
+_OWN_NOTE = "everbell: "
+"""The beginning of what a node adds after the program's own output."""
+_PROCESS = re.compile(r":\d+$")
+"""The port or process id in the default name of a node."""
+
+
+async def last_line(store: Store, run: Run | None) -> str:
+    """Return the last line of a failed run's error output; "" = none, or its error has it.
+
+    Secrets were hidden before the output was stored. Raises StoreError.
+    """
+    if run is None or run.state != "failed" or run.started_us is None:
+        return ""
+    chunks = await store.read_output(run.key, run.attempt, -SEARCHED_BYTES, SEARCHED_BYTES)
+    text = b"".join(it.data for it in chunks if it.stream == "err").decode("utf-8", "replace")
+    lines = (" ".join(it.split()) for it in reversed(readable(text).split("\n")))
+    line = next((it for it in lines if it and not it.startswith(_OWN_NOTE)), "")
+    if line[:LINE_LENGTH] in " ".join(run.error.split()):
+        return ""
+    return line if len(line) <= LINE_LENGTH else f"{line[: LINE_LENGTH - 1]}…"
+
+
+def with_line(text: str, line: str) -> str:
+    """Return a text about a failure, followed by its last line if there is one."""
+    return f"{text}: {line}" if line else text
+
+
+class Comparison(NamedTuple):
+    """A failed run and the last success before it; None = none is stored.
+
+    ``machines``: where each of them ran, the success first; "" = unknown, or not to be shown.
+    ``has_moved``: None = unknown.
+    """
+
+    run: Run
+    success: Run | None
+    machines: tuple[str, str] = ("", "")
+    has_moved: bool | None = None
+
+    def facts(self, write_time: Callable[[int], str]) -> list[tuple[str, str]]:
+        """Return facts with their names. None of them claims a cause."""
+        run, success = self.run, self.success
+        if success is None:
+            return [("last success", "none is stored")]
+        about = [write_time(success.started_us or success.key.slot_us)]
+        about += [f"on {self.machines[0]}"] if self.machines[0] else []
+        if success.started_us is not None and success.finished_us is not None:
+            took_s = (success.finished_us - success.started_us) // US
+            about.append(f"took {duration_text(took_s) if took_s > 0 else 'less than 1s'}")
+        changes = []
+        if run.version != success.version:
+            changes.append(f"the job was changed (version {success.version} to {run.version})")
+        if self.has_moved:
+            changes.append(f"this run was on {self.machines[1] or 'another machine'}")
+        same = "same version" if self.has_moved is None else "same version and machine"
+        return [("last success", ", ".join(about)), ("since then", "; ".join(changes) or same)]
+
+
+async def compare(store: Store, run: Run | None, *, shows_machines: bool) -> Comparison | None:
+    """Compare a run with the last success; None = it didn't start and fail. Raises StoreError."""
+    if run is None or run.state not in FAILED or run.started_us is None:
+        return None
+    where = RunFilter(job_id=run.key.job_id, states=("succeeded",), to_us=run.key.slot_us)
+    found = await store.list_runs(where, SUCCESSES)
+    end_us = run.finished_us or run.started_us
+    success = last_success(it for it in found if (it.finished_us or 0) <= end_us)
+    if success is None:
+        return Comparison(run, None)
+    names = await node_names(store, (success.node, run.node))
+    then, now = (_PROCESS.sub("", names.get(it.node, "")) for it in (success, run))
+    has_moved = then != now if then and now else None
+    return Comparison(run, success, (then, now) if shows_machines else ("", ""), has_moved)

@@ -1,0 +1,1 @@
+"""Pipelines: jobs that follow (``then``) or wait for (``needs``) other jobs."""

@@ -1,0 +1,216 @@
+"""Reads from the ledger how far the needs of a slot are, for ``domain.pipelines.needs``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import ScheduleError
+from everbell.domain.job import Job, compile_schedule
+from everbell.domain.ledger.why import reason_text
+from everbell.domain.pipelines.needs import (
+    Need,
+    deciding_run,
+    has_given_up,
+    has_waited,
+    is_left_undone,
+    latest_slot,
+    must_wait,
+    replaced_until_us,
+    state_of,
+)
+from everbell.domain.run import Run, RunKey, is_of_slot
+from everbell.ports.store import Store
+
+DETAIL_MAX = 300
+
+
+class _Question(NamedTuple):
+    project_id: int
+    name: str
+    slot_us: int
+
+
+async def needs_of(store: Store, job: Job, key: RunKey) -> list[Need]:
+    """Return what a run of a job needs; nothing if it doesn't wait. Raises StoreError."""
+    return (await read_needs(store, [(job, key)]))[0]
+
+
+async def read_needs(store: Store, runs: Sequence[tuple[Job, RunKey]]) -> list[list[Need]]:
+    """Return what each run needs, usually with two queries for all. Raises StoreError."""
+    answers = await _read(store, runs)
+    # A node also claims a run to let it give up. That one isn't running: it still waits.
+    claimed = {it.run.key for needs in answers for it in needs if it.run and _may_give_up(it.run)}
+    if not claimed:
+        return answers
+    jobs = {job.id: job for job in await store.get_jobs(sorted({it.job_id for it in claimed}))}
+    asked = [(jobs[key.job_id], key) for key in sorted(claimed) if key.job_id in jobs]
+    own = zip(asked, await _read(store, asked), strict=True)
+    waiting = {key for (_, key), needs in own if must_wait(needs)}
+    return [
+        [replace(it, state="queued") if it.run and it.run.key in waiting else it for it in needs]
+        for needs in answers
+    ]
+
+
+def _may_give_up(run: Run) -> bool:
+    return run.state == "claimed" and run.started_us is None and has_waited(run)
+
+
+async def needing(store: Store, job: Job, limit: int) -> list[Job]:
+    """Return the jobs with slots that need a job, or all copies of it. Raises StoreError."""
+    names = [job.name, job.name.rpartition("@")[0]] if job.copy_of else [job.name]
+    found = [it for name in names for it in await store.needing_jobs(job.project_id, name, limit)]
+    return [other for other in found if not other.definition.on_each]
+
+
+async def _read(store: Store, runs: Sequence[tuple[Job, RunKey]]) -> list[list[Need]]:
+    wanted = [
+        [_Question(job.project_id, name, key.slot_us) for name in job.definition.needs.jobs]
+        if job.definition.needs is not None and is_of_slot(key)
+        else []
+        for job, key in runs
+    ]
+    answers = await _answer(store, sorted({one for of_run in wanted for one in of_run}))
+    return [[need for one in questions for need in answers[one]] for questions in wanted]
+
+
+async def read_slots(store: Store, slots: Sequence[tuple[Job, int]]) -> list[Need]:
+    """Return the state of each job's latest slot up to a time. Raises StoreError."""
+    rows = await store.slot_runs([(job.id, at_us) for job, at_us in slots])
+    return [await _need(store, job, runs, at) for (job, at), runs in zip(slots, rows, strict=True)]
+
+
+async def _answer(store: Store, questions: list[_Question]) -> dict[_Question, list[Need]]:
+    if not questions:
+        return {}
+    # Jobs first: a cursor that is past a slot proves that the second query sees the slot's row.
+    jobs = await store.named_jobs(sorted({(it.project_id, it.name) for it in questions}))
+    named = {(job.project_id, job.name): job for job in jobs}
+    copies: dict[int, list[Job]] = {}
+    for job in jobs:
+        if job.copy_of:
+            copies.setdefault(job.copy_of, []).append(job)
+    pairs: list[tuple[_Question, Job]] = []
+    for one in questions:
+        if found := named.get((one.project_id, one.name)):
+            is_each = found.definition.on_each
+            pairs += [(one, it) for it in (copies.get(found.id, ()) if is_each else (found,))]
+    rows = await store.slot_runs([(job.id, one.slot_us) for one, job in pairs]) if pairs else []
+    answers: dict[_Question, list[Need]] = {one: [] for one in questions}
+    for (one, job), runs in zip(pairs, rows, strict=True):
+        original = named[one.project_id, one.name]
+        if job is original:
+            answers[one].append(await _counting(store, job, runs, one.slot_us))
+        elif need := await _of_copy(store, original, job, runs, one.slot_us):
+            answers[one].append(need)
+    for one, needs in answers.items():
+        if not needs:
+            needs.append(_absent(one.name, named.get((one.project_id, one.name))))
+    return answers
+
+
+async def _counting(store: Store, job: Job, runs: list[Run], at_us: int) -> Need:
+    """Return the slot that counts: the latest up to ``at_us``, or the one that replaced it."""
+    need = await _need(store, job, runs, at_us)
+    while need.run and (later_us := replaced_until_us(need.run, job.definition) or 0) > at_us:
+        at_us, [runs] = later_us, await store.slot_runs([(job.id, later_us)])
+        if (slot_us := latest_slot(runs)) is not None and slot_us > (need.slot_us or 0):
+            need = _of_slot(job, runs, slot_us)
+    return need
+
+
+async def _of_copy(
+    store: Store, original: Job, copy: Job, runs: list[Run], at_us: int
+) -> Need | None:
+    """Return the slot that counts for one machine; None = the machine has nothing to finish."""
+    if copy.enabled:
+        need = await _counting(store, copy, runs, at_us)
+        has_joined_later = need.slot_us is None or (
+            original.created_us < need.slot_us <= copy.created_us
+        )
+        return None if need.state == "no_run" and has_joined_later else need
+    # Its machine was removed, which doesn't do the work of a slot that has failed there.
+    slot_us = latest_slot(runs)
+    current = replace(original.definition, run_on=copy.definition.run_on)
+    latest_us = _scheduled_us(replace(copy, definition=current), at_us)
+    is_latest = original.enabled and slot_us is not None and slot_us >= (latest_us or 0)
+    if not is_latest or not is_left_undone(_own_runs(runs, slot_us)):
+        return None
+    need = _of_slot(copy, runs, slot_us)
+    return replace(need, detail=f"{need.detail} (its machine was removed)".lstrip())
+
+
+def _absent(name: str, job: Job | None) -> Need:
+    """Return the need for a name without a job, or for a job without copies that count."""
+    if job is None:
+        return Need(job=name, state="no_job")
+    return Need(job=name, state="no_run" if job.enabled else "disabled", job_id=job.id)
+
+
+async def _need(store: Store, job: Job, runs: list[Run], at_us: int) -> Need:
+    """Return the state of a job's latest slot up to ``at_us``, given its ``slot_runs``."""
+    slot_us = latest_slot(runs)
+    # A run of the very same slot counts whatever has happened to the job since.
+    if slot_us != at_us:
+        if not job.enabled:
+            return Need(job=job.name, state="disabled", job_id=job.id)
+        if job.next_slot_us is not None and job.next_slot_us <= at_us:
+            slot_us = _scheduled_us(job, at_us)
+            if slot_us is None or slot_us != latest_slot(runs):
+                return Need(job=job.name, state="undecided", job_id=job.id, slot_us=slot_us)
+        elif job.definition.active_schedule is None and not job.quarantined:
+            return Need(job=job.name, state="no_schedule", job_id=job.id)
+        else:
+            slot_us = await _true_slot_us(store, job, runs, at_us)
+    return _of_slot(job, runs, slot_us)
+
+
+def _own_runs(runs: list[Run], slot_us: int | None) -> list[Run]:
+    """Return the runs of a slot, or else the range that it is in."""
+    own = [run for run in runs if run.key.slot_us == slot_us and is_of_slot(run.key)]
+    return own or [it for it in runs if slot_us is not None and (it.until_us or 0) >= slot_us]
+
+
+def _of_slot(job: Job, runs: list[Run], slot_us: int | None) -> Need:
+    if not (own := _own_runs(runs, slot_us)):
+        return Need(job=job.name, state="no_run", job_id=job.id, slot_us=slot_us)
+    run = deciding_run(own)
+    state = state_of(run)
+    detail = reason_text(run) if state in {"failed", "not_run"} else ""
+    detail = "it gave up waiting" if has_given_up(run) else " ".join(detail[:DETAIL_MAX].split())
+    return Need(job=job.name, state=state, job_id=job.id, slot_us=slot_us, run=run, detail=detail)
+
+
+async def _true_slot_us(store: Store, job: Job, runs: list[Run], at_us: int) -> int | None:
+    """Return the latest slot up to ``at_us`` of a job whose cursor is past it.
+
+    That is the slot of its newest row, unless later slots have no separate row: those in a
+    range, those before the job existed, and those that passed while it was disabled.
+    """
+    slot_us = latest_slot(runs)
+    for until_us in (run.until_us for run in runs if run.until_us is not None):
+        last_us = until_us if until_us <= at_us else _scheduled_us(job, at_us)
+        slot_us = max(slot_us or 0, last_us or 0)
+    if slot_us is not None and job.updated_us <= slot_us:
+        return slot_us
+    later_us = _scheduled_us(job, at_us)
+    if later_us is None or later_us <= (slot_us or 0):
+        return slot_us
+    # Only a backfill runs slots that were never planned, and it follows the current schedule.
+    own = _own_runs(runs, slot_us)
+    if later_us <= job.created_us or (own and all(run.key.trigger_id for run in own)):
+        return later_us
+    before = [it for it in await store.job_versions(job.id) if it.since_us < later_us]
+    return later_us if before and not before[-1].enabled else slot_us
+
+
+def _scheduled_us(job: Job, at_us: int) -> int | None:
+    """Return the latest slot up to a time by the job's current schedule."""
+    try:
+        schedule = compile_schedule(job.definition, job.uuid, job.created_us)
+    except ScheduleError:
+        return None
+    return None if schedule is None else schedule.previous_us(at_us + 1)

@@ -1,0 +1,190 @@
+"""Finds the commands that repair a pipeline, for alerts, ``why`` and the note of ``job run``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from shlex import quote
+from typing import NamedTuple
+
+from everbell.core.pipelines.needed import needing, needs_of, read_needs
+from everbell.domain.job import Job
+from everbell.domain.pipelines.needs import Need, deciding_run, has_given_up, has_waited
+from everbell.domain.run import FINAL, Run, RunKey, is_of_slot
+from everbell.domain.times import iso
+from everbell.ports.store import RunFilter, Store
+
+SEARCHED_MAX = 60
+"""Maximum runs whose needs one search follows, and jobs that it reads at once."""
+COMMANDS_MAX = 16
+LATEST_RUNS = 20
+"""How many of the newest runs of a job are searched for those that wait or have given up."""
+_BROKEN = frozenset({"failed", "missed", "cancelled", "not_run", "no_run"})
+"""The states of a slot that only a retry or a backfill changes."""
+
+
+class Repair(NamedTuple):
+    """Commands to run in order. ``obstacle``: a job that no command repairs, as its argument.
+
+    ``causes``: the slots at which the trouble began.
+    """
+
+    commands: tuple[str, ...] = ()
+    obstacle: str = ""
+    causes: tuple[Need, ...] = ()
+
+    @property
+    def line(self) -> str:
+        """The commands as one line for a shell; "" = there are none."""
+        return " && ".join(self.commands[:COMMANDS_MAX])
+
+    @property
+    def hint(self) -> str:
+        """The line with its purpose; "" = there is nothing to do."""
+        if not self.commands:
+            return self.obstacle and f"for its reason: everbell why {self.obstacle}"
+        is_one_slot = len(self.commands) == 1 and self.line.startswith("everbell backfill")
+        return f"{'to run that slot' if is_one_slot else 'to continue'}: {self.line}"
+
+
+class Blocked(NamedTuple):
+    """A slot of a job that can't start before ``need`` is repaired. ``run`` None = the next."""
+
+    job: Job
+    run: Run | None
+    need: Need
+
+
+async def repair_of(store: Store, job: Job, run: Run, *, for_later: bool = False) -> Repair:
+    """Return what lets a run continue that waits or gave up. Raises StoreError.
+
+    ``for_later``: the commands must still work when runs that wait now have given up.
+    """
+    search = await _Search.of(store, job, for_later=for_later)
+    await search.follow(job, run, has_quit=False)
+    return search.repair
+
+
+async def repair_after(store: Store, job: Job, run: Run) -> Repair:
+    """Return what repairs the pipeline of a run that didn't succeed, now or later.
+
+    It is empty if the run holds up no pipeline. Raises StoreError.
+    """
+    if not is_of_slot(run.key) or run.state not in FINAL or run.state == "succeeded":
+        return Repair()
+    if has_given_up(run):
+        return await repair_of(store, job, run, for_later=True)
+    if run.state in {"missed", "skipped"}:  # it may stand for many slots, or have been replaced
+        return await repair_for(store, job, await blocked_by(store, job))
+    if job.definition.needs is None and not await needing(store, job, 1):
+        return Repair()
+    return Repair((_retry(run, downstream=True),))
+
+
+async def blocked_by(store: Store, job: Job) -> list[Blocked]:
+    """Return the slots of other jobs that need a slot of this one which a person must repair.
+
+    These wait, are the latest and have given up, or come next. Raises StoreError.
+    """
+    slots: list[tuple[Job, RunKey, Run | None]] = []
+    for other in await needing(store, job, SEARCHED_MAX):
+        runs: dict[int, list[Run]] = {}
+        for run in await store.list_runs(RunFilter(job_id=other.id, future=False), LATEST_RUNS):
+            if is_of_slot(run.key):
+                runs.setdefault(run.key.slot_us, []).append(run)
+        for at, run in enumerate(map(deciding_run, runs.values())):
+            if _waits(run) or (at == 0 and has_given_up(run)):
+                slots.append((other, run.key, run))
+        if other.enabled and other.next_slot_us is not None:
+            slots.append((other, RunKey(other.next_slot_us, other.id), None))
+    answers = await read_needs(store, [(other, key) for other, key, _ in slots])
+    return [
+        Blocked(other, run, need)
+        for (other, _, run), needs in zip(slots, answers, strict=True)
+        for need in needs
+        if need.job_id == job.id and need.state in _BROKEN and need.slot_us is not None
+    ]
+
+
+async def repair_for(store: Store, job: Job, blocked: Sequence[Blocked]) -> Repair:
+    """Return what repairs the slots that a job blocks, now or later. Raises StoreError."""
+    if not blocked:
+        return Repair()
+    search = await _Search.of(store, job, for_later=True)
+    for it in blocked:
+        if it.run is None:
+            await search.fix(it.need, has_quit=False)
+        else:
+            await search.follow(it.job, it.run, has_quit=False)
+    return search.repair
+
+
+def _waits(run: Run) -> bool:
+    return run.state in {"queued", "claimed"} and run.started_us is None and has_waited(run)
+
+
+def _retry(run: Run, *, downstream: bool) -> str:
+    return f"everbell run retry {run.id}{' --downstream' if downstream else ''}"
+
+
+class _Search:
+    """Follows unmet needs to all of their causes; use one object per answer.
+
+    ``has_quit``: a run on the way has given up. Methods return whether the commands also retry the
+    runs that gave up behind their run or slot.
+    """
+
+    def __init__(self, store: Store, project_option: str, *, for_later: bool) -> None:
+        self._store = store
+        self._project_option = project_option
+        self._for_later = for_later
+        self._commands: dict[str, None] = {}
+        self._obstacle = ""
+        self._causes: dict[int, Need] = {}
+        self._followed: dict[tuple[RunKey, bool], bool] = {}
+
+    @classmethod
+    async def of(cls, store: Store, job: Job, *, for_later: bool) -> _Search:
+        """Begin a search in the project of a job."""
+        name = (await store.get_project(job.project_id)).name
+        option = "" if name == "default" else f" --project {quote(name)}"
+        return cls(store, option, for_later=for_later)
+
+    @property
+    def repair(self) -> Repair:
+        """What was found. A retry with ``--downstream`` replaces the same one without it."""
+        commands = [it for it in self._commands if f"{it} --downstream" not in self._commands]
+        return Repair(tuple(commands), self._obstacle, tuple(self._causes.values()))
+
+    async def follow(self, job: Job, run: Run, *, has_quit: bool) -> bool:
+        """Add the commands for a run that waits or gave up."""
+        seen = (run.key, has_quit := has_quit or has_given_up(run))
+        if seen in self._followed or len(self._followed) >= SEARCHED_MAX:
+            return self._followed.get(seen, False)
+        self._followed[seen] = False
+        needs = await needs_of(self._store, job, run.key)
+        fixed = [await self.fix(it, has_quit=has_quit) for it in needs if it.state != "succeeded"]
+        is_retried = any(fixed)
+        if has_given_up(run) and not is_retried and not self._obstacle:
+            self._commands[_retry(run, downstream=True)] = None
+            is_retried = True
+        self._followed[seen] = is_retried
+        return is_retried
+
+    async def fix(self, need: Need, *, has_quit: bool) -> bool:
+        """Add the commands for a slot that hasn't succeeded."""
+        run, name = need.run, quote(need.job) + self._project_option
+        if run is not None and (has_given_up(run) or _waits(run)):
+            jobs = await self._store.get_jobs([need.job_id])
+            return bool(jobs) and await self.follow(jobs[0], run, has_quit=has_quit)
+        if need.state in _BROKEN:
+            self._causes.setdefault(need.job_id, need)
+        if need.state in _BROKEN and run is not None and run.key.slot_us == need.slot_us:
+            downstream = has_quit or self._for_later
+            self._commands[_retry(run, downstream=downstream)] = None
+            return downstream
+        if need.state in _BROKEN and need.slot_us is not None:
+            at = iso(need.slot_us)
+            self._commands[f"everbell backfill {name} --from {at} --to {at}"] = None
+        elif need.job_id and need.state not in {"queued", "running", "skipped"}:
+            self._obstacle = self._obstacle or name
+        return False

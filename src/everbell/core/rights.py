@@ -1,0 +1,85 @@
+"""Reads the jobs that a chain reaches, for the rule in ``domain.rights``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from everbell.core.lookup import find_job
+from everbell.domain.job import Definition, Job, Rights
+from everbell.domain.rights.rights import Followers, link_rights, rights_for
+from everbell.ports.store import DefinitionStore
+
+LOOKUPS_MAX = 10_000
+"""Maximum followers that one ``Chains`` reads. Further ones count as the most that they may be."""
+
+
+class Edit(NamedTuple):
+    """A change of one job: ``before`` None = it is created, ``after`` None = it is deleted."""
+
+    before: Job | None
+    after: Definition | None
+
+    @property
+    def old(self) -> Definition | None:
+        """The stored definition."""
+        return None if self.before is None else self.before.definition
+
+
+class Chains:
+    """The chains of one project as they are after ``edits``. It reads each follower once.
+
+    Its methods raise StoreError.
+    """
+
+    def __init__(self, store: DefinitionStore, project_id: int, edits: Iterable[Edit] = ()) -> None:
+        self._store, self._project_id = store, project_id
+        self._found: dict[str, Definition | None] = {}
+        self._edited: dict[int, Definition | None] = {}
+        self._lookups = 0
+        for before, after in edits:
+            if before is not None:
+                self._edited[before.id] = after
+            if after is not None:
+                self._found[after.name] = after
+
+    async def rights(self, definition: Definition, *, awaits: bool = True) -> Rights:
+        """Return the rights that it takes to control a job, as ``rights_for`` does."""
+        return rights_for(definition, await self.followers(definition), awaits=awaits)
+
+    async def followers(self, definition: Definition) -> Followers:
+        """Return the direct followers of a job, and all others that its rights depend on."""
+        names = [then.job for then in definition.then]
+        reached: dict[str, Definition | None] = {}
+        for name in names:
+            if name in reached or (name not in self._found and self._lookups >= LOOKUPS_MAX):
+                continue
+            if name not in self._found:
+                self._found[name] = await self._find(name)
+            reached[name] = found = self._found[name]
+            if found is not None:
+                names += [it.job for it in found.then if link_rights(found, it.job)]
+        return reached
+
+    async def may_follow(self, definition: Definition, name: str, follower: Definition) -> bool:
+        """Return whether the job that ``then`` names takes no more rights than its link allows."""
+        most = link_rights(definition, name)
+        return most == Rights.ANY_USER or await self.rights(follower) <= most
+
+    async def stopped(self, definition: Definition) -> list[str]:
+        """Return the followers that don't start, because they take more than their link allows."""
+        followers = await self.followers(definition) if definition.then_rights else {}
+        return [
+            name
+            for name in definition.then_rights
+            if (it := followers.get(name)) and not await self.may_follow(definition, name, it)
+        ]
+
+    async def _find(self, name: str) -> Definition | None:
+        self._lookups += 1
+        job = await find_job(self._store, self._project_id, name)
+        if job is not None and job.name == name and self._edited.get(job.id, job) is None:
+            # Without this job, its name may be the id of another one.
+            job = await find_job(self._store, self._project_id, name, by_name=False)
+        # A renamed job is found under its old name, because links get the new one.
+        return None if job is None else self._edited.get(job.id, job.definition)

@@ -1,0 +1,1 @@
+"""Secrets: encrypting them, filling them in and hiding them."""

@@ -1,0 +1,1 @@
+"""Agents: processes on other machines that run commands for a server."""

@@ -1,0 +1,1 @@
+"""Alerts: which events they report, and their messages."""

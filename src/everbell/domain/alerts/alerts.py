@@ -1,0 +1,234 @@
+"""Alerts: which events of jobs they report, and when their messages are sent. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime, time, timedelta
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from everbell.domain.errors import FieldProblem
+from everbell.domain.job import US, AlertOn, ExternalAction, Job, NotifyAction, Record
+from everbell.domain.ledger.marks import planned_us
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.remembered import Topic, topic
+from everbell.domain.run import FINAL, PLANNED, Run, RunKey, State, is_later
+
+FIRST, REST = "1-first", "1-rest"
+"""The trigger ids of an alert's messages in one period: its first event, and all others."""
+MESSAGES = frozenset({FIRST, REST})
+TURNS = frozenset({"failure", "parked", "recovered"})
+"""The events that say how the runs of a job end."""
+OF_HEALTH = TURNS | {"missed"}
+"""The events that say whether a job works. Those of one job are reported in their order."""
+MARGIN_US = 2 * US
+"""How long after the end of a period its other events are reported: clocks of nodes differ."""
+HOUR_US = 3600 * US
+URGENT_US = 10 * US
+"""The length of an extra period, which reports first failures while a long period is running."""
+LATE_US = 300 * US
+"""A planned run that starts later than this after its time is late."""
+MAIL = re.compile(r"(?!.*=\?)[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9.-]{1,190}")
+"""Without ``=?``: in a header, that begins an encoded word, which can hide other headers."""
+WEB = re.compile(r"https?://.+|\$\{secret\.[^}]+\}")
+CHAT = re.compile(
+    r"(?![a-z]+://.*://)(?:(slack|tgram|discord|pagerduty|pover)://[^\s?#]+|ntfy://[A-Za-z0-9_-]+"
+    r"|pagerduty://[^\s?#]+\?region=(us|eu)"
+    r"|workflows://[a-z0-9.-]+\.(logic\.azure\.com|api\.powerplatform\.com)(:443)?/[^\s?#@]+)"
+)
+"""Addresses of chat and on-call services. Only those whose host the address can't choose: a user of
+one project must not reach internal servers, also not with a second address in the same text."""
+MAX_TARGETS = 20
+OUTPUT_TAG = "mail-output"
+"""Jobs with this tag mail their output, as cron does. People set and remove it, not the code."""
+MAILTO_PREFIX = "cron-mailto-"
+"""The beginning of the name of an alert, and of its tag, for the MAILTO of a crontab."""
+_CLOCK = r"([01]?\d|2[0-3]):([0-5]\d)"
+_QUIET = re.compile(f"{_CLOCK}-{_CLOCK}")
+
+
+class AlertEvent(Record, frozen=True):
+    """What happened to a job. ``run`` is the id of the run that caused it.
+
+    ``failures``: failed runs in a row, including this one or before this one; or missed runs.
+    A ``missed`` event without missed runs is a stall, and ``run`` its first slot.
+    """
+
+    on: AlertOn
+    run: str
+    job_id: int
+    job: str
+    at_us: int
+    failures: int
+
+    @property
+    def is_stall(self) -> bool:
+        """Whether the event says that the job is stalled."""
+        return self.on == "missed" and not self.failures
+
+
+class Period(NamedTuple):
+    """A time in which an alert sends at most two messages: none at once if it ``is_quiet``."""
+
+    start_us: int
+    end_us: int
+    is_quiet: bool
+
+
+def is_alert(job: Job) -> bool:
+    """Return whether a job reports events of other jobs."""
+    return isinstance(job.definition.action, NotifyAction) and job.definition.schedule is None
+
+
+def reports(alert: Job, job: Job) -> bool:
+    """Return whether an alert reports events of a job. Messages are never reported."""
+    action = alert.definition.action
+    if alert.project_id != job.project_id:
+        return False
+    if not isinstance(action, NotifyAction) or isinstance(job.definition.action, NotifyAction):
+        return False
+    if not action.jobs and not action.tags:
+        return True
+    if action.tags and job.quarantined and not job.definition.tags:
+        return True  # the tags of a job that can't be read are unknown
+    original = job.name.rpartition("@")[0] if job.copy_of else job.name
+    is_named = job.name in action.jobs or original in action.jobs
+    return is_named or not set(action.tags).isdisjoint(job.definition.tags)
+
+
+def has_event(alert: Job, on: AlertOn) -> bool:
+    """Return whether an alert reports this kind of event."""
+    action = alert.definition.action
+    return isinstance(action, NotifyAction) and on in action.on
+
+
+def output_event(alert: Job, state: State) -> AlertOn | None:
+    """Return the event that reports the output of a run, if nothing else does.
+
+    An alert for a crontab's MAILTO does what cron does: it mails each failure's too.
+    """
+    action = alert.definition.action
+    if not isinstance(action, NotifyAction) or "output" not in action.on:
+        return None
+    if state in FAILED:
+        is_mailto = any(tag.startswith(MAILTO_PREFIX) for tag in action.tags)
+        return "failure" if is_mailto and "failure" in action.on else None
+    return "output" if state == "succeeded" else None
+
+
+def is_late(run: Run, job: Job, now_us: int) -> bool:
+    """Return whether a run with a time started late, or is late and still waits.
+
+    Jobs that run elsewhere have their own limit, the grace.
+    """
+    if not (run.trigger in PLANNED or is_later(run.key)) or run.attempt > 1:
+        return False
+    if isinstance(job.definition.action, ExternalAction):
+        return False
+    if run.started_us is None and run.state in FINAL:
+        return False
+    begun_us = now_us if run.started_us is None else run.started_us
+    return begun_us - planned_us(run) > LATE_US
+
+
+def is_crowded_out(run: Run) -> bool:
+    """Return whether a run was skipped because too many others of its job were active."""
+    return run.state == "skipped" and run.reason in {"backlog", "overlap", "queue_full"}
+
+
+def period_us(action: NotifyAction) -> int:
+    """Return the length of an alert's periods in microseconds, without quiet hours."""
+    return 2 * HOUR_US // (action.per_hour - urgent_per_hour(action))
+
+
+def urgent_per_hour(action: NotifyAction) -> int:
+    """Return how many messages are reserved for first failures; none if periods are short."""
+    return action.per_hour // 3 if action.per_hour < 120 else 0
+
+
+def summary_due_us(action: NotifyAction, timezone: str, period: Period) -> int:
+    """Return when the last message of a period is sent, which is never in quiet hours."""
+    quiet = quiet_at(action.quiet, timezone, period.end_us + MARGIN_US)
+    return (quiet or period).end_us + MARGIN_US
+
+
+def quiet_at(quiet: str, timezone: str, at_us: int) -> Period | None:
+    """Return the quiet hours that contain a time."""
+    found = _QUIET.fullmatch(quiet)
+    if found is None:
+        return None
+    hours = [int(number) for number in found.groups()]
+    begin, end = time(hours[0], hours[1]), time(hours[2], hours[3])
+    try:
+        zone = ZoneInfo(timezone)
+    except KeyError:  # this node lacks the zone: a message at night is better than none
+        return None
+    today = datetime.fromtimestamp(at_us / US, zone).date()
+    for day in (today - timedelta(days=1), today):
+        last = day if begin < end else day + timedelta(days=1)
+        bounds = (datetime.combine(day, begin, zone), datetime.combine(last, end, zone))
+        start_us, end_us = (int(it.astimezone(UTC).timestamp()) * US for it in bounds)
+        if start_us <= at_us < end_us:
+            return Period(start_us, end_us, is_quiet=True)
+    return None
+
+
+def scope_of(key: RunKey) -> Topic:
+    """Return the name under which the store remembers the events of a period."""
+    return topic("alert", key.job_id, key.slot_us)
+
+
+def name_of(event: AlertEvent) -> str:
+    """Return the key of an event among those of its period. A run can cause several."""
+    return f"{event.run} {event.on}"
+
+
+def reported_scope(alert: Job, on: AlertOn, run: Run | RunKey) -> Topic:
+    """Return the name under which the store remembers that a run was reported."""
+    return topic(on, alert.id, run.id)
+
+
+def first_of(events: Iterable[AlertEvent], run_id: str) -> AlertEvent | None:
+    """Return the event that a run caused first; the message about it names the run as parent."""
+    found = (event for event in events if event.run == run_id)
+    return min(found, key=lambda event: event.at_us, default=None)
+
+
+def encode_event(event: AlertEvent) -> bytes:
+    """Return the stored form of an event."""
+    return msgspec.msgpack.encode(event)
+
+
+def decode_event(value: bytes) -> AlertEvent:
+    """Return a stored event."""
+    return msgspec.msgpack.decode(value, type=AlertEvent)
+
+
+def alert_problems(action: NotifyAction) -> Iterator[FieldProblem]:
+    """Yield every problem of an action, except for web addresses, which the executor checks."""
+    if not 1 <= len(action.to) <= MAX_TARGETS:
+        hint = f"1 to {MAX_TARGETS}: ops@example.com, https://example.com/hook"
+        yield FieldProblem("/action/to", f"has {len(action.to)} addresses", hint=hint)
+    for index, target in enumerate(action.to[:MAX_TARGETS]):
+        if not any(kind.fullmatch(target) for kind in (MAIL, WEB, CHAT)):
+            hint = "write ops@example.com, https://example.com/hook or slack://..."
+            message = f"is {target[:80]!r}"
+            if target.startswith(("ntfy://", "ntfys://")):
+                message += ", but a self-hosted ntfy is not supported"
+                hint = "use a topic of ntfy.sh, or its https:// URL to get signed JSON"
+            yield FieldProblem(f"/action/to/{index}", message, hint=hint)
+    for name in ("jobs", "tags"):
+        if "" in getattr(action, name):
+            yield FieldProblem(f"/action/{name}", "has an empty name", hint="leave it out for all")
+    if not action.on:
+        yield FieldProblem("/action/on", "is empty", hint="such as failure, recovered")
+    for name, most in (("after", 1000), ("per_hour", 3600)):
+        if not 1 <= (value := getattr(action, name)) <= most:
+            yield FieldProblem(f"/action/{name}", f"is {value}", hint=f"from 1 to {most}")
+    found = _QUIET.fullmatch(action.quiet)
+    if action.quiet and (found is None or found.groups()[:2] == found.groups()[2:]):
+        hint = "such as 22:00-07:00"
+        yield FieldProblem("/action/quiet", f"is {action.quiet[:40]!r}", hint=hint)

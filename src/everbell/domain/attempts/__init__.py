@@ -1,0 +1,1 @@
+"""Attempts: preparing one, and judging its result."""

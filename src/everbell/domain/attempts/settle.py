@@ -1,0 +1,148 @@
+"""Decides how a run continues after an attempt has ended or its node has died."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from typing import Literal, cast
+
+from everbell.domain.job import (
+    US,
+    Action,
+    Definition,
+    ExternalAction,
+    HttpAction,
+    Record,
+    Retry,
+)
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.run import PLANNED, Outcome, Run, Settlement
+
+RETRY_AFTER_MAX_S = 86_400.0
+"""Maximum wait that a target can request with Retry-After."""
+
+
+HTTP_NO_CONTENT = 204
+
+
+class Defaults(Record, frozen=True):
+    """The node's defaults for jobs. ``process_timeout_s`` 0 = no limit."""
+
+    http_timeout_s: float
+    process_timeout_s: float
+    retry: Retry
+    max_crashes: int
+
+
+NO_LIMIT_S = 10 * 366 * 86_400.0
+"""Ten years: every event loop accepts a timer of this length, but not an infinite one."""
+
+
+def timeout_of(definition: Definition, defaults: Defaults) -> float:
+    """Return the seconds that one attempt of the job may take; ``NO_LIMIT_S`` without a limit."""
+    usual = kind_of(definition.action).timeout
+    if usual == "grace":
+        # The time until the first ping, then the time from a reported start to the end.
+        grace_s = cast("ExternalAction", definition.action).grace_s
+        return grace_s + (definition.timeout_s or grace_s)
+    if definition.timeout_s is not None:
+        return definition.timeout_s
+    if usual == "http":
+        return defaults.http_timeout_s
+    return defaults.process_timeout_s or NO_LIMIT_S if usual == "process" else usual
+
+
+CHECK_TIMEOUT_S = 60.0
+"""If a check takes longer, the job runs."""
+NOTHING_TO_DO = 1
+"""The exit code of a check that found nothing to do, as with ``grep`` and ``test``."""
+
+
+def wants_check(definition: Definition, run: Run) -> bool:
+    """Return whether the job's check runs first: only for planned runs, and only once.
+
+    Runs that were started by a user, a chain or a backfill run without the check.
+    """
+    return definition.check is not None and run.trigger in PLANNED and run.attempt == 1
+
+
+def read_check(action: Action, outcome: Outcome) -> Literal["work", "nothing", "unsure"]:
+    """Return the result of a check: HTTP 204 and exit code 1 mean "nothing", 2xx and 0 "work".
+
+    Anything else is "unsure": the job runs, and its output says why.
+    """
+    if outcome.state == "skipped":
+        return "nothing"
+    if isinstance(action, HttpAction):
+        if outcome.code == HTTP_NO_CONTENT:
+            return "nothing"
+        return "work" if outcome.state == "succeeded" else "unsure"
+    if outcome.state == "failed" and outcome.code == NOTHING_TO_DO:
+        return "nothing"
+    return "work" if outcome.state == "succeeded" else "unsure"
+
+
+def retry_of(definition: Definition, defaults: Defaults) -> Retry:
+    """Return how a job's failed runs are retried."""
+    usual = kind_of(definition.action).retry or defaults.retry
+    return definition.retry if definition.retry is not None else usual
+
+
+def retry_delay_s(retry: Retry, run: Run) -> float:
+    """Return the wait (s) before the attempt after ``run.attempt``.
+
+    Jitter is derived from the run's key, so that a simulation gives the same result.
+    """
+    try:
+        factor = retry.multiplier ** max(run.attempt - 1 - run.crashes, 0)
+    except OverflowError:
+        factor = math.inf
+    delay = min(retry.delay_s * factor, retry.cap_s) if retry.delay_s else 0.0
+    if retry.jitter <= 0:
+        return delay
+    digest = hashlib.blake2b(f"{run.key.id}/{run.attempt}".encode(), digest_size=8).digest()
+    return delay * (1 - retry.jitter * int.from_bytes(digest, "big") / 2**64)
+
+
+def settle(
+    run: Run, outcome: Outcome, definition: Definition, defaults: Defaults, now_us: int
+) -> Settlement:
+    """Decide how a run continues after an outcome: it ends, or is retried.
+
+    ``at_most_once`` is never retried, because a failed target may have done its work.
+    """
+    if outcome.state == "succeeded":
+        return Settlement(state="succeeded", failures="reset")
+    if outcome.state in {"cancelled", "skipped"}:
+        return Settlement(state=outcome.state)
+    retry = retry_of(definition, defaults)
+    used = run.attempt - 1 - run.crashes
+    again = outcome.retryable and definition.delivery == "at_least_once"
+    if again and outcome.state in retry.on and used < retry.max:
+        delay = retry_delay_s(retry, run)
+        if outcome.retry_after_s is not None:
+            # The smaller value first: NaN loses every comparison and so has no effect.
+            delay = max(delay, min(outcome.retry_after_s, RETRY_AFTER_MAX_S))
+        return Settlement(state=outcome.state, next_due_us=now_us + int(delay * US))
+    return Settlement(
+        state=outcome.state, failures="count", park_after=definition.on_failure.park_after
+    )
+
+
+def recover(
+    run: Run, definition: Definition | None, defaults: Defaults, now_us: int
+) -> tuple[Literal["queued", "lost"], str]:
+    """Decide whether a run whose node died is taken over or lost, and why.
+
+    Runs of ``at_most_once`` jobs are marked before they start, so unmarked ones haven't started.
+    """
+    if definition is None:
+        return "lost", "job_unreadable"
+    if definition.delivery == "at_most_once":
+        return "lost" if run.state == "running" else "queued", "node_died"
+    is_early = run.state == "claimed" and run.due_us > now_us
+    if is_early or isinstance(definition.action, ExternalAction):
+        return "queued", "node_died"  # it only waits, so it can't have crashed the node
+    if run.crashes + 1 > defaults.max_crashes:
+        return "lost", "crash_limit"
+    return "queued", "node_died"

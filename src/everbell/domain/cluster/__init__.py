@@ -1,0 +1,1 @@
+"""The cluster: its nodes, their shards and their versions."""

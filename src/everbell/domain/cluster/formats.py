@@ -1,0 +1,209 @@
+"""Formats: what the nodes and agents of each release can read. Pure.
+
+A node announces its format with each heartbeat; one that announces none has format 0. It can't run
+a job with a field or a value that it doesn't know, so that must not be stored while it is alive.
+
+The tables list what each released format added. Never change their entries: whatever they don't
+list belongs to ``FORMAT``, so a new field or value needs no entry until it is released.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from everbell.domain import job
+from everbell.domain.job import Definition, Record
+from everbell.domain.records import LIVING, Node
+from everbell.domain.secrets.references import has_escapes
+
+_FIELDS: tuple[dict[type[Record], str], ...] = (
+    {
+        Definition: "name action description schedule override exclude timezone start_us end_us"
+        " anchor_us repeat jitter_s dst week_start misfire overlap max_running retry timeout_s"
+        " on_failure delivery data check then limits tags owner run_on",
+        job.HttpAction: "url method headers success batch format",
+        job.CommandAction: "argv cwd env user",
+        job.ScriptAction: "text interpreter args cwd env user",
+        job.PythonAction: "function args kwargs mode app retired",
+        job.QueueAction: "driver data max_length",
+        job.ExternalAction: "grace_s url_number",
+        job.NotifyAction: "to on after jobs tags per_hour quiet",
+        job.Misfire: "policy window_s max_catch_up",
+        job.Retry: "max delay_s multiplier cap_s jitter on",
+        job.Dst: "gap overlap",
+        job.OnFailure: "park_after",
+        job.Then: "job on delay_s",
+    },
+    {
+        Definition: "start_by_url start_url_number needs",
+        job.HttpAction: "body",
+        job.CommandAction: "umask keep_background",
+        job.ScriptAction: "umask keep_background",
+        job.Needs: "jobs wait_s",
+    },
+)
+"""The records and fields that each released format added."""
+
+_VALUES: tuple[dict[tuple[type[Record], str], str], ...] = (
+    {
+        (Definition, "overlap"): "skip queue allow replace",
+        (Definition, "delivery"): "at_least_once at_most_once",
+        (job.HttpAction, "method"): "GET POST PUT PATCH DELETE HEAD",
+        (job.HttpAction, "format"): "everbell scheduler0",
+        (job.PythonAction, "mode"): "auto thread inline subprocess",
+        (job.NotifyAction, "on"): "failure recovered parked missed late long skipped output",
+        (job.Misfire, "policy"): "skip latest all",
+        (job.Retry, "on"): "failed timed_out",
+        (job.Dst, "gap"): "run_after skip",
+        (job.Dst, "overlap"): "first second both",
+        (job.Then, "on"): "success failure always",
+    },
+    {},
+)
+"""The choices that each released format added, for fields that have choices."""
+
+FORMAT = len(_FIELDS)
+"""The format of this version."""
+FIRST_AGENT_FORMAT = 1
+"""The format of agents that announce none."""
+IN_EVERY_ANSWER = 1
+"""The API shows the fields up to this format even at their defaults, as that release did."""
+
+_NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))
+"""Two releases have format 0, and only the second knows these."""
+_FORMAT_1_HEADERS = ("content-type", "host", "user-agent")
+_FORMAT_0_EXCLUSIONS = 200
+
+
+class Field(Record, frozen=True):
+    """A field of a record, with the format that introduced it, and each of its released choices."""
+
+    name: str
+    key: str
+    default: Any
+    format: int
+    choices: dict[str, int]
+
+
+@cache
+def fields_of(kind: type[Record]) -> tuple[Field, ...]:
+    """Return the fields of a definition, or of one of its records."""
+    formats = {name: n for n, added in enumerate(_FIELDS) for name in added.get(kind, "").split()}
+    return tuple(
+        Field(
+            name=it.name,
+            key=it.encode_name,
+            default=it.default_factory() if callable(it.default_factory) else it.default,
+            format=formats.get(it.name, FORMAT),
+            choices={
+                value: n
+                for n, added in enumerate(_VALUES)
+                for value in added.get((kind, it.name), "").split()
+            },
+        )
+        for it in msgspec.structs.fields(kind)
+    )
+
+
+def stored_form(value: Any) -> Any:
+    """Return a definition, or a part of it, as nodes of format 0 need it.
+
+    It has all of their fields, because their defaults differ, and of the others only those in use.
+    """
+    if isinstance(value, tuple):
+        return value and [stored_form(item) for item in value]
+    if not isinstance(value, Record):
+        return value
+    kind, config = type(value), value.__struct_config__
+    form = {config.tag_field: config.tag} if config.tag_field else {}
+    for field in fields_of(kind):
+        item = getattr(value, field.name)
+        is_known = field.format == 0 and (kind, field.name) not in _NOT_IN_FIRST_RELEASE
+        if is_known or item != field.default:
+            form[field.key] = stored_form(item) if isinstance(item, Record | tuple) else item
+    return form
+
+
+def new_parts(definition: Definition, known: int = 0) -> Iterator[str]:
+    """Yield each field, kind and value of a definition that the format ``known`` doesn't have."""
+    if known < 1:
+        yield from _texts_of_format_1(definition)
+    if known < 2:
+        yield from _texts_of_format_2(definition)
+    yield from _new_fields(definition, fields_of(Definition), "", known)
+
+
+def new_for_agent(definition: Definition, known: int) -> str:
+    """Return a part of a job whose meaning an agent of format ``known`` would miss; "" = none.
+
+    Of the fields that existed before agents did, only the action and the check concern them.
+    """
+    if known >= FORMAT:
+        return ""
+    known = max(known, FIRST_AGENT_FORMAT)
+    fields = (
+        it
+        for it in fields_of(Definition)
+        if it.name in {"action", "check"} or it.format > FIRST_AGENT_FORMAT
+        if it.name not in {"then_rights", "on_day_off"}  # nodes start followers, and plan slots
+    )
+    return next(_new_fields(definition, fields, "", known), "")
+
+
+def _texts_of_format_1(definition: Definition) -> Iterator[str]:
+    """Yield what format 1 began to allow inside fields that already existed."""
+    # Imported here: settings and short commands need this module, but no schedules.
+    from everbell.domain.schedule.parse import is_phrase
+
+    for text in (definition.schedule, definition.override):
+        if text and is_phrase(text):
+            yield f"the schedule `{text:.80}` (in words instead of cron)"
+    if len(definition.exclude) > _FORMAT_0_EXCLUSIONS:
+        yield f"more than {_FORMAT_0_EXCLUSIONS} exclusions"
+    if has_escapes(definition):
+        yield "the escape `${secret.!`"
+    for action in (definition.action, definition.check):
+        if isinstance(action, job.HttpAction):
+            yield from (f"the header `{it}`" for it in _FORMAT_1_HEADERS if action.has_header(it))
+    if isinstance(action := definition.action, job.NotifyAction) and any(
+        to.startswith("pagerduty://") and "?region=" in to for to in action.to
+    ):
+        yield "the `region` of PagerDuty"
+
+
+def _texts_of_format_2(definition: Definition) -> Iterator[str]:
+    """Yield what format 2 began to allow inside fields that already existed."""
+    from everbell.domain.schedule.phrases import counts_days
+
+    for text in (definition.schedule, definition.override):
+        if text and counts_days(text):
+            yield f"the schedule `{text:.80}` (working days, or every few weeks)"
+
+
+def _new_fields(record: Record, fields: Iterable[Field], path: str, known: int) -> Iterator[str]:
+    for field in fields:
+        value, name = getattr(record, field.name), path + field.key
+        if field.format > known:
+            if value != field.default:
+                yield f"the field `{name}`"
+            continue
+        for item in value if isinstance(value, tuple) else (value,):
+            if not isinstance(item, Record):
+                if field.choices and item is not None and field.choices.get(item, FORMAT) > known:
+                    yield f"the value `{item}` of `{name}`"
+                continue
+            inner, tag = fields_of(type(item)), item.__struct_config__.tag
+            if tag and all(it.format > known for it in inner):
+                yield f"the kind `{tag}`"
+            else:
+                yield from _new_fields(item, inner, f"{name}.", known)
+
+
+def older_nodes(nodes: Iterable[Node], now_us: int, needed: int = FORMAT) -> list[Node]:
+    """Return the live nodes whose format is below ``needed``."""
+    alive = (node for node in nodes if node.state in LIVING and node.lease_until_us >= now_us)
+    return [node for node in alive if node.format < needed and not node.is_agent]

@@ -1,0 +1,1 @@
+"""The database as a whole: its stored form, copies and upgrades."""

@@ -1,0 +1,106 @@
+"""Converts definitions to and from JSON for the database. A damaged row doesn't raise an error."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import cache
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import astuple
+
+from everbell.domain.cluster.formats import stored_form
+from everbell.domain.job import CommandAction, Definition, Job, Record
+
+T = TypeVar("T")
+_decode = msgspec.json.Decoder(Definition).decode
+_encode = msgspec.json.Encoder().encode
+
+
+CURRENT = ""
+"""The stored text of a version that has the job's current definition."""
+
+
+def encode(definition: Definition, *, for_older: bool = False) -> str:
+    """Return the stored form of a definition: only the fields that differ from their defaults.
+
+    So a default in ``domain.job`` must never change. ``for_older``: a node of format 0 is alive,
+    which needs all fields that it knows, because its defaults may differ.
+    """
+    return _encode(stored_form(definition) if for_older else _short(definition)).decode()
+
+
+def _short(record: Record) -> dict[str, Any]:
+    tag, keys, defaults = _layout(type(record))
+    form = dict(tag)
+    for key, value, default in zip(keys, astuple(record), defaults, strict=True):
+        if value is default or value == default:
+            continue
+        if isinstance(value, Record):
+            form[key] = _short(value)
+        elif isinstance(value, tuple):
+            form[key] = [_short(it) if isinstance(it, Record) else it for it in value]
+        else:
+            form[key] = value
+    return form
+
+
+@cache
+def _layout(kind: type[Record]) -> tuple[dict[str, Any], tuple[str, ...], tuple[Any, ...]]:
+    """Return the tag of a record, and the keys and defaults of its fields."""
+    config, fields = kind.__struct_config__, msgspec.structs.fields(kind)
+    defaults = (
+        it.default_factory() if callable(it.default_factory) else it.default for it in fields
+    )
+    tag = {config.tag_field: config.tag} if config.tag_field else {}
+    return tag, kind.__struct_encode_fields__, tuple(defaults)
+
+
+def encode_outline(text: str | None, name: str, *, for_older: bool = False) -> str:
+    """Return the stored form of the ``outline`` of a stored definition."""
+    return encode(outline(decode(text, name)[0]), for_older=for_older)
+
+
+def outline(definition: Definition) -> Definition:
+    """Return a definition with only its slots and policies, for earlier versions of a job.
+
+    Actions and data are left out, because they may contain passwords that were replaced since.
+    """
+    return msgspec.structs.replace(definition, action=CommandAction(argv=()), check=None, data=None)
+
+
+def placeholder(name: str) -> Definition:
+    """Return the placeholder for an unreadable definition: a command without arguments."""
+    return Definition(name=name, action=CommandAction(argv=()))
+
+
+def is_readable(job: Job) -> bool:
+    """Return whether this process could read the job's definition; other nodes may differ."""
+    return not job.quarantined or job.definition != placeholder(job.name)
+
+
+def decode(text: str | None, name: str) -> tuple[Definition, str]:
+    """Return a definition and ""; or a placeholder and the reason if it can't be read.
+
+    So one bad row never breaks a list. The engine leaves the job to nodes that can read it.
+    """
+    try:
+        return _decode(text or ""), ""
+    except msgspec.MsgspecError as error:
+        return placeholder(name), f"the stored definition can't be read: {error}"
+
+
+def fitting(items: Iterable[T], size: Callable[[T], int], max_bytes: int | None) -> list[T]:
+    """Return the first items whose total size is at most ``max_bytes``, and at least one item.
+
+    Stops reading ``items`` at that point. None = all of them.
+    """
+    if max_bytes is None:
+        return list(items)
+    found: list[T] = []
+    for item in items:
+        max_bytes -= size(item)
+        if found and max_bytes < 0:
+            break
+        found.append(item)
+    return found

@@ -1,0 +1,330 @@
+"""Decides whether a job needs attention. Pure.
+
+A job is healthy only if nothing is overdue, and its latest finished work succeeded, had nothing to
+do, or was skipped or stopped as a person chose. Only a success ends a failure. The rule lists what
+is fine, so a state or a reason that it doesn't know needs attention.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from shlex import quote
+from typing import Literal
+
+from msgspec.structs import replace
+
+from everbell.domain.health.long_run import WITHOUT_HISTORY_S, is_long
+from everbell.domain.job import US, ExternalAction, Job, Record
+from everbell.domain.ledger.why import blocked_text, reason_text
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.pipelines.needs import has_given_up
+from everbell.domain.reasons import NEEDS
+from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey, is_later
+from everbell.domain.times import time_text
+
+OVERDUE_US = 600 * US
+"""Work is overdue when it has been due for this long."""
+INTENDED = ("disabled", "held", NEEDS, "nothing_to_do", "quarantined", "rescheduled")
+"""Reasons of slots that a person's change, the job's check or a needed job skipped."""
+PILE = 3
+"""This many runs that don't end are a problem, even if the job allows them to overlap."""
+USUAL_RUNS = 10
+"""How many successful runs tell a job's usual duration."""
+
+Code = Literal[
+    "parked",
+    "unreadable",
+    "failed",
+    "lost",
+    "gave_up",
+    "no_machine",
+    "no_contact",
+    "waiting",
+    "hanging",
+    "replaced",
+    "missed",
+]
+
+
+class Problem(Record, frozen=True):
+    """Why a job needs attention, from ``since_us`` on: ``code`` for programs, ``cause`` in words.
+
+    ``hint``: the command that helps most. ``is_stall``: work is overdue; otherwise it has failed.
+    ``failures``: failed runs in a row. ``run``: the run that shows it. ``blocker``: an active run
+    that is in the way.
+    """
+
+    job: Job
+    code: Code
+    since_us: int
+    cause: str
+    hint: str
+    is_stall: bool = True
+    failures: int = 0
+    run: Run | None = None
+    blocker: Run | None = None
+
+    @property
+    def is_missed(self) -> bool:
+        """Whether the latest slot is recorded as missed."""
+        return self.code == "missed" and self.run is not None and self.run.state == "missed"
+
+    @property
+    def first(self) -> RunKey:
+        """A key that names the problem while it lasts: that of its first slot, if it has one."""
+        return RunKey(self.since_us, self.job.id)
+
+    @property
+    def text(self) -> str:
+        """The problem in words, to follow the job's name."""
+        if not self.is_stall:
+            return f"needs attention: {self.cause}"
+        return f"is stalled since {time_text(self.since_us)}: {self.cause}"
+
+
+class Facts(Record, frozen=True):
+    """What the rule knows about a job.
+
+    ``results``: its latest runs that succeeded or failed. ``passed``: those since then that were
+    skipped, missed or cancelled. ``is_cut``: there are more of these, or more unfinished ones.
+    ``returned_us``: when runs came back to the queue. ``silent_us``: when the machines of active
+    runs were last heard. ``undecided_us``: the first slot without a row. ``is_paused``: a person
+    holds the job, or drains its machines. ``no_machine``: why nothing can take its runs.
+    ``has_busy_limit``: a run within its usual duration uses one of its shared limits.
+    """
+
+    job: Job
+    results: Sequence[Run] = ()
+    passed: Sequence[Run] = ()
+    unfinished: Sequence[Run] = ()
+    is_cut: bool = False
+    returned_us: Mapping[RunKey, int] = {}
+    silent_us: Mapping[str, int] = {}
+    undecided_us: int | None = None
+    is_paused: bool = False
+    no_machine: str = ""
+    has_busy_limit: bool = False
+
+
+def problems(facts: Facts, now_us: int) -> list[Problem]:
+    """Return why a job needs attention: its stall, its failure, or both. Empty = it is healthy."""
+    stall = min(_stalls(facts, now_us), key=_rank, default=None)
+    failure = _failure(facts)
+    if stall is not None and failure is not None:
+        return [replace(stall, failures=failure.failures), failure]
+    return [it for it in (stall, failure) if it is not None]
+
+
+def _rank(stall: Problem) -> tuple[bool, int]:
+    return stall.code != "no_contact", stall.since_us
+
+
+# --- the latest finished work --------------------------------------------------------------------
+
+
+def is_counted(run: Run) -> bool:
+    """Return whether a run is among the failures that park its job: those of the job itself."""
+    return run.state in FAILED and run.state != "lost" and not has_given_up(run)
+
+
+def failed_runs(job: Job, results: Iterable[Run]) -> list[Run]:
+    """Return the runs that failed since the last success or ``job resolve``, the latest first."""
+    found = []
+    for run in sorted(results, key=_end_us, reverse=True):
+        if run.state == "succeeded" or (is_counted(run) and not job.failures):
+            break
+        found.append(run)
+    return found
+
+
+def failures_in_a_row(job: Job, results: Iterable[Run]) -> int:
+    """Return how many runs failed in a row, including those that don't park the job."""
+    return job.failures + sum(not is_counted(run) for run in failed_runs(job, results))
+
+
+def last_success(results: Iterable[Run]) -> Run | None:
+    """Return the successful run that ended last."""
+    return max((run for run in results if run.state == "succeeded"), key=_end_us, default=None)
+
+
+def _failure(facts: Facts) -> Problem | None:
+    job, failed = facts.job, failed_runs(facts.job, facts.results)
+    count, last = failures_in_a_row(job, facts.results), failed[0] if failed else None
+    if not (count or job.parked or job.quarantined):
+        return None
+    found = Problem(
+        job=job,
+        code="failed",
+        since_us=_end_us(failed[-1]) if failed else job.updated_us,
+        cause="its last run failed" if count == 1 else f"its last {count} runs failed",
+        hint=f"everbell logs {quote(job.name)}",
+        is_stall=False,
+        failures=count,
+        run=last,
+    )
+    if job.parked or job.quarantined:
+        return _stopped(found)
+    if last is None:
+        return found
+    if any(run.key > last.key for run in facts.results):  # `logs` would show that one
+        found = replace(found, hint=f"everbell run logs {last.id}")
+    if is_counted(last):
+        return replace(found, cause=": ".join(filter(None, (found.cause, reason_text(last)))))
+    found = replace(found, hint=f"everbell why {quote(job.name)}")
+    if last.state == "lost":
+        return replace(found, code="lost", cause=f"its last run was lost: {reason_text(last)}")
+    return replace(found, code="gave_up", cause=f"its last run {reason_text(last)}")
+
+
+def _stopped(problem: Problem) -> Problem:
+    """Return a problem of a job that is parked or quarantined, with that as its cause."""
+    job = problem.job
+    cause, name = blocked_text(replace(job, enabled=True), ()), quote(job.name)
+    if job.quarantined:
+        return replace(problem, code="unreadable", cause=cause, hint=f"everbell why {name}")
+    return replace(problem, code="parked", cause=cause, hint=f"everbell job resolve {name}")
+
+
+# --- overdue work --------------------------------------------------------------------------------
+
+
+def is_usual(runs: Iterable[Run], results: Iterable[Run], now_us: int) -> bool:
+    """Return whether a started run is within its job's usual duration; a first run has none."""
+    durations = _durations_s(results)
+    took_s = [(now_us - run.started_us) / US for run in runs if run.started_us is not None]
+    return bool(durations and took_s) and not is_long(min(took_s), durations)
+
+
+def _durations_s(results: Iterable[Run]) -> list[float]:
+    good = sorted((it for it in results if it.state == "succeeded"), key=_end_us)[-USUAL_RUNS:]
+    return [(_end_us(run) - run.started_us) / US for run in good if run.started_us is not None]
+
+
+def _stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
+    """Yield each kind of work that is overdue."""
+    job = facts.job
+    if isinstance(job.definition.action, ExternalAction):
+        return  # its runs wait for a report, and fail without one
+    found = [*_silent(facts)]
+    if not facts.is_paused:
+        found += _undone(facts, now_us)
+    for stall in found:
+        if stall.since_us <= now_us - OVERDUE_US:
+            yield _stopped(stall) if job.parked or job.quarantined else stall
+
+
+def _silent(facts: Facts) -> Iterator[Problem]:
+    for run in facts.unfinished:
+        if run.state in ACTIVE and (heard_us := facts.silent_us.get(run.node)) is not None:
+            cause = f"no contact with the machine of run {run.id}; it may still be running"
+            yield _stall(facts.job, "no_contact", max(heard_us, run.due_us), cause, run)
+
+
+def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
+    """Yield the work that has been due since the job last got anything done."""
+    job, code = facts.job, _waiting_code(facts)
+    if job.enabled and facts.undecided_us is not None:
+        yield _stall(job, code, facts.undecided_us, facts.no_machine or "no node plans its runs")
+    replaced = _replaced(facts)
+    ended = [*facts.results, *(run for run in facts.passed if _is_intended(run, replaced))]
+    done_us = max((_end_us(run) for run in ended if _end_us(run) <= now_us), default=0)
+    dropped = sorted(
+        (it for it in facts.passed if not _is_intended(it, replaced) and _end_us(it) > done_us),
+        key=_end_us,
+    )
+    running = sorted((it for it in facts.unfinished if it.started_us), key=lambda it: it.key)
+    again = [run for run in dropped if run.key in replaced and run.started_us is not None]
+    if job.enabled and len(again) > 1:
+        cause = f"its last {len(again)} runs were replaced before they ended"
+        yield _stall(
+            job, "replaced", _begin_us(facts, _end_us(again[0]), done_us), cause, again[-1]
+        )
+    stuck = [run for run in running if (run.started_us or 0) >= done_us]
+    if len(stuck) >= PILE and not is_usual(stuck[:1], facts.results, now_us):
+        since_us = _begin_us(facts, stuck[PILE - 1].started_us or 0, done_us)
+        yield _blocked(job, since_us, stuck[0], f", and {len(stuck) - 1} more since then")
+    if is_usual(running, facts.results, now_us):
+        return
+    for run in stuck[:1]:
+        yield _blocked(job, (run.started_us or 0) + int(WITHOUT_HISTORY_S * US) - OVERDUE_US, run)
+    if facts.has_busy_limit and not running:
+        return
+    waiting = {
+        max(run.due_us or run.key.slot_us, facts.returned_us.get(run.key, 0), done_us): run
+        for run in facts.unfinished
+        if run.started_us is None and (job.enabled or not is_later(run.key))
+    }
+    if job.enabled and job.definition.active_schedule is not None and dropped:
+        first = dropped[0]
+        waiting[max(_end_us(first) if first.started_us else first.key.slot_us, done_us)] = first
+    if waiting:
+        since_us = min(waiting)
+        run = waiting[since_us]
+        yield _explained(facts, _begin_us(facts, since_us, done_us), run, dropped, running)
+
+
+def _explained(
+    facts: Facts, since_us: int, first: Run, dropped: Sequence[Run], running: Sequence[Run]
+) -> Problem:
+    """Return the stall of a job whose runs from ``first`` on wait or were dropped."""
+    job = facts.job
+    if running:
+        return _blocked(job, since_us, running[0])
+    for run in sorted(facts.unfinished, key=lambda it: it.due_us)[:1]:
+        if run.state == "queued":
+            cause = facts.no_machine or reason_text(run) or "no node takes its runs"
+            return _stall(job, _waiting_code(facts), since_us, cause, run)
+        cause = f"run {run.id} is claimed, but its node doesn't start it"
+        if run.attempt > 1:
+            cause = f"run {run.id} waits for attempt {run.attempt} at {time_text(run.due_us)}"
+        stall = _stall(job, "waiting", since_us, cause, run)
+        return replace(stall, blocker=run, hint=f"everbell run cancel {run.id}")
+    last = dropped[-1] if dropped else first
+    cause = f"its latest run was {last.state}: {reason_text(last)}"
+    stall = _stall(job, "missed", since_us, cause, last)
+    return replace(stall, hint=f"everbell job run {quote(job.name)}")
+
+
+def _waiting_code(facts: Facts) -> Code:
+    return "no_machine" if facts.no_machine else "waiting"
+
+
+def _begin_us(facts: Facts, first_known_us: int, done_us: int) -> int:
+    """Return when a series of runs began. Of a very long one, only the end is known."""
+    return min(first_known_us, done_us or facts.job.created_us) if facts.is_cut else first_known_us
+
+
+def _replaced(facts: Facts) -> set[RunKey]:
+    """Return the cancelled runs that a newer slot replaced. Not all nodes store that reason."""
+    replaces, found, next_us = facts.job.definition.overlap == "replace", set(), None
+    for run in sorted((*facts.passed, *facts.unfinished), key=lambda it: it.key, reverse=True):
+        is_overtaken = replaces and next_us is not None and next_us <= _end_us(run)
+        if run.state == "cancelled" and (is_overtaken or run.reason == "replaced"):
+            found.add(run.key)
+        if run.trigger in PLANNED:
+            next_us = run.key.slot_us
+    return found
+
+
+def _is_intended(run: Run, replaced: Collection[RunKey]) -> bool:
+    """Return whether a run had nothing to do, or a person chose that it doesn't run."""
+    if run.state == "skipped":
+        return run.started_us is not None or run.reason in INTENDED or run.skip_note is not None
+    return run.state == "cancelled" and run.key not in replaced
+
+
+def _end_us(run: Run) -> int:
+    """Return when a run ended. A slot that was never queued ends at its time."""
+    is_mark = run.state in {"missed", "skipped"} and run.started_us is None
+    return run.until_us or run.key.slot_us if is_mark else run.finished_us or run.key.slot_us
+
+
+def _stall(job: Job, code: Code, since_us: int, cause: str, run: Run | None = None) -> Problem:
+    hint = f"everbell why {quote(job.name)}"
+    return Problem(job=job, code=code, since_us=since_us, cause=cause, hint=hint, run=run)
+
+
+def _blocked(job: Job, since_us: int, run: Run, more: str = "") -> Problem:
+    cause = f"run {run.id} has been running since {time_text(run.started_us or 0)}{more}"
+    stall = _stall(job, "hanging", since_us, cause, run)
+    return replace(stall, blocker=run, hint=f"everbell run cancel {run.id}")

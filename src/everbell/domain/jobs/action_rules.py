@@ -1,0 +1,313 @@
+"""The rules for actions, checked by every interface and again before each run.
+
+Each node's executors check what depends on the node: programs, functions and networks.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.fields import DAY_S, MASK
+from everbell.domain.job import (
+    CommandAction,
+    ContainerAction,
+    ExternalAction,
+    HttpAction,
+    PythonAction,
+    QueueAction,
+    ScriptAction,
+)
+from everbell.domain.machines.containers import NAME, SERVICE
+
+if TYPE_CHECKING:
+    from yarl import URL
+
+MAX_URL = 8_192
+MAX_SCRIPT = 1_048_576
+MAX_BODY = 1_048_576
+MAX_ARGS = 1_000
+MAX_NAME = 500
+MAX_LENGTH = 1_000_000_000
+MAX_GRACE_S = 31 * DAY_S
+MAX_ARG_BYTES = 131_072  # Linux: MAX_ARG_STRLEN, the longest single argument or variable
+
+METHODS_WITH_BODY = frozenset({"POST", "PUT", "PATCH"})
+
+_OWN_HEADERS = frozenset(
+    {"idempotency-key", "webhook-id", "webhook-timestamp", "webhook-signature"}
+    | {"everbell-slot", "everbell-attempt", "everbell-token", "x-payload-chunk-id"}
+    | {"connection", "content-encoding", "content-length", "expect", "keep-alive"}
+    | {"proxy-authenticate", "proxy-authorization", "proxy-connection"}
+    | {"te", "trailer", "transfer-encoding", "upgrade"}
+)
+"""Headers that Everbell sets on every callback, and headers that control the connection."""
+
+_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_HEADER_VALUE = re.compile(r"[\x20-\x7e\t]{0,8192}")
+_STATUS = re.compile(r"([1-5])xx|([1-5][0-9]{2})(?:-([1-5][0-9]{2}))?", re.ASCII)
+_ENV_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_UMASK = re.compile(r"0?[0-7]{3}")
+_BAD_IN_URL = re.compile(r"[\x00-\x20\x7f\\]")
+_HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_-]+)*\.?")
+_NUMERIC_LABEL = re.compile(r"([0-9]+|0[xX][0-9a-fA-F]*)")
+_ESCAPE = re.compile(r"%([0-9A-Fa-f]{2})")
+_ESCAPED_ESCAPE = re.compile(r"%25([0-9A-Fa-f]{2})")
+_URL_HINT = "write it like https://example.com/path"
+_NO_NUL = "remove it"
+
+
+def queue_problems(action: QueueAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a message to a queue."""
+    if action.max_length is not None and not 0 <= action.max_length <= MAX_LENGTH:
+        hint = f"a whole number from 0 (no limit) to {MAX_LENGTH}"
+        yield FieldProblem("/action/max_length", f"is {action.max_length}", hint=hint)
+
+
+def external_problems(action: ExternalAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a job that runs elsewhere."""
+    if not 1 <= action.grace_s <= MAX_GRACE_S:
+        yield FieldProblem("/action/grace", f"is {action.grace_s:g} s", hint="from 1s to 31d")
+
+
+def command_problems(action: CommandAction | ContainerAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a command."""
+    if not action.argv or not action.argv[0].strip():
+        hint = 'the program, then its arguments: ["/usr/bin/backup", "--all"]'
+        yield FieldProblem("/action/argv", "has no program", hint=hint)
+    yield from _arguments("/action/argv", action.argv)
+    yield from _process(action)
+
+
+def container_problems(action: ContainerAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a job in a container."""
+    if action.container and action.service:
+        yield FieldProblem("/action/service", "can't be used with container", hint="remove one")
+    elif action.service and not SERVICE.match(action.service):
+        hint = "write the Compose project and the service, such as shop/db"
+        yield FieldProblem("/action/service", "is not a valid service", hint=hint)
+    elif not action.service and not NAME.match(action.container):
+        message = "is not a valid name" if action.container else "is missing"
+        hint = "give its name, such as shop-db-1, or a Compose `service`, such as shop/db"
+        yield FieldProblem("/action/container", message, hint=hint)
+    if action.argv:
+        yield from command_problems(action)
+        return
+    for name in ("cwd", "env", "user"):
+        if getattr(action, name) not in (None, {}):
+            hint = "add a command, or remove it: a stopped container starts as it is defined"
+            yield FieldProblem(f"/action/{name}", "can't be used without a command", hint=hint)
+
+
+def http_problems(action: HttpAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a callback."""
+    try:
+        read_url(action.url)
+    except ValidationError as error:
+        yield FieldProblem("/action/url", error.message, hint=error.hint)
+    if action.batch and action.method not in METHODS_WITH_BODY:
+        hint = "use POST, PUT or PATCH: the body lists the runs of a batch"
+        yield FieldProblem("/action/batch", f"can't be used with {action.method}", hint=hint)
+    if action.body is not None:
+        yield from _body(action, action.body)
+    if len(action.headers) > 100:
+        yield FieldProblem("/action/headers", f"has {len(action.headers)}", hint="at most 100")
+    for name, value in list(action.headers.items())[:100]:
+        pointer = f"/action/headers/{name[:80]}"
+        if not _HEADER_NAME.fullmatch(name):
+            yield FieldProblem(pointer, "is not a valid header name", hint="such as x-team")
+        elif name.lower() in _OWN_HEADERS:
+            yield FieldProblem(pointer, "is set by Everbell", hint="use another name")
+        if not _HEADER_VALUE.fullmatch(value):
+            hint = "one line of at most 8192 printable ASCII characters"
+            yield FieldProblem(pointer, "has a value that can't be sent", hint=hint)
+    if not action.success:
+        hint = 'remove the field, or write ["2xx"]'
+        yield FieldProblem("/action/success", "is empty: every run would fail", hint=hint)
+    for index, text in enumerate(action.success):
+        if _statuses(text) is None:
+            hint = "write 2xx, 204 or 200-204"
+            yield FieldProblem(f"/action/success/{index}", f"is {text[:40]!r}", hint=hint)
+
+
+def _body(action: HttpAction, body: str) -> Iterator[FieldProblem]:
+    if action.method in {"GET", "HEAD"}:
+        hint = "use POST, PUT, PATCH or DELETE"
+        yield FieldProblem("/action/body", f"can't be used with {action.method}", hint=hint)
+    if action.batch or action.format != "everbell":
+        message = f"can't be used with `{'batch' if action.batch else 'format'}`"
+        yield FieldProblem("/action/body", message, hint="remove one of them")
+    if len(body) > MAX_BODY:
+        hint = f"at most {MAX_BODY} characters"
+        yield FieldProblem("/action/body", f"is {len(body)} characters long", hint=hint)
+
+
+def success_test(success: tuple[str, ...]) -> Callable[[int], bool]:
+    """Return a function that returns whether a status is a success."""
+    ranges = [found for text in success if (found := _statuses(text)) is not None]
+    return lambda status: any(status in found for found in ranges)
+
+
+def _statuses(text: str) -> range | None:
+    """Parse ``2xx``, ``204`` or ``200-204``; return None if it isn't valid."""
+    match = _STATUS.fullmatch(text.strip().lower())
+    if match is None:
+        return None
+    hundred, low, high = match.groups()
+    if hundred:
+        return range(int(hundred) * 100, int(hundred) * 100 + 100)
+    return range(int(low), int(high or low) + 1) or None
+
+
+@lru_cache(maxsize=16)  # several rules read the URL of one job
+def read_url(url: str) -> URL:
+    """Parse the URL of a callback strictly, without DNS.
+
+    Raises ValidationError for anything that two parsers could read differently (ASVS 1.5.3). The
+    message continues a sentence that begins with the name of the field.
+    """
+    # Imported here: most commands of the command line don't need URLs.
+    from yarl import URL
+
+    if len(url) > MAX_URL:
+        hint = f"at most {MAX_URL} characters; put long values into the job's data"
+        raise ValidationError(f"is {len(url)} characters long", hint=hint)
+    if _BAD_IN_URL.search(url):
+        hint = "percent-encode it: a space is %20, a backslash %5C"
+        raise ValidationError("has a space, a backslash or a control character", hint=hint)
+    try:
+        target = URL(url)
+        second = urlsplit(url)
+        second_port = second.port
+    except ValueError as error:
+        raise ValidationError(f"can't be read: {error}", hint=_URL_HINT) from None
+    if target.scheme not in {"http", "https"}:
+        raise ValidationError("does not begin with http:// or https://", hint=_URL_HINT)
+    if "${" in second.netloc:
+        hint = "write the host in full: it decides who gets the secrets"
+        raise ValidationError("has a reference in its host", hint=hint)
+    if "@" in second.netloc:
+        hint = "put the credential into a header, such as Authorization"
+        raise ValidationError("has a user name or a password", hint=hint)
+    if not target.raw_host:
+        raise ValidationError("has no host", hint=_URL_HINT)
+    if second_port == 0:
+        raise ValidationError("has port 0", hint="use the port that the target listens on")
+    _check_host(target.raw_host, second.netloc, second.hostname or "")
+    if "%" in url:
+        # The library would decode some escapes, which breaks signatures over the URL.
+        protected = str(URL(_ESCAPE.sub(r"%25\1", url)))
+        return URL(_ESCAPED_ESCAPE.sub(r"%\1", protected), encoded=True)
+    return target
+
+
+@lru_cache(maxsize=256)
+def _check_host(host: str, authority: str, written: str) -> None:
+    """Raise ValidationError if ``host`` is ambiguous; ``written`` is the host before encoding."""
+    if "%" in written or "%" in host:
+        hint = "write the plain address or name"
+        raise ValidationError("has a zone or a percent sign in its host", hint=hint)
+    if ":" in host or "[" in authority:
+        try:
+            ipaddress.ip_address(host)
+        except ValueError:
+            hint = "IPv6 is written like http://[2001:db8::1]/"
+            raise ValidationError("has a host that is not an IP address", hint=hint) from None
+        return
+    if not _HOST.fullmatch(host) or len(host) > 253:
+        hint = "letters, digits, hyphens and dots only"
+        raise ValidationError(f"has a host that is not valid: {host[:80]!r}", hint=hint)
+    # If the last label of a name is a number, some resolvers read the name as an IPv4 address.
+    last = host.rstrip(".").rpartition(".")[2]
+    if _NUMERIC_LABEL.fullmatch(last) and (host != written or not is_plain_v4(host)):
+        hint = "write it as four decimal numbers, like 192.168.1.10"
+        raise ValidationError(f"has an unusual IPv4 address: {written[:80]!r}", hint=hint)
+
+
+def is_plain_v4(host: str) -> bool:
+    """Return whether a host is an IPv4 address of four decimal numbers."""
+    try:
+        ipaddress.IPv4Address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def mask_problems(pointer: str, values: Mapping[str, str]) -> Iterator[FieldProblem]:
+    """Yield masked values for which the job has no stored value."""
+    for name in [name for name, value in values.items() if value == MASK][:100]:
+        hint = "give the value, or refer to a secret: ${secret.NAME}"
+        message = "has a masked value, and this job has no stored one"
+        yield FieldProblem(f"{pointer}/{name[:80]}", message, hint=hint)
+
+
+def python_problems(action: PythonAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a call of a function."""
+    module, colon, name = action.function.partition(":")
+    if not (module and colon and name and action.function.isprintable()):
+        hint = "module:function, such as shop.reports:daily"
+        yield FieldProblem("/action/function", "is not a function name", hint=hint)
+    for field in ("function", "app", "retired"):
+        if len(getattr(action, field)) > MAX_NAME:
+            yield FieldProblem(f"/action/{field}", "is too long", hint=f"at most {MAX_NAME}")
+    if len(action.args) + len(action.kwargs) > MAX_ARGS:
+        yield FieldProblem("/action/args", "are too many", hint=f"at most {MAX_ARGS} arguments")
+    for name in list(action.kwargs)[:MAX_ARGS]:
+        if not name.isidentifier():
+            message, hint = "is not a valid parameter name", "letters, digits, underscore"
+            yield FieldProblem(f"/action/kwargs/{name[:80]}", message, hint=hint)
+
+
+def script_problems(action: ScriptAction) -> Iterator[FieldProblem]:
+    """Yield the problems of a script."""
+    if not action.text.strip():
+        yield FieldProblem("/action/text", "is empty", hint="the script's text")
+    if len(action.text) > MAX_SCRIPT:
+        hint = f"at most {MAX_SCRIPT} characters"
+        yield FieldProblem("/action/text", f"is {len(action.text)} characters long", hint=hint)
+    if "\0" in action.text:
+        yield FieldProblem("/action/text", "has a NUL character", hint=_NO_NUL)
+    if action.interpreter != action.interpreter.strip() or not action.interpreter.isprintable():
+        hint = "sh, bash, python or node"
+        yield FieldProblem("/action/interpreter", "is not a valid name", hint=hint)
+    yield from _arguments("/action/args", action.args)
+    yield from _process(action)
+
+
+def _arguments(pointer: str, words: tuple[str, ...]) -> Iterator[FieldProblem]:
+    if len(words) > MAX_ARGS:
+        yield FieldProblem(pointer, f"has {len(words)} arguments", hint=f"at most {MAX_ARGS}")
+    for index, word in enumerate(words[:MAX_ARGS]):
+        if "\0" in word:
+            yield FieldProblem(f"{pointer}/{index}", "has a NUL character", hint=_NO_NUL)
+        elif len(word.encode("utf-8", "surrogatepass")) >= MAX_ARG_BYTES:
+            hint = "put it into `data`, or into a file"
+            yield FieldProblem(f"{pointer}/{index}", "is longer than 128 KiB", hint=hint)
+
+
+def _process(action: CommandAction | ScriptAction | ContainerAction) -> Iterator[FieldProblem]:
+    if action.cwd is not None and ("\0" in action.cwd or not action.cwd.startswith("/")):
+        yield FieldProblem("/action/cwd", "is not an absolute path", hint="such as /srv/app")
+    user = action.user
+    if user is not None and (not user or not user.isprintable() or len(user) > 64):
+        yield FieldProblem("/action/user", "is not a valid user name", hint="such as www-data")
+    if (umask := getattr(action, "umask", None)) is not None and not _UMASK.fullmatch(umask):
+        hint = 'three octal digits, such as "022"'
+        yield FieldProblem("/action/umask", "is not a valid umask", hint=hint)
+    if len(action.env) > 500:
+        yield FieldProblem("/action/env", f"has {len(action.env)} variables", hint="at most 500")
+    for name, value in list(action.env.items())[:500]:
+        pointer = f"/action/env/{name[:80]}"
+        if not _ENV_NAME.fullmatch(name):
+            message, hint = "is not a valid variable name", "letters, digits, underscore"
+            yield FieldProblem(pointer, message, hint=hint)
+        if "\0" in value:
+            yield FieldProblem(pointer, "has a NUL character in its value", hint=_NO_NUL)
+        elif len(value.encode("utf-8", "surrogatepass")) >= MAX_ARG_BYTES:
+            hint = "put it into `data`, or into a file"
+            yield FieldProblem(pointer, "has a value longer than 128 KiB", hint=hint)

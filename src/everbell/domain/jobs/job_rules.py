@@ -1,0 +1,219 @@
+"""Checks jobs beyond the bounds of single fields, with a hint for each problem. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import msgspec
+
+from everbell.domain.attempts.expect import expect_problems
+from everbell.domain.errors import FieldProblem, ScheduleError
+from everbell.domain.fields import MAX_NAME, MAX_SCHEDULE, WEEKDAYS
+from everbell.domain.job import Action, Definition, ExternalAction, compile_schedule
+from everbell.domain.jobs.kinds import action_problems
+from everbell.domain.schedule import ExclusionError, Schedule, parse_schedule
+
+
+def name_problems(name: str, pointer: str = "/name") -> tuple[FieldProblem, ...]:
+    """Names are 1 to 200 printable characters, without spaces at either end."""
+    hint = f"1 to {MAX_NAME} printable characters, no surrounding spaces"
+    if not name.strip():
+        return (FieldProblem(pointer, "is empty", hint=hint),)
+    if len(name) > MAX_NAME:
+        return (FieldProblem(pointer, f"is {len(name)} characters long", hint=hint),)
+    if not name.isprintable():
+        return (FieldProblem(pointer, "has characters that can't be printed", hint=hint),)
+    if name != name.strip():
+        return (FieldProblem(pointer, "has leading or trailing spaces", hint=hint),)
+    return ()
+
+
+UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z", re.IGNORECASE)
+
+
+def looks_like_id(name: str) -> bool:
+    """Return whether a name looks like an id or uuid, because commands accept all three."""
+    return (name.isascii() and name.isdigit()) or UUID.match(name) is not None
+
+
+def name_warnings(name: str) -> list[str]:
+    """Return the warnings about the name of a job or project."""
+    if looks_like_id(name):
+        return [f"the name `{name[:40]}` looks like an id, so it may be read as one; add a word"]
+    return []
+
+
+def description_problems(text: str) -> tuple[FieldProblem, ...]:
+    """Descriptions have no control characters except tabs and line ends."""
+    if any(ord(c) < 32 and c not in "\t\r\n" for c in text):
+        return (FieldProblem("/description", "has control characters"),)
+    return ()
+
+
+def own_problems(definition: Definition) -> list[FieldProblem]:
+    """Return the problems of a job that don't depend on the node, except for its schedule."""
+    problems = [*name_problems(definition.name), *description_problems(definition.description)]
+    problems += (
+        *_timing(definition),
+        *_policies(definition),
+        *_needs(definition),
+        *expect_problems(definition),
+    )
+    problems += name_problems(definition.owner, "/owner") if definition.owner else ()
+    for pointer, action in actions_of(definition):
+        found = action_problems(action, check=pointer == "/check")
+        problems += [action_problem_at(pointer, one) for one in found]
+    return problems
+
+
+def _timing(job: Definition) -> Iterator[FieldProblem]:
+    if job.week_start.lower() not in WEEKDAYS:
+        yield FieldProblem("/week_start", f"is {job.week_start[:40]!r}", hint="a day, like monday")
+    if job.start_us is not None and job.end_us is not None and job.end_us <= job.start_us:
+        yield FieldProblem("/end_at", "is not after start_at", hint="give a later end")
+    if job.on_day_off is not None and job.schedule is None and job.override is None:
+        hint = "give a schedule such as 0 9 25 * *, or remove it (--no-on-day-off)"
+        yield FieldProblem("/on_day_off", "requires a schedule", hint=hint)
+
+
+def _policies(job: Definition) -> Iterator[FieldProblem]:
+    if job.check is not None and isinstance(job.action, ExternalAction):
+        hint = "the other machine decides whether there is anything to do"
+        yield FieldProblem("/check", "can't be used with an external action", hint=hint)
+    if job.start_by_url and not job.may_have_start_url:
+        message = "can't be used with alerts, or jobs that run elsewhere or on each machine"
+        yield FieldProblem("/start_by_url", message, hint="leave it out")
+    if job.leftovers is not None and getattr(job.action, "keep_background", False):
+        hint = "choose one of them; --stop-background switches keep_background off"
+        yield FieldProblem("/leftovers", "can't be used with keep_background", hint=hint)
+    for index, tag in enumerate(job.tags):
+        if not tag.isprintable():
+            yield FieldProblem(f"/tags/{index}", "has characters that can't be printed")
+    for index, then in enumerate(job.then):
+        yield from name_problems(then.job, f"/then/{index}/job")
+        if any((then.job, then.on) == (other.job, other.on) for other in job.then[:index]):
+            yield FieldProblem(f"/then/{index}", "is a duplicate", hint="remove one of them")
+    for index, name in enumerate(job.limits):
+        if name in job.limits[:index]:
+            yield FieldProblem(f"/limits/{index}", "is a duplicate", hint="remove one of them")
+
+
+def _needs(job: Definition) -> Iterator[FieldProblem]:
+    if job.needs is None:
+        return
+    if job.schedule is None and job.override is None:
+        hint = "give the job a schedule, such as that of a job that it needs"
+        yield FieldProblem("/needs", "requires a schedule", hint=hint)
+    if isinstance(job.action, ExternalAction):
+        hint = "the other machine decides when the job starts"
+        yield FieldProblem("/needs", "can't be used with an external action", hint=hint)
+    for index, name in enumerate(job.needs.jobs):
+        yield from name_problems(name, f"/needs/jobs/{index}")
+        if name in job.needs.jobs[:index]:
+            yield FieldProblem(f"/needs/jobs/{index}", "is a duplicate", hint="remove one of them")
+
+
+def action_problem_at(pointer: str, problem: FieldProblem) -> FieldProblem:
+    """Return an action's problem with a pointer to the field that contains the action."""
+    inner = problem.pointer.removeprefix("/action")
+    return FieldProblem(pointer + inner, problem.message, hint=problem.hint, code=problem.code)
+
+
+def schedule_field(error: ScheduleError, pointer: str = "/schedule") -> FieldProblem:
+    """Return a schedule's error as a problem of a field, with the position in words."""
+    if error.problems:
+        return error.problems[0]
+    message = f"{error.message} (at position {error.position})"
+    return FieldProblem(pointer, message, hint=error.hint, code=error.code)
+
+
+def actions_of(definition: Definition) -> list[tuple[str, Action]]:
+    """Return a job's action and check, each with its pointer."""
+    pairs = (("/action", definition.action), ("/check", definition.check))
+    return [(pointer, action) for pointer, action in pairs if action is not None]
+
+
+def schedule_problem(
+    definition: Definition, uuid: str, created_us: int, now_us: int
+) -> tuple[int | None, ScheduleError | FieldProblem | None]:
+    """Return the first slot after now, or the problem of the schedule.
+
+    A job that runs on each machine has no slots; its copies do.
+    """
+    if definition.on_each:
+        one = msgspec.structs.replace(definition, run_on="")
+        return None, schedule_problem(one, uuid, created_us, now_us)[1]
+    schedule, invalid = read_schedule(definition, uuid, created_us)
+    if schedule is None or invalid is not None:
+        return None, invalid
+    first = schedule.next_us(now_us)
+    if first is None:
+        name = "/schedule" if definition.override is None else "/override"
+        return None, _never_runs(definition, name, uuid, created_us, now_us)
+    return first, None
+
+
+def read_schedule(
+    definition: Definition, uuid: str, created_us: int
+) -> tuple[Schedule | None, ScheduleError | FieldProblem | None]:
+    """Return the schedule, or the problem of its text. Neither depends on the time."""
+    if definition.active_schedule is None:
+        return None, zone_problem(definition.timezone) or _exclude_problem(definition)
+    for pointer, one in (("/schedule", definition.schedule), ("/override", definition.override)):
+        if one is not None and (not one.strip() or len(one) > MAX_SCHEDULE):
+            hint = "such as '*/5 * * * *' or '@every 10m'; null for a job without a schedule"
+            length = f"is {len(one)} characters long" if one.strip() else "is empty"
+            return None, FieldProblem(pointer, length, hint=hint, code="invalid_schedule")
+    pointer = "/schedule"
+    try:
+        if definition.override is not None and definition.schedule is not None:
+            # The default must be valid too, because it applies again when the override is cleared.
+            compile_schedule(msgspec.structs.replace(definition, override=None), uuid, created_us)
+        pointer = "/schedule" if definition.override is None else "/override"
+        return compile_schedule(definition, uuid, created_us), None
+    except ScheduleError as error:
+        return None, zone_problem(definition.timezone) or at_field(error, pointer)
+
+
+def at_field(error: ScheduleError, pointer: str) -> ScheduleError:
+    """Return a schedule's error with the name of its field, or of the invalid exclusion."""
+    if isinstance(error, ExclusionError):
+        pointer = f"/exclude/{error.index}"
+    error.problems = (schedule_field(error, pointer),)
+    return error
+
+
+def _exclude_problem(definition: Definition) -> ScheduleError | None:
+    """Return the problem of the exclusions of a job without a schedule."""
+    try:
+        parse_schedule("@hourly", definition.timezone, exclude=definition.exclude)
+    except ScheduleError as error:
+        return at_field(error, "/schedule")
+    return None
+
+
+def _never_runs(
+    definition: Definition, pointer: str, uuid: str, created_us: int, now_us: int
+) -> FieldProblem:
+    hint = "give a time in the future, or null for a job without a schedule"
+    message = "has no future slot, so the job would never run"
+    if definition.exclude:
+        free = msgspec.structs.replace(definition, exclude=(), on_day_off=None)
+        schedule = compile_schedule(free, uuid, created_us)
+        if schedule is not None and schedule.next_us(now_us) is not None:
+            pointer, message = (
+                "/exclude",
+                "leaves no future slot, so the job would never run",
+            )
+            hint = "shorten the exclusions, or change the schedule"
+    return FieldProblem(pointer, message, hint=hint, code="never_runs")
+
+
+def zone_problem(timezone: str) -> FieldProblem | None:
+    """Return the problem of a time zone, if any."""
+    try:
+        parse_schedule("@hourly", timezone)
+    except ScheduleError as error:
+        return FieldProblem("/timezone", error.message, hint=error.hint, code="invalid_timezone")
+    return None

@@ -1,0 +1,241 @@
+"""The kinds of action, each with all its rules. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Literal, NamedTuple
+
+from everbell.domain import job
+from everbell.domain.alerts.alerts import alert_problems
+from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.job import Action, Definition, Retry, Rights
+from everbell.domain.jobs import action_rules as rules
+from everbell.domain.machines.machines import CONTAINERS
+
+
+class ActionKind(NamedTuple):
+    """The rules of one kind of action. No field has a default, so a new kind can't forget one.
+
+    ``rights``: ``EXEC`` if it runs code or feeds other programs; ``ANY_USER`` if that is as root.
+    ``needs_worker``: it takes a process or a thread, instead of only waiting for a response.
+    ``runs_on_agents``: it needs nothing from the database or the node's settings.
+    ``run_on``: the machines of a job that names none.
+    ``can_check``: it returns a result, so it can be a job's check.
+    ``searched``: fields that say what it runs; every reader sees them, and can search them.
+    ``masked``: fields whose values are hidden from users who can't change the job.
+    ``secret_fields``: fields in which ``${secret.NAME}`` is replaced.
+    ``parameters``: the field that each parameter of a run is added to.
+    ``timeout``: the default, in seconds or as the node's setting for such actions.
+    ``retry``: the default; None = the node's.
+    ``expects``: the rules of ``expect`` that can judge it.
+    """
+
+    record: type[Action]
+    rights: Rights
+    needs_worker: bool
+    runs_on_agents: bool
+    run_on: str
+    can_check: bool
+    searched: tuple[str, ...]
+    masked: tuple[str, ...]
+    secret_fields: tuple[str, ...]
+    parameters: dict[Literal["args", "kwargs", "env"], str]
+    timeout: Literal["http", "process", "grace"] | float
+    retry: Retry | None
+    expects: tuple[str, ...]
+    problems: Callable[[Any], Iterator[FieldProblem]]
+
+    @property
+    def name(self) -> str:
+        """The value of ``kind`` in a job's action."""
+        return str(self.record.__struct_config__.tag)
+
+    @property
+    def needs_exec(self) -> bool:
+        """Whether it needs the scope ``exec``."""
+        return self.rights >= Rights.EXEC
+
+
+WITHOUT_CODES = ("min_duration", "text", "no_text")
+ALL_RULES = ("codes", *WITHOUT_CODES)
+
+KINDS = (
+    ActionKind(
+        record=job.HttpAction,
+        rights=Rights.ORDINARY,
+        needs_worker=False,
+        runs_on_agents=False,
+        run_on="",
+        can_check=True,
+        searched=("url",),
+        masked=("headers",),
+        secret_fields=("url", "headers", "body"),
+        parameters={},
+        timeout="http",
+        retry=None,
+        expects=WITHOUT_CODES,
+        problems=rules.http_problems,
+    ),
+    ActionKind(
+        record=job.CommandAction,
+        rights=Rights.EXEC,
+        needs_worker=True,
+        runs_on_agents=True,
+        run_on="",
+        can_check=True,
+        searched=("argv",),
+        masked=("env",),
+        secret_fields=("argv", "env"),
+        parameters={"args": "argv", "env": "env"},
+        timeout="process",
+        retry=None,
+        expects=ALL_RULES,
+        problems=rules.command_problems,
+    ),
+    ActionKind(
+        record=job.ScriptAction,
+        rights=Rights.EXEC,
+        needs_worker=True,
+        runs_on_agents=True,
+        run_on="",
+        can_check=True,
+        searched=("text", "args"),
+        masked=("env",),
+        # Not its text, because ``${...}`` has a meaning in the script's own language.
+        secret_fields=("args", "env"),
+        parameters={"args": "args", "env": "env"},
+        timeout="process",
+        retry=None,
+        expects=ALL_RULES,
+        problems=rules.script_problems,
+    ),
+    ActionKind(
+        record=job.ContainerAction,
+        rights=Rights.ANY_USER,  # the engine's socket gives root access to the machine
+        needs_worker=True,
+        runs_on_agents=True,
+        run_on=CONTAINERS,
+        can_check=True,
+        searched=("container", "service", "argv"),
+        masked=("env",),
+        secret_fields=("argv", "env"),
+        parameters={"args": "argv", "env": "env"},
+        expects=ALL_RULES,
+        timeout="process",
+        retry=None,
+        problems=rules.container_problems,
+    ),
+    ActionKind(
+        record=job.PythonAction,
+        rights=Rights.EXEC,
+        needs_worker=True,
+        runs_on_agents=False,
+        run_on="",
+        can_check=True,
+        searched=("function",),
+        masked=(),
+        secret_fields=("args", "kwargs"),
+        parameters={"args": "args", "kwargs": "kwargs"},
+        timeout="process",
+        retry=None,
+        expects=WITHOUT_CODES,
+        problems=rules.python_problems,
+    ),
+    ActionKind(
+        record=job.QueueAction,
+        rights=Rights.EXEC,
+        needs_worker=False,
+        runs_on_agents=False,
+        run_on="",
+        can_check=False,
+        searched=(),
+        masked=(),
+        secret_fields=("data",),
+        parameters={},
+        timeout="http",
+        retry=None,
+        expects=(),
+        problems=rules.queue_problems,
+    ),
+    ActionKind(
+        record=job.ExternalAction,
+        rights=Rights.ORDINARY,
+        needs_worker=False,
+        runs_on_agents=False,
+        run_on="",
+        can_check=False,
+        searched=(),
+        masked=(),
+        secret_fields=(),
+        parameters={},
+        timeout="grace",
+        retry=None,
+        expects=ALL_RULES,
+        problems=rules.external_problems,
+    ),
+    ActionKind(
+        record=job.NotifyAction,
+        rights=Rights.ORDINARY,
+        needs_worker=False,
+        runs_on_agents=False,
+        run_on="",
+        can_check=False,
+        searched=(),
+        masked=("to",),
+        secret_fields=("to",),
+        parameters={},
+        # Mail servers may take minutes to accept a message; a second attempt would send it again.
+        timeout=300.0,
+        # For 16 hours: a mail server may be down for a night.
+        retry=Retry(max=100, delay_s=10.0, multiplier=2.0, cap_s=600.0),
+        expects=(),
+        problems=alert_problems,
+    ),
+)
+_BY_RECORD = {kind.record: kind for kind in KINDS}
+
+
+def kind_of(action: Action) -> ActionKind:
+    """Return the rules of an action."""
+    return _BY_RECORD[type(action)]
+
+
+def kinds_in(definition: Definition) -> tuple[ActionKind, ...]:
+    """Return the kinds of a job's action and check."""
+    kind = kind_of(definition.action)
+    return (kind,) if definition.check is None else (kind, kind_of(definition.check))
+
+
+def default_run_on(definition: Definition) -> str:
+    """Return the machines of a job that names none; "" = any node."""
+    return next((kind.run_on for kind in kinds_in(definition) if kind.run_on), "")
+
+
+def action_problems(action: Action, *, check: bool = False) -> Iterator[FieldProblem]:
+    """Yield every problem of an action, with a pointer under ``/action``.
+
+    ``check``: the action is a job's check.
+    """
+    kind = kind_of(action)
+    if check and not kind.can_check:
+        *first, last = (it.name for it in KINDS if it.can_check)
+        hint = f"use {', '.join(first)} or {last}, which return a result"
+        yield FieldProblem("/action/kind", "can't be used in a check", hint=hint)
+    if check and getattr(action, "batch", False):
+        hint = "remove it: each run waits for the result of its check"
+        yield FieldProblem("/action/batch", "can't be used in a check", hint=hint)
+    yield from kind.problems(action)
+    for field in kind.masked:
+        if isinstance(values := getattr(action, field), dict):
+            yield from rules.mask_problems(f"/action/{field}", values)
+
+
+def check_action(action: Action) -> None:
+    """Raise ValidationError with every problem of an action."""
+    problems = tuple(action_problems(action))
+    if problems:
+        first = problems[0]
+        field = first.pointer.removeprefix("/action/")
+        raise ValidationError(
+            f"the action is not valid: {field} {first.message}", hint=first.hint, problems=problems
+        )

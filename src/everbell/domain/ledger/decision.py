@@ -1,0 +1,164 @@
+"""The decisions about a due job, as the store receives them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Literal
+
+from msgspec.structs import replace
+
+from everbell.domain.job import Record
+from everbell.domain.ledger.rewind import AHEAD_US
+from everbell.domain.records import ReleaseChoice
+from everbell.domain.run import Run, RunKey, Trigger
+
+
+class Release(Record, frozen=True):
+    """The end, at ``until_us``, of a hold that began at ``from_us``.
+
+    ``choice``: which slots that passed during the hold run: none, the latest, or all.
+    ``set_back_us``: if the clock was set back to before the release, the time to which it was set.
+    None = it wasn't.
+    """
+
+    from_us: int
+    until_us: int
+    choice: ReleaseChoice
+    set_back_us: int | None = None
+
+    def seen_at(self, now_us: int) -> Release:
+        """Return the release as it applies at that time.
+
+        While it is in the future, it only decides slots that had passed when the clock was set
+        back.
+        """
+        if self.set_back_us is None or self.until_us <= now_us + AHEAD_US:
+            return self
+        from_us = min(self.from_us, self.set_back_us)
+        return replace(self, from_us=from_us, until_us=self.set_back_us)
+
+
+class DueJob(Record, frozen=True, gc=False):
+    """A job whose cursor is due. ``active``: claimed and running runs; ``queued``: queued runs
+    whose slot isn't after the time that was asked for.
+
+    ``releases``: the ends of holds on the job after its cursor, in order. ``waiting``: how many of
+    the active runs haven't started because the node has no free worker; the node fills it in.
+    """
+
+    id: int
+    version: int
+    project_id: int
+    next_slot_us: int
+    active: int
+    queued: int = 0
+    releases: tuple[Release, ...] = ()
+    waiting: int = 0
+
+
+def with_releases(jobs: Iterable[DueJob], found: Iterable[tuple[Any, ...]]) -> list[DueJob]:
+    """Add releases to the jobs; they are given as (job id, and the fields of Release)."""
+    releases: dict[int, list[Release]] = {}
+    for job_id, *fields in found:
+        releases.setdefault(job_id, []).append(Release(*fields))
+    return [
+        replace(job, releases=tuple(releases[job.id])) if job.id in releases else job
+        for job in jobs
+    ]
+
+
+class Claim(Record, frozen=True, gc=False):
+    """A slot to claim. ``max_active`` None = no limit on simultaneous runs."""
+
+    slot_us: int
+    due_us: int
+    trigger: Trigger
+    max_active: int | None
+
+
+class SlotDecision(Record, frozen=True):
+    """A slot, or a range of slots, that is ``skipped``, ``missed`` or queued.
+
+    ``due_us``: when a queued slot may start; None = at its time.
+    """
+
+    slot_us: int
+    state: Literal["skipped", "missed", "queued"]
+    reason: str
+    trigger: Trigger = "schedule"
+    until_us: int | None = None
+    count: int = 1
+    due_us: int | None = None
+
+
+class ReplacementRun(Record, frozen=True):
+    """A manual run at ``at_us`` that replaces a slot."""
+
+    at_us: int
+    trigger_id: str
+    reason: str
+
+
+class UndecidedSlots(Record, frozen=True):
+    """Undecided slots that a change of their job skips, and what is recorded for them.
+
+    ``cursor_us``: the cursor of the job before the change. ``instead``: a run to queue in the same
+    batch.
+    """
+
+    cursor_us: int
+    marks: tuple[SlotDecision, ...]
+    instead: ReplacementRun | None = None
+
+
+class Decision(Record, frozen=True, gc=False):
+    """What to do with one due job.
+
+    It is only stored if the job still has this ``version`` and ``cursor_us`` and is enabled, not
+    parked, not quarantined and not held. Marks are stored first, then claims, then the cursor moves
+    to ``next_slot_us``. ``quarantine`` (a reason) quarantines the job instead.
+    """
+
+    job_id: int
+    project_id: int
+    version: int
+    cursor_us: int
+    next_slot_us: int | None
+    claims: tuple[Claim, ...] = ()
+    marks: tuple[SlotDecision, ...] = ()
+    quarantine: str = ""
+
+
+def claimed(decision: Decision, claim: Claim, node: str, now_us: int, token: int) -> Run:
+    """Return the run of a slot that a node has claimed."""
+    return Run(
+        key=RunKey(claim.slot_us, decision.job_id),
+        project_id=decision.project_id,
+        version=decision.version,
+        state="claimed",
+        trigger=claim.trigger,
+        token=token,
+        node=node,
+        due_us=claim.due_us,
+        claimed_us=now_us,
+    )
+
+
+def blocked(decision: Decision, active: int, has_row: Callable[[int], object]) -> bool:
+    """Return whether too many ``active`` runs prevent a claim.
+
+    Slots that already have a row (``has_row``) don't count.
+    """
+    claims = decision.claims
+    highest = active + len(claims)
+    if all(claim.max_active is None or highest <= claim.max_active for claim in claims):
+        return False
+    taken = {mark.slot_us for mark in decision.marks}
+    for claim in claims:
+        if claim.slot_us in taken or has_row(claim.slot_us):
+            continue
+        if claim.max_active is not None and active >= claim.max_active:
+            return True
+        taken.add(claim.slot_us)
+        active += 1
+    return False

@@ -1,0 +1,349 @@
+"""Decides the slots of a due job from its definition, its cursor and the time. Pure."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from collections.abc import Iterable
+from typing import Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from everbell.domain.errors import LimitError
+from everbell.domain.job import US, Definition, Misfire, Record
+from everbell.domain.ledger.decision import (
+    Claim,
+    Decision,
+    DueJob,
+    Release,
+    SlotDecision,
+    UndecidedSlots,
+)
+from everbell.domain.pipelines.needs import NEEDS, wait_us
+from everbell.domain.run import UNDECIDED_MAX, Trigger
+from everbell.domain.schedule import Schedule
+
+SLOTS_MAX = 20_000
+"""Slots of one job that are decided in one pass; a longer backlog takes several passes."""
+SINGLE_ROWS_MAX = 10
+"""If more slots than this in a row are skipped or missed, they share one row."""
+QUEUE_MAX = 1000
+"""Maximum queued runs of one job; further slots are skipped."""
+PLANNING_ERRORS = (ValueError, OverflowError, ArithmeticError)
+"""What ``plan`` may raise for a job with extreme values; this must not stop a node."""
+
+
+class PlannerOptions(Record, frozen=True):
+    """How far ahead slots are claimed, and how late they may be before the misfire policy decides.
+
+    ``ranges`` False = one row for each slot, because the store has rows within a range. ``waits``:
+    why the node can't start the runs itself (such as ``worker``); slots are then queued when they
+    are due, for any node that can. Empty = they are claimed ahead.
+    """
+
+    look_ahead_us: int
+    grace_us: int
+    ranges: bool = True
+    waits: Literal["", "worker", "project_limit"] = ""
+
+
+class Plan(Struct, frozen=True):
+    """A decision, and when to plan again.
+
+    ``wait_until_us``: the time of the next slot, which can't be decided earlier because a run is
+    still active. ``replace``: cancel the job's active runs in favour of the one that was queued.
+    ``decision`` None = there is nothing to store yet.
+    """
+
+    decision: Decision | None
+    wait_until_us: int | None = None
+    replace: bool = False
+
+    @property
+    def skips_or_replaces(self) -> bool:
+        """Whether a slot is skipped, or a run is cancelled, because too many runs are active."""
+        marks = self.decision.marks if self.decision is not None else ()
+        skipped = {mark.reason for mark in marks if mark.state == "skipped"}
+        return self.replace or bool(skipped & {"overlap", "backlog"})
+
+
+class _Fire(Struct, frozen=True):
+    slot_us: int
+    trigger: Trigger
+
+
+def plan(
+    due: DueJob,
+    definition: Definition,
+    schedule: Schedule | None,
+    now_us: int,
+    limits: PlannerOptions,
+) -> Plan:
+    """Decide every slot of ``due`` from its cursor up to the look-ahead.
+
+    Marks are sorted by time. The cursor never moves past an undecided slot.
+    """
+    if schedule is None:
+        return Plan(_decision(due, None, [], []))
+    if due.releases:
+        seen = sorted((it.seen_at(now_us) for it in due.releases), key=lambda it: it.until_us)
+        due = replace(due, releases=tuple(seen))
+    horizon = now_us + limits.look_ahead_us
+    slots = _slots(due.next_slot_us, schedule, horizon)
+    if len(slots) > SLOTS_MAX:
+        held, rest = _by_release(slots, due.releases)
+        slots = held[0][1] if held else rest
+        if len(slots) > SLOTS_MAX:
+            return _drop_backlog(due, definition.misfire, slots, (now_us, limits.ranges), schedule)
+    fires, marks = _choose(due, definition.misfire, slots, now_us, limits)
+    return _Overlap(due, definition, now_us, limits).settle(slots, fires, marks, schedule)
+
+
+def _slots(cursor_us: int, schedule: Schedule, until_us: int) -> list[int]:
+    return [cursor_us, *schedule.slots_us(cursor_us, SLOTS_MAX, until_us)]
+
+
+def effective_releases(releases: Iterable[Release]) -> list[Release]:
+    """Return the releases after which the job could run again, in the order of their ends.
+
+    A release during another hold doesn't count, because the job is still held. ``releases`` are in
+    the order of their ends.
+    """
+    found: list[Release] = []
+    held_from_us: float = math.inf
+    for release in reversed(list(releases)):
+        if release.until_us <= held_from_us:
+            found.append(release)
+        held_from_us = min(held_from_us, release.from_us)
+    return found[::-1]
+
+
+def _by_release(
+    slots: list[int], releases: Iterable[Release]
+) -> tuple[list[tuple[Release, list[int]]], list[int]]:
+    """Split slots by the release that decides them; the misfire policy decides the rest.
+
+    Each release decides the slots that were undecided at its time, even if nodes only process it
+    later, after another hold or release.
+    """
+    held: list[tuple[Release, list[int]]] = []
+    begin = 0
+    for release in effective_releases(releases):
+        end = bisect_left(slots, release.until_us, begin)
+        if end > begin:
+            held.append((release, slots[begin:end]))
+            begin = end
+    return held, slots[begin:]
+
+
+def _drop_backlog(
+    due: DueJob, misfire: Misfire, slots: list[int], at: tuple[int, bool], schedule: Schedule
+) -> Plan:
+    """Mark the oldest part of a backlog that is too long for one pass as missed.
+
+    The newest slots, which the policy may still run, are decided in the next pass. A release
+    decides either all of its slots or none.
+    """
+    now_us, ranges = at
+    released = bool(due.releases) and slots[0] < due.releases[-1].until_us
+    wanted = QUEUE_MAX if released else max(misfire.max_catch_up, 1)
+    keep = min(wanted, SLOTS_MAX // 2)
+    dropped = [slot for slot in slots[: len(slots) - keep] if slot <= now_us]
+    if not dropped:
+        return Plan(None, slots[0])
+    if released:
+        marks = _marks(dropped, "skipped", "held", ranges=ranges)
+    else:
+        marks = _marks(dropped, "missed", "misfire", ranges=ranges)
+    return Plan(_decision(due, schedule.next_us(dropped[-1]), [], marks))
+
+
+def _choose(
+    due: DueJob, misfire: Misfire, slots: list[int], now_us: int, limits: PlannerOptions
+) -> tuple[list[_Fire], list[SlotDecision]]:
+    """Split slots into those to run and those to mark."""
+    if not due.releases and slots[0] >= now_us - limits.grace_us:
+        return [_Fire(slot, "schedule") for slot in slots], []
+    fires: list[_Fire] = []
+    marks: list[SlotDecision] = []
+    held, rest = _by_release(slots, due.releases)
+    for release, kept_back in held:
+        run = _released(release.choice, kept_back)
+        fires += [_Fire(slot, "catch_up") for slot in run]
+        marks += _marks(_without(kept_back, run), "skipped", "held", ranges=limits.ranges)
+    overdue = rest[: bisect_left(rest, now_us - limits.grace_us)]
+    fresh = rest[len(overdue) :]
+    has_fresh_past = bool(fresh) and fresh[0] <= now_us
+    run = _caught_up(misfire, overdue, now_us, superseded=has_fresh_past)
+    fires += [_Fire(slot, "catch_up") for slot in run]
+    fires += [_Fire(slot, "schedule") for slot in fresh]
+    marks += _marks(_without(overdue, run), "missed", "misfire", ranges=limits.ranges)
+    return fires, marks
+
+
+def quarantine(due: DueJob, reason: str) -> Plan:
+    """Return the plan for a job whose slots can't be computed."""
+    return Plan(replace(_decision(due, None, [], []), quarantine=reason))
+
+
+def mark_undecided(
+    cursor_us: int | None, schedule: Schedule | None, now_us: int, reason: str, *, ranges: bool
+) -> UndecidedSlots | None:
+    """Return marks for the undecided slots up to ``now_us`` of a job whose cursor changes.
+
+    None = there are none. ``ranges`` False = one row for each slot.
+    Raises LimitError if there are more than ``UNDECIDED_MAX`` (``SLOTS_MAX`` without ranges).
+    """
+    if schedule is None or cursor_us is None or cursor_us > now_us:
+        return None
+    most = UNDECIDED_MAX if ranges else SLOTS_MAX
+    slots = [cursor_us, *schedule.slots_us(cursor_us, most, now_us)]
+    if len(slots) > most:
+        raise LimitError(
+            f"more than {most} slots of the job are undecided",
+            hint="release or resolve it first, and let a node account for them",
+        )
+    marks = _marks(slots, "skipped", reason, ranges=ranges)
+    return UndecidedSlots(cursor_us=cursor_us, marks=tuple(marks))
+
+
+def _without(slots: list[int], taken: list[int]) -> list[int]:
+    """Return the slots without ``taken``, which are always the newest ones."""
+    return slots[: len(slots) - len(taken)]
+
+
+def _released(choice: str, held: list[int]) -> list[int]:
+    if choice == "each":
+        return held[-QUEUE_MAX:]
+    return held[-1:] if choice == "once" else []
+
+
+def _caught_up(misfire: Misfire, overdue: list[int], now_us: int, *, superseded: bool) -> list[int]:
+    inside = [slot for slot in overdue if slot >= now_us - int(misfire.window_s * US)]
+    if misfire.policy == "all":
+        return inside[-misfire.max_catch_up :] if misfire.max_catch_up > 0 else []
+    if misfire.policy == "latest" and not superseded:
+        return inside[-1:]
+    return []
+
+
+def _marks(
+    slots: list[int], state: Literal["skipped", "missed"], reason: str, *, ranges: bool
+) -> list[SlotDecision]:
+    """Return a mark for each slot, or one for all if there are many."""
+    if len(slots) <= SINGLE_ROWS_MAX or not ranges:
+        return [SlotDecision(slot_us=slot, state=state, reason=reason) for slot in slots]
+    whole = SlotDecision(
+        slot_us=slots[0], state=state, reason=reason, until_us=slots[-1], count=len(slots)
+    )
+    return [whole]
+
+
+def _decision(
+    due: DueJob, next_slot_us: int | None, claims: list[Claim], marks: list[SlotDecision]
+) -> Decision:
+    return Decision(
+        job_id=due.id,
+        project_id=due.project_id,
+        version=due.version,
+        cursor_us=due.next_slot_us,
+        next_slot_us=next_slot_us,
+        claims=tuple(claims),
+        marks=tuple(marks),
+    )
+
+
+class _Overlap:
+    """Applies the overlap policy to slots in order; use one object per plan."""
+
+    def __init__(
+        self, due: DueJob, definition: Definition, now_us: int, limits: PlannerOptions
+    ) -> None:
+        self.due = due
+        self.policy = definition.overlap
+        self.limit = None if definition.overlap == "allow" else max(definition.max_running, 1)
+        self.shares = bool(definition.limits)
+        self.needs = definition.needs
+        self.waits = NEEDS if self.needs else "limit" if self.shares else limits.waits
+        self.now_us = now_us
+        self.active = due.active
+        self.queued = due.queued
+        self.claims: list[Claim] = []
+        self.marks: list[SlotDecision] = []
+        self.replace = False
+
+    def settle(
+        self, slots: list[int], fires: list[_Fire], marks: list[SlotDecision], schedule: Schedule
+    ) -> Plan:
+        """Return the decision up to the first slot that can't be decided before its time."""
+        wait: int | None = None
+        for fire in fires:
+            if not self._take(fire, schedule):
+                wait = fire.slot_us
+                break
+        all_marks = sorted([*marks, *self.marks], key=lambda mark: mark.slot_us)
+        if wait == self.due.next_slot_us and not all_marks:
+            return Plan(None, wait, self.replace)
+        cursor = wait if wait is not None else schedule.next_us(slots[-1])
+        return Plan(_decision(self.due, cursor, self.claims, all_marks), wait, self.replace)
+
+    def _take(self, fire: _Fire, schedule: Schedule) -> bool:
+        """Decide one slot; return False if it can't be decided before its time."""
+        behind_queue = self.queued > 0 and self.policy in {"queue", "replace"}
+        room = self.limit is None or self.active < self.limit
+        if not behind_queue and room and not self.waits:
+            self.claims.append(
+                Claim(
+                    slot_us=fire.slot_us,
+                    due_us=max(fire.slot_us, 0),
+                    trigger=fire.trigger,
+                    max_active=self.limit,
+                )
+            )
+            self.active += 1
+            return True
+        # Like a claim, a slot that waits for other jobs is stored ahead if nothing is in its way.
+        is_free = self.needs is not None and room and not self.queued
+        if fire.slot_us > self.now_us and not is_free:
+            return False
+        if self._is_overlap(fire):
+            is_running = self.active > self.due.waiting
+            self._mark(fire, "skipped", "overlap" if is_running else "backlog")
+        elif self.queued >= QUEUE_MAX:
+            self._mark(fire, "skipped", "queue_full")
+        else:
+            waits: str = self.waits
+            if behind_queue or not room:
+                self.replace = self.replace or self.policy == "replace"
+                waits = "queue" if room else "overlap"
+            due_us = None
+            if self.needs is not None:
+                longest_us = wait_us(self.needs, fire.slot_us, schedule.next_us(fire.slot_us))
+                waits, due_us = NEEDS, max(fire.slot_us, self.now_us) + longest_us
+            self._mark(fire, "queued", waits, due_us)
+            self.queued += 1
+        return True
+
+    def _is_overlap(self, fire: _Fire) -> bool:
+        """Return whether ``skip`` drops the slot. Queued runs are never claimed ahead."""
+        if self.policy != "skip" or fire.trigger != "schedule":
+            return False
+        return not self.waits or self.active + self.queued >= (self.limit or 0)
+
+    def _mark(
+        self,
+        fire: _Fire,
+        state: Literal["skipped", "queued"],
+        reason: str,
+        due_us: int | None = None,
+    ) -> None:
+        self.marks.append(
+            SlotDecision(
+                slot_us=fire.slot_us,
+                state=state,
+                reason=reason,
+                trigger=fire.trigger,
+                due_us=due_us,
+            )
+        )

@@ -1,0 +1,212 @@
+"""Explains in plain words why a run is in its state, and what prevents a job from running. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from shlex import quote
+from typing import NamedTuple
+
+from everbell.domain.agents.agents import is_session_id
+from everbell.domain.job import US, Definition, Job
+from everbell.domain.ledger.marks import planned_us
+from everbell.domain.pipelines.needs import has_waited
+from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, NO_CONTACT, START_URL
+from everbell.domain.records import Hold, Node
+from everbell.domain.run import PLANNED, UNFINISHED, Run, is_later
+from everbell.domain.times import duration_text, time_text
+
+NO_NODE = "no node is up"
+CUT_OFF = "its node shut down before the run ended"
+_AGENT_GONE = (
+    "its agent never reported the result, and `at_most_once` forbids another attempt;"
+    " check that the command has ended"
+)
+
+_REASONS = {
+    "backlog": "previous run had not started yet",
+    "by_hand": "by a person",
+    "cancelled": "by a person",
+    "crash_limit": "its node died, like earlier nodes that ran it",
+    "disabled": "the job was disabled",
+    "fenced": "its node lost its lease",
+    "held": "missed runs were dropped when a hold was released",
+    "job_deleted": "its job was deleted",
+    "job_unreadable": "its node died, and the job's definition can no longer be read",
+    "node_died": "its node died during the run, and `at_most_once` forbids another attempt",
+    "node_stopped": CUT_OFF,
+    "nothing_else": "nothing else happened",
+    "nothing_to_do": "its check found nothing to do",
+    "overlap": "previous run still active",
+    "quarantined": "the job was quarantined because its definition could not be used",
+    "queue_full": "too many runs were waiting",
+    "replaced": "a newer run replaced it (overlap policy `replace`)",
+    "rescheduled": "the schedule was changed",
+    "superseded": "another node had taken the run over",
+}
+"""Reason codes of runs that were skipped, cancelled or lost."""
+
+_WAITS_FOR = {
+    "limit": "capacity under a shared limit",
+    NEEDS: "the jobs that it needs",
+    NEEDS_MET: "the jobs that it needs",
+    "node_died": "another node, because its node died",
+    NO_CONTACT: "another machine, because there was no contact with its agent",
+    "overlap": "an earlier run of the job to end",
+    "project_limit": "another run of the project to end, because their number is limited",
+    "queue": "other runs of the job that are ahead of it",
+    "worker": "a free worker",
+}
+"""Reason codes of runs that wait, or that started late because they had to wait."""
+
+_ORIGIN = {
+    "schedule": "",
+    "catch_up": ", caught up",
+    "manual": ", started manually",
+    "retry": ", retried manually",
+    "chain": ", started by another job",
+    "backfill": ", backfilled",
+}
+
+
+def reason_text(run: Run) -> str:
+    """Return why a run is in its state: its error, what it waits for, or why it didn't run.
+
+    If a user started the run, return the reason that they gave. "" = nothing to explain.
+    """
+    if run.cancel_requested and run.state in UNFINISHED:
+        return "being cancelled, waiting for a node to end it"
+    if run.error:
+        return run.error
+    if run.state == "missed":
+        return "no node started it in time"
+    if (run.state, run.reason) == ("lost", "node_died") and is_session_id(run.node):
+        return _AGENT_GONE
+    if run.state in {"skipped", "cancelled", "lost"}:
+        if run.skip_note:
+            return f"{_REASONS[BY_HAND]}: {run.skip_note}"
+        return _REASONS.get(run.reason, run.reason_parts.text)
+    if waited_for := _waited_for(run):
+        return f"waiting for {waited_for}" if run.state == "queued" else ""
+    if run.attempt > 1 and run.started_us is None:
+        return f"attempt {run.attempt} starts at {time_text(run.due_us)}"
+    return run.reason_parts.text
+
+
+class Summary(NamedTuple):
+    """What happened to a slot: a ``state`` in one word, if there is one, and the text after it."""
+
+    state: str
+    detail: str
+
+    @property
+    def text(self) -> str:
+        """The whole sentence."""
+        return self.state + self.detail
+
+
+def summarize(run: Run, definition: Definition) -> Summary:
+    """Return what happened to a run and why, based on the definition that it ran with."""
+    reason = (
+        _on_its_machine(reason_text(run), definition) if run.state == "queued" else reason_text(run)
+    )
+    slots = f" (one of {run.count} consecutive slots)" if run.count > 1 else ""
+    if run.state == "missed":
+        return Summary("missed", f": {reason}; {_misfire_text(definition)}{slots}")
+    origin = _ORIGIN[run.trigger]
+    # Release 1.0.0 stored notes as they were, so the code alone proves nothing.
+    if run.trigger == "manual" and run.reason_parts.code == START_URL and definition.start_by_url:
+        origin = ", started by its start URL"
+    if run.state == "running" or (run.state == "claimed" and run.started_us):
+        return Summary("running", f"{origin}{_lateness_text(run, definition)}")
+    because = f": {reason}" if reason and run.state != "succeeded" else ""
+    if run.state in {*UNFINISHED, "skipped", "cancelled", "lost"}:
+        return Summary(run.state, f"{origin}{because}{slots}")
+    attempts = f" on attempt {run.attempt}" if run.attempt > 1 else ""
+    code = ""
+    if run.state != "succeeded" and run.code is not None and str(run.code) not in reason:
+        code = f" (code {run.code})"
+    return Summary(run.state, f"{attempts}{code}{origin}{_lateness_text(run, definition)}{because}")
+
+
+def _misfire_text(definition: Definition) -> str:
+    """Return what the misfire policy does with slots that no node started in time."""
+    misfire = definition.misfire
+    window = duration_text(misfire.window_s)
+    return {
+        "skip": "misfire policy `skip` runs none of the missed slots",
+        "latest": f"misfire policy `latest` runs only the latest one, within {window}",
+        "all": f"misfire policy `all` runs the latest {misfire.max_catch_up} within {window}",
+    }[misfire.policy]
+
+
+def _lateness_text(run: Run, definition: Definition) -> str:
+    """Return how late a planned run started and why, if it was over a second late, or early."""
+    if run.started_us is None or (run.key.trigger_id and not is_later(run.key)):
+        return ""
+    at_us = planned_us(run)
+    if at_us - run.started_us > US:
+        return ", before its time because the clock was ahead"
+    has_needs = run.reason in {NEEDS, NEEDS_MET}
+    if run.started_us - at_us <= US:
+        waited_s = (at_us - run.key.slot_us) // US if has_needs and run.attempt == 1 else 0
+        return f", after waiting {duration_text(waited_s)} for other jobs" if waited_s else ""
+    reason = f" ({delay})" if (delay := delay_text(run, definition)) else ""
+    late_s = (run.started_us - at_us) / US
+    return f", {f'{late_s:.1f} s' if late_s < 60 else duration_text(int(late_s))} late{reason}"
+
+
+def delay_text(run: Run, definition: Definition) -> str:
+    """Return why a run started late; "" = unknown."""
+    waited_for = "" if run.reason in {NEEDS, NEEDS_MET} else _waited_for(run)
+    return _on_its_machine(f"waited for {waited_for}", definition) if waited_for else ""
+
+
+def _on_its_machine(text: str, definition: Definition) -> str:
+    """Reword a wait for a worker: a bound run doesn't record whether its machine was absent."""
+    worker = _WAITS_FOR["worker"]
+    is_bound = definition.run_on and text.endswith(worker)
+    return text.replace(worker, "its machine, or a free worker there") if is_bound else text
+
+
+def _waited_for(run: Run) -> str:
+    """Return what a run waits or waited for; "" = nothing, or the reason is a user's text."""
+    if has_waited(run):
+        return _WAITS_FOR[NEEDS]
+    return _WAITS_FOR.get(run.reason, "") if run.trigger in PLANNED or run.attempt > 1 else ""
+
+
+def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> str:
+    """Return what prevents a job from running now; "" = nothing.
+
+    ``planned`` False: for a manual run, which starts even if the job is disabled or parked.
+    """
+    if job.quarantined:
+        return f"the job waits for a node that can read it: {job.quarantined}"
+    if stopped := planned and job.enabled and job.parked:
+        command = f"everbell job resolve {quote(job.name)}"
+        return f"the job is parked until `{command}`: {stopped}"
+    if planned and not job.enabled:
+        return f"the job is disabled until `everbell job enable {quote(job.name)}`"
+    for hold in holds:
+        if hold.covers(job):
+            scope = {"all": "all jobs are", "project": "the project is", "job": "the job is"}
+            reason = f": {hold.reason}" if hold.reason else ""
+            until, then = f"`everbell hold release {hold.id} --missed once`", ""
+            if hold.until_us is not None:
+                until, then = time_text(hold.until_us), f"; missed runs: {hold.then}"
+            about = f"hold {hold.id} by {hold.who}{reason}{then}"
+            return f"{scope[hold.scope]} on hold until {until} ({about})"
+    return ""
+
+
+def no_node_text(nodes: Sequence[Node], now_us: int) -> str:
+    """Return why no node takes new runs; "" = at least one does."""
+    alive = [node for node in nodes if node.lease_until_us >= now_us and not node.is_agent]
+    if any(node.state == "up" for node in alive):
+        return ""
+    for node in alive:
+        if node.state == "throttled":
+            return (
+                f"no node takes new runs ({node.name}: {node.reason or 'its limits are reached'})"
+            )
+    return NO_NODE

@@ -1,0 +1,1 @@
+"""Machines: which of them run a job, their boots and their containers."""

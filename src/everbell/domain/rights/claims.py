@@ -1,0 +1,77 @@
+"""Reads a person from the claims of an OpenID Connect provider. Pure.
+
+Providers differ in how they say that an address is verified. One that isn't is never used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from everbell.domain.errors import AuthenticationError
+from everbell.domain.rights.access import MAX_TEXT, Person, plain_groups
+
+Claims = Mapping[str, Any]
+GOOGLE = "https://accounts.google.com"
+_GMAIL = ("@gmail.com", "@googlemail.com")
+_SUBJECT_SHOWN = 8
+
+
+class Identity(NamedTuple):
+    """A person, their ``name`` for pages and the audit log, and why some claims didn't count."""
+
+    person: Person
+    name: str
+    remarks: tuple[str, ...] = ()
+
+
+def identity_of(
+    token: Claims, userinfo: Claims, *, groups_claim: str, trusts_emails: bool
+) -> Identity:
+    """Return who the claims of an ID token and of userinfo describe. Raises AuthenticationError."""
+    claims = {**userinfo, **token}
+    email, groups = claims.get("email") or "", claims.get(groups_claim) or ()
+    given = {"subject": token["sub"], "email": email}
+    try:
+        listed = (groups,) if isinstance(groups, str) else groups
+        arrived = msgspec.convert(given | {"groups": listed}, Person)
+    except msgspec.ValidationError as error:
+        raise AuthenticationError(f"the provider's claims can't be read: {error}") from None
+    doubt = "" if trusts_emails or not email else _doubt(email, token, userinfo)
+    person = Person(
+        subject=arrived.subject, email="" if doubt else email, groups=plain_groups(arrived.groups)
+    )
+    remarks = [f"the email `{_plain(email)}` arrived, but {doubt}"] if doubt else []
+    elsewhere = claims.get("_claim_names")
+    if claims.get("hasgroups") or (isinstance(elsewhere, dict) and groups_claim in elsewhere):
+        remarks.append("the provider left the groups out, because the person has too many")
+    return Identity(person, person.email or _name(claims, person.subject), tuple(remarks))
+
+
+def _doubt(email: str, token: Claims, userinfo: Claims) -> str:
+    """Return why an address doesn't count; "" = it does."""
+    # A verification counts only for the address in the same answer. Entra ID's is `xms_edov`.
+    answers = [it for it in (token, userinfo) if it.get("email") == email]
+    flags = [it[name] for it in answers for name in ("email_verified", "xms_edov") if name in it]
+    if not flags or flags[0] not in (True, "true", "1"):
+        return "not verified"
+    # A private account at Google can have any address, and keeps it after the mailbox is gone.
+    if token.get("iss") == GOOGLE and not (token.get("hd") or email.lower().endswith(_GMAIL)):
+        return "from a private Google account"
+    return ""
+
+
+def _name(claims: Claims, subject: str) -> str:
+    """Return a name beside the subject: people may choose their own, even that of another."""
+    names = (claims.get(it) for it in ("preferred_username", "email", "name"))
+    name = next((_plain(it) for it in names if isinstance(it, str) and it.strip()), subject)
+    if name == subject:
+        return subject
+    short = subject if len(subject) <= 2 * _SUBJECT_SHOWN else f"…{subject[-_SUBJECT_SHOWN:]}"
+    return f"{name} ({short})"
+
+
+def _plain(text: str) -> str:
+    return "".join(it if it.isprintable() else " " for it in text[: MAX_TEXT // 2]).strip()

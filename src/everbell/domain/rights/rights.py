@@ -1,0 +1,99 @@
+"""What the scopes of a credential allow, and the rights that it takes to control a job. Pure.
+
+To control a job is to change it, to give it parameters, and to see its hidden values and its URLs.
+A follower receives the output of the job before it, so control of a job reaches its followers.
+``rights_for`` is the one rule; every use case asks it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from everbell.domain.job import Definition, Rights
+from everbell.domain.jobs.kinds import kinds_in
+from everbell.domain.records import Scope
+
+Followers = Mapping[str, Definition | None]
+"""The jobs that a chain reaches, by their names in ``then``; None = there is no such job."""
+
+
+def has_scope(scopes: Collection[Scope], scope: Scope, *, bound: bool) -> bool:
+    """Return whether a credential with ``scopes`` has the right ``scope``.
+
+    ``admin`` includes all scopes, with one exception: a credential that is ``bound`` to one project
+    needs ``exec`` explicitly, because commands run on machines that other projects use too.
+    """
+    return scope in scopes or ("admin" in scopes and not (bound and scope == "exec"))
+
+
+def rights_of(scopes: Collection[Scope], *, bound: bool) -> Rights:
+    """Return the rights of a credential over the jobs that it sees."""
+    if not has_scope(scopes, "exec", bound=bound):
+        return Rights.ORDINARY
+    return Rights.EXEC if bound else Rights.ANY_USER
+
+
+def own_rights(definition: Definition) -> Rights:
+    """Return the rights that the action and the check of a job take, without its followers."""
+    if any(getattr(it, "user", None) for it in (definition.action, definition.check)):
+        return Rights.ANY_USER
+    return max(it.rights for it in kinds_in(definition))
+
+
+def rights_for(definition: Definition, followers: Followers, *, awaits: bool = True) -> Rights:
+    """Return the rights that it takes to control a job: the highest of all jobs that it feeds.
+
+    ``awaits``: a missing follower counts as a command, if the author of the link could create one.
+    A name that ``followers`` lacks counts as the most that its link allows.
+    """
+    needed, reached = own_rights(definition), dict[str, Rights]()
+    waiting = [(definition, Rights.ANY_USER)]
+    for job, allowed in waiting:
+        for name in (then.job for then in job.then):
+            most = min(allowed, link_rights(job, name))
+            if most <= max(needed, reached.get(name, Rights.ORDINARY)):
+                continue
+            if name not in followers:
+                needed = most
+            elif (follower := followers[name]) is not None:
+                reached[name] = most
+                needed = max(needed, min(most, own_rights(follower)))
+                waiting.append((follower, most))
+            elif awaits and name in job.then_rights:
+                needed = max(needed, min(most, Rights.EXEC))
+    return needed
+
+
+def link_rights(definition: Definition, name: str) -> Rights:
+    """Return the most rights that a follower may take; one that takes more doesn't start."""
+    return definition.then_rights.get(name, Rights.ANY_USER)
+
+
+def changes_output(old: Definition | None, new: Definition) -> bool:
+    """Return whether a change decides what the followers of a job receive, or which there are."""
+    fields = ("action", "check", "data", "then", "owner")
+    return old is None or any(getattr(old, name) != getattr(new, name) for name in fields)
+
+
+def recorded_rights(
+    definition: Definition, author: Rights, followers: Followers
+) -> dict[str, Rights]:
+    """Return ``then_rights`` for a job whose output ``author`` decides.
+
+    An author with all rights is only recorded for followers that are missing or take more than the
+    job itself. So most chains are stored as they were before rights were recorded.
+    """
+
+    def is_notable(follower: Definition | None) -> bool:
+        taken = Rights.EXEC if follower is None else rights_for(follower, followers)
+        return author < Rights.ANY_USER or taken > own_rights(definition)
+
+    return {it.job: author for it in definition.then if is_notable(followers.get(it.job))}
+
+
+def stopped_link_text(job: str, follower: str) -> str:
+    """Return why a follower doesn't start, and how to let it."""
+    return (
+        f"job `{follower:.80}` doesn't start after `{job:.80}`, whose author lacked the rights to"
+        f" feed it; check `{job:.80}`, then remove that follower and add it again"
+    )

@@ -1,0 +1,199 @@
+"""``${secret.NAME}`` in jobs: finds references, checks which action may get a secret, fills in."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+from urllib.parse import quote, urlsplit
+
+import msgspec
+
+from everbell.domain.attempts.shebang import read_shebang
+from everbell.domain.errors import FieldProblem
+from everbell.domain.job import (
+    Action,
+    Definition,
+    HttpAction,
+    ScriptAction,
+)
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.records import Secret
+
+MAX_REFERENCES = 30
+"""Maximum references in one job. This also limits the memory that a run needs."""
+
+_NAME = rb"[A-Za-z0-9._-]{1,64}"
+_REFERENCE = re.compile(rb"\$\{secret\.(" + _NAME + rb")\}")
+REFERENCE_IN_TEXT = re.compile(_REFERENCE.pattern.decode())
+_LIKE_REFERENCE = re.compile(rb"\$\{\s*secrets?\s*\.[^}\"\\]{0,80}\}?", re.IGNORECASE)
+_OPENING = re.compile(rb"(\$\{\s*secrets?\s*\.)(?!!)", re.IGNORECASE)
+_ESCAPE = re.compile(rb"(\$\{\s*secrets?\s*\.)!", re.IGNORECASE)
+"""``${secret.!NAME}`` stands for the text ``${secret.NAME}``."""
+IN_PATH = "/:@!$&'()*+,;="
+"""Characters of a value that aren't encoded in the path of a URL."""
+
+
+def recipients(definition: Definition) -> Iterator[tuple[str, Action, frozenset[str]]]:
+    """Yield each action with its pointer and the names of all secrets that it receives.
+
+    The action and the check both receive the secrets in the job's data.
+    """
+    shared = _names(definition.data)
+    for pointer, action in _actions(definition):
+        yield pointer, action, shared.union(*(_names(part) for part in _parts(action)))
+
+
+def has_references(definition: Definition) -> bool:
+    """Return whether a job may refer to secrets. This must be quick, as every job is checked."""
+    parts = (definition.action, definition.check, definition.data)
+    text = msgspec.json.encode(parts)
+    return b"${secret." in text or (b".!" in text and _ESCAPE.search(text) is not None)
+
+
+def has_escapes(definition: Definition) -> bool:
+    """Return whether a job has text that is escaped because it looks like a reference."""
+    parts = [part for _, action in _actions(definition) for part in _parts(action)]
+    return _ESCAPE.search(msgspec.json.encode((parts, definition.data))) is not None
+
+
+def escaped(definition: Definition) -> Definition:
+    """Return a definition in which everything that looks like a reference is plain text."""
+    return _rewritten(definition, lambda text: _OPENING.sub(rb"\1!", text))
+
+
+def names_in(definition: Definition) -> frozenset[str]:
+    """Return the names of all secrets that a job refers to."""
+    return frozenset().union(*(names for _, _, names in recipients(definition)))
+
+
+def refusal(secret: Secret, action: Action) -> str:
+    """Return why an action must not get a secret; empty = it may."""
+    if not secret.hosts:
+        return ""
+    limited = f"secret {secret.name!r} is limited to {', '.join(secret.hosts)}"
+    if not isinstance(action, HttpAction):
+        return f"{limited}: only callbacks to these hosts get it"
+    if action.has_header("host"):  # a shared server would pass the request to another site
+        return f"{limited}: a callback with its own Host header doesn't get it"
+    host, place = _host_of(action.url)
+    return "" if host in secret.hosts or place in secret.hosts else f"{limited}, not {place}"
+
+
+def fill(definition: Definition, values: Mapping[str, str]) -> Definition:
+    """Return the definition with every reference replaced by its value from ``values``."""
+    texts = {name.encode(): _in_json(value) for name, value in values.items()}
+
+    def in_json(text: bytes) -> bytes:
+        return _filled(text, texts.__getitem__)
+
+    return _rewritten(definition, in_json, lambda url: _fill_url(url, values))
+
+
+def _filled(text: bytes, value_of: Callable[[bytes], bytes]) -> bytes:
+    """Replace references and escapes. What looks like an escape in a value stays."""
+    parts = _REFERENCE.split(text)
+    parts[::2] = [_ESCAPE.sub(rb"\1", part) for part in parts[::2]]
+    parts[1::2] = [value_of(name) for name in parts[1::2]]
+    return b"".join(parts)
+
+
+def _rewritten(
+    definition: Definition,
+    in_json: Callable[[bytes], bytes],
+    in_url: Callable[[str], str] | None = None,
+) -> Definition:
+    """Return the definition with a change of each field in which references are replaced."""
+
+    def filled(part: Any) -> Any:
+        return msgspec.json.decode(in_json(msgspec.json.encode(part)))
+
+    def act(action: Action) -> Action:
+        changed = {name: filled(getattr(action, name)) for name in kind_of(action).secret_fields}
+        changed = {
+            name: tuple(value) if isinstance(getattr(action, name), tuple) else value
+            for name, value in changed.items()
+        }
+        if isinstance(action, HttpAction) and in_url is not None:
+            changed["url"] = in_url(action.url)
+        return msgspec.structs.replace(action, **changed)
+
+    return msgspec.structs.replace(
+        definition,
+        action=act(definition.action),
+        check=None if definition.check is None else act(definition.check),
+        data=filled(definition.data),
+    )
+
+
+def reference_problems(definition: Definition) -> Iterator[FieldProblem]:
+    """Yield references that aren't replaced: misspelled ones, and those in a script's text."""
+    count = 0
+    parts = [("/data", definition.data)]
+    for pointer, action in _actions(definition):
+        parts += [
+            (f"{pointer}/{name}", getattr(action, name)) for name in kind_of(action).secret_fields
+        ]
+        if isinstance(action, ScriptAction) and _is_expected_in_text(action):
+            hint = "put it in the script's environment (env), and read the variable in the script"
+            message = "refers to a secret, which is not replaced in the text of a script"
+            yield FieldProblem(f"{pointer}/text", message, hint=hint)
+    for pointer, part in parts:
+        text = msgspec.json.encode(part)
+        count += len(_REFERENCE.findall(text))
+        for meant in _LIKE_REFERENCE.finditer(text):
+            if not _REFERENCE.fullmatch(meant[0]) and not _ESCAPE.match(meant[0]):
+                message = f"`{meant[0].decode(errors='replace')}` is not a reference to a secret"
+                hint = "write ${secret.NAME}; names have letters, digits, and . _ -"
+                hint += "; for plain text, put ! after the dot"
+                yield FieldProblem(pointer, message, hint=hint)
+                break
+    if count > MAX_REFERENCES:
+        hint = f"at most {MAX_REFERENCES} in one job"
+        yield FieldProblem("", f"holds {count} references to secrets", hint=hint)
+
+
+def _actions(definition: Definition) -> Iterator[tuple[str, Action]]:
+    yield "/action", definition.action
+    if definition.check is not None:
+        yield "/check", definition.check
+
+
+def _parts(action: Action) -> Iterator[Any]:
+    return (getattr(action, name) for name in kind_of(action).secret_fields)
+
+
+def _names(part: Any) -> frozenset[str]:
+    return frozenset(name.decode() for name in _REFERENCE.findall(msgspec.json.encode(part)))
+
+
+def _is_expected_in_text(script: ScriptAction) -> bool:
+    """Return whether a reference in a script's text has no other meaning in its language."""
+    line = None if script.interpreter else read_shebang(script.text)
+    language = script.interpreter or (line.name if line else "sh")
+    return language != "node" and _REFERENCE.search(script.text.encode()) is not None
+
+
+def _in_json(value: str) -> bytes:
+    return msgspec.json.encode(value)[1:-1]
+
+
+def _fill_url(url: str, values: Mapping[str, str]) -> str:
+    """Replace references in a URL. Values are percent-encoded, so they can't change its parts."""
+    path, mark, query = url.partition("?")
+
+    def replaced(text: str, safe: str) -> str:
+        def value(name: bytes) -> bytes:
+            return quote(values[name.decode()], safe=safe).encode()
+
+        return _filled(text.encode(), value).decode()
+
+    return replaced(path, IN_PATH) + mark + replaced(query, "")
+
+
+def _host_of(url: str) -> tuple[str, str]:
+    """Return the host of a URL, without and with its port, in the form used by ``hosts``."""
+    parts = urlsplit(url)
+    host = (parts.hostname or "").lower()
+    host = f"[{host}]" if ":" in host else host
+    return host, f"{host}:{parts.port or (443 if parts.scheme == 'https' else 80)}"

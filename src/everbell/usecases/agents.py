@@ -1,0 +1,255 @@
+"""Adds, lists and removes agents, and checks their credentials."""
+
+from __future__ import annotations
+
+import contextlib
+import hmac
+from collections.abc import Collection, Iterable
+from typing import Literal
+
+from msgspec.structs import replace
+
+from everbell.domain.agents.agents import (
+    MAX_AGENTS,
+    TOKEN_S,
+    Agent,
+    Token,
+    agent_of,
+    agent_problems,
+    has_joined,
+    is_online,
+    latest_sessions,
+    unsupported_kind,
+)
+from everbell.domain.errors import (
+    AuthenticationError,
+    ConflictError,
+    FieldProblem,
+    LimitError,
+    NotFoundError,
+    StoreConflict,
+    ValidationError,
+)
+from everbell.domain.job import US, Definition, Record
+from everbell.domain.machines.machines import CONTAINER_JOBS_LABEL, label_wanted, matches
+from everbell.domain.records import Credential, Node, name_scope
+from everbell.domain.secrets.secrets import hash_secret
+from everbell.ports.observer import Change
+from everbell.ports.store import Page, Store
+from everbell.usecases.audit import audited_store
+from everbell.usecases.cluster.formats import require_format
+from everbell.usecases.context import Actor, Services, missing
+from everbell.usecases.ids import api_key, api_secret, uuid7
+from everbell.usecases.projects import projects
+
+MIN_SECRET = 32
+AgentState = Literal["invited", "expired", "up", "draining", "offline"]
+
+
+class AgentStatus(Record, frozen=True):
+    """An agent and its latest session, if it had one."""
+
+    credential: Credential
+    state: AgentState
+    session: Node | None = None
+
+
+async def add(
+    services: Services,
+    actor: Actor,
+    name: str,
+    labels: Collection[str] = (),
+    project: int | str | None = None,
+    *,
+    container_jobs: int | str | None = None,
+) -> tuple[AgentStatus, Token]:
+    """Return a new agent and the token with which it joins. It replaces one that never joined.
+
+    ``container_jobs``: the project in which the labels of its containers create jobs.
+    Raises ForbiddenError, ValidationError, NotFoundError (project), LimitError, and ConflictError
+    if another machine has the name.
+    """
+    _require_administrator(actor, "add an agent")
+    if problems := agent_problems(name, labels):
+        raise ValidationError("the agent can't be added", problems=tuple(problems))
+    project_id = None
+    if project is not None:
+        project_id = (await projects.find(services, actor, project)).id
+        # An older node would show the credential to the project, and copy other projects' jobs.
+        await require_format(services, actor, "an agent of one project", 1)
+    if container_jobs is not None:
+        for_labels = (await projects.find(services, actor, container_jobs)).id
+        if project_id not in {None, for_labels}:
+            message, hint = "is not the project of the agent", "give the same one"
+            raise ValidationError.of(FieldProblem("/container_jobs", message, hint=hint))
+        await require_format(services, actor, "an agent with jobs from labels", 2)
+        labels = (*labels, f"{CONTAINER_JOBS_LABEL}={for_labels}")
+    store, now_us = services.store, services.clock.now_us()
+    existing = await _credentials(store)
+    if len(existing) >= MAX_AGENTS:
+        raise LimitError(f"there are {MAX_AGENTS} agents", hint="remove some")
+    nodes = await store.list_nodes()
+    if any(name in {it.host, it.name} for it in nodes if not it.is_agent):
+        hint = "choose another name; if that node is gone, see `everbell node remove`"
+        raise ConflictError(f"a node already has the name {name!r}", hint=hint)
+    for old in (it for it in existing if it.name == name):
+        if has_joined(old):
+            raise _name_taken(name)
+        await _revoke(services, actor, old)
+    await _forget_sessions(services, name, nodes)  # of an agent whose project was deleted
+    secret = api_secret(services.entropy)
+    new = Credential(
+        id=0,
+        uuid=uuid7(services.clock, services.entropy),
+        name=name,
+        api_key=api_key(services.entropy),
+        secret_hash=hash_secret(services.secret_key, secret),
+        scopes=(),
+        project_id=project_id,
+        created_us=now_us,
+        expires_us=now_us + TOKEN_S * US,
+        kind="agent",
+        origin=" ".join(dict.fromkeys(labels)),
+    )
+    new = await audited_store(services, actor, "agent.add", target=name).add_credential(new)
+    if any(it.name == name and it.id < new.id for it in await _credentials(store)):
+        await _revoke(services, actor, new)  # another request was faster
+        raise _name_taken(name)
+    token = Token(services.settings.server.url, new.api_key, secret)
+    return AgentStatus(credential=new, state="invited"), token
+
+
+def _name_taken(name: str) -> ConflictError:
+    hint = f"choose another name, or replace it: everbell agent remove {name}"
+    return ConflictError(f"there is already an agent named {name!r}", hint=hint)
+
+
+async def list_all(services: Services, actor: Actor) -> list[AgentStatus]:
+    """Return all agents sorted by name. Raises ForbiddenError."""
+    actor.require("read")
+    actor.require_all_projects("list agents")
+    sessions, now_us = latest_sessions(await services.store.list_nodes()), services.clock.now_us()
+    found = sorted(await _credentials(services.store), key=lambda it: it.name)
+    return [_status(it, sessions.get(it.name), now_us) for it in found]
+
+
+def _status(credential: Credential, session: Node | None, now_us: int) -> AgentStatus:
+    state: AgentState = "offline"
+    if credential.expires_us is not None:
+        state = "invited" if now_us < credential.expires_us else "expired"
+    elif session is not None and is_online(session, now_us):
+        state = "draining" if session.drained or session.state == "draining" else "up"
+    return AgentStatus(credential=credential, state=state, session=session)
+
+
+async def remove(services: Services, actor: Actor, name: str) -> None:
+    """Revoke an agent's credential; its runs are recovered like those of a dead node.
+
+    Raises ForbiddenError, NotFoundError.
+    """
+    _require_administrator(actor, "remove an agent")
+    found = [it for it in await _credentials(services.store) if it.name == name]
+    for credential in found:
+        await _revoke(services, actor, credential)
+    # Also without a credential, so that a removal that failed midway can be repeated.
+    had_sessions = await _forget_sessions(services, name, await services.store.list_nodes())
+    if not found and not had_sessions:
+        raise missing("agent", name)
+    services.hints.changed(Change(nodes=True))
+
+
+def _require_administrator(actor: Actor, what: str) -> None:
+    actor.require("admin")
+    actor.require_all_projects(what)
+
+
+async def _revoke(services: Services, actor: Actor, credential: Credential) -> None:
+    """Archive a credential. With an end, it is deleted later, like an old session."""
+    ended = replace(credential, archived=True, expires_us=services.clock.now_us())
+    store = audited_store(services, actor, "agent.remove", credential, target=credential.name)
+    await store.change_credential(ended, credential)
+
+
+async def _forget_sessions(services: Services, name: str, nodes: Iterable[Node]) -> bool:
+    """End and delete the sessions of an agent; return whether there were any."""
+    store, now_us = services.store, services.clock.now_us()
+    sessions = [it for it in nodes if it.is_agent and it.name == name]
+    for session in sessions:
+        await store.leave(session.id, now_us)
+        await store.remember(name_scope(session.id), name, b"", now_us)
+        with contextlib.suppress(NotFoundError):
+            await store.remove_node(session.id, now_us)
+    return bool(sessions)
+
+
+async def _credentials(store: Store) -> list[Credential]:
+    found, _ = await store.list_credentials(Page(limit=10 * MAX_AGENTS), "agent")
+    return [it for it in found if not it.archived]
+
+
+async def _find(services: Services, key: str) -> Credential | None:
+    found = await services.store.find_credential(key) if key.isprintable() else None
+    return found if found is not None and found.kind == "agent" and not found.archived else None
+
+
+def _has_secret(services: Services, credential: Credential | None, secret: str) -> bool:
+    """Compare a secret; an unknown key takes as long as a wrong secret."""
+    stored = credential.secret_hash if credential else "0" * 64
+    return hmac.compare_digest(hash_secret(services.secret_key, secret), stored)
+
+
+async def authenticate(services: Services, key: str, secret: str) -> Agent:
+    """Return the agent that has this credential. Raises AuthenticationError."""
+    found = await _find(services, key)
+    if not _has_secret(services, found, secret) or found is None or not has_joined(found):
+        hint = "to add it again, run `everbell agent add NAME` on the server"
+        raise AuthenticationError("this agent was removed, or its credential is wrong", hint=hint)
+    return agent_of(found)
+
+
+async def join(services: Services, key: str, token_secret: str, secret: str, address: str) -> Agent:
+    """Replace the secret of a token with the agent's own. The same request may be repeated.
+
+    Raises AuthenticationError, ValidationError.
+    """
+    found = await _find(services, key)
+    if _has_secret(services, found, secret) and found is not None and has_joined(found):
+        return agent_of(found)
+    hint = "get a new one on the server: everbell agent add NAME"
+    used = AuthenticationError("this token was used already, has expired, or is wrong", hint=hint)
+    is_right = _has_secret(services, found, token_secret)
+    if not is_right or found is None or (found.expires_us or 0) <= services.clock.now_us():
+        raise used
+    if len(secret) < MIN_SECRET or secret == token_secret:
+        raise ValidationError(f"an agent needs a new secret of at least {MIN_SECRET} characters")
+    joined = replace(found, secret_hash=hash_secret(services.secret_key, secret), expires_us=None)
+    actor = Actor(name=found.name, scopes=(), credential_id=found.id, address=address)
+    store = audited_store(services, actor, "agent.join", found, target=found.name)
+    try:
+        return agent_of(await store.change_credential(joined, found))
+    except (StoreConflict, NotFoundError):
+        raise used from None
+
+
+async def refuse_unsupported(
+    services: Services, changes: Iterable[tuple[Definition, Definition | None]]
+) -> None:
+    """Raise ValidationError if only agents match a job whose action or check they can't run.
+
+    ``changes`` are the wanted definitions, each with the stored one, or None for a new job.
+    """
+    doubtful = [
+        wanted
+        for wanted, stored in changes
+        if wanted.run_on and unsupported_kind(wanted)
+        if stored is None or stored.run_on != wanted.run_on or not unsupported_kind(stored)
+    ]
+    agents = [agent_of(it) for it in await _credentials(services.store)] if doubtful else []
+    nodes = [it for it in await services.store.list_nodes() if not it.is_agent] if agents else []
+    for job in doubtful:
+        if label_wanted(job.run_on) == "" or any(matches(job.run_on, it.labels) for it in nodes):
+            continue
+        if any(matches(job.run_on, agent.labels) for agent in agents):
+            message = f"matches only agents, which can't run {unsupported_kind(job)} jobs"
+            hint = "use a command or a script, or run it on a node"
+            raise ValidationError.of(FieldProblem("/run_on", message, hint=hint))

@@ -1,0 +1,239 @@
+"""Reports runs that are late, long or skipped, and stalled jobs; calls an outside monitor."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from everbell.core.alerts.alerts import enqueue, is_first_late, messages, read_alerts, runs_before
+from everbell.core.alerts.spells import Spells
+from everbell.domain.alerts.alerts import (
+    LATE_US,
+    AlertEvent,
+    is_crowded_out,
+    reported_scope,
+    reports,
+)
+from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
+from everbell.domain.job import US, AlertOn, Definition, Job, NotifyAction
+from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey, is_later
+from everbell.domain.runs.run_rules import may_plan
+from everbell.ports.store import JobFilter, Page, RunFilter, Store
+from everbell.shapes.job import Draft
+from everbell.usecases.alerts import health_alerts
+from everbell.usecases.context import MACHINES, Services
+from everbell.usecases.health.long_runs import long_runs
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import last_error
+from everbell.usecases.projects import projects
+
+log = logging.getLogger(__name__)
+
+OF_SETTINGS = "mail-from-settings"
+"""The name of the alert for ``notifications.to``."""
+PERIOD_S = 60.0
+OVERDUE_US = 30 * US
+"""If a slot is still undecided after this time, jobs aren't started on time."""
+SKIPPED_US = 180 * US
+"""Skipped runs are reported if they were planned at most this long ago."""
+ON_TIME = 10
+"""After this many runs without a skip, the next skipped run is reported again."""
+CHECKED = 1000
+"""Maximum runs that are checked at once."""
+CONFIRM_S = health_alerts.CONFIRM_S
+STOPPED_EVERY = 5
+"""Parked and quarantined jobs are searched in one of this many checks."""
+
+Search = Callable[[Store, int, Sequence[Job]], Awaitable[list[Run]]]
+
+
+async def watch(
+    services: Services, is_ready: Callable[[], bool], ping: Callable[[], Awaitable[None]] | None
+) -> None:
+    """Check every minute until cancelled. ``ping`` is called while jobs are started on time."""
+    try:
+        await sync_configured_alert(services)
+    except (StoreError, UserError) as error:
+        log.warning("can't create the alert for notifications.to: %s", error)
+    after = 0
+    for number in itertools.count():
+        try:
+            if number % STOPPED_EVERY == 0:
+                await health_alerts.keep_stopped_in_view(services.store, services.clock.now_us())
+            if ping is not None and is_ready() and await starts_on_time(services):
+                await ping()
+            await report_runs(services)
+            after = await report_stalls(services, after)
+        except StoreError as error:
+            log.debug("can't check the runs for alerts, retrying: %s", error)
+        await services.clock.sleep(PERIOD_S)
+
+
+async def sync_configured_alert(services: Services) -> None:
+    """Keep the alert for ``notifications.to``. Raises StoreError and UserError."""
+    action = NotifyAction(to=services.settings.notifications.to)
+    about = "Created from the setting notifications.to."
+    await keep_alert(services, Definition(name=OF_SETTINGS, action=action, description=about))
+
+
+async def keep_alert(
+    services: Services, wanted: Definition, owner: str = projects.DEFAULT_PROJECT
+) -> None:
+    """Create an alert of a project, or change its addresses; without addresses, disable it.
+
+    Several nodes may do this at the same time. Raises StoreError and UserError.
+    """
+    assert isinstance(wanted.action, NotifyAction)
+    to = wanted.action.to
+    try:
+        project = await services.store.get_project(owner)
+    except NotFoundError:
+        if not to:
+            return
+        project = await projects.default(services, MACHINES)
+    where = JobFilter(project_ids=(project.id,), name=wanted.name, notifies=True)
+    found, _ = await services.store.list_jobs(where, Page())
+    if not found and to:
+        with contextlib.suppress(ConflictError):
+            await jobs.create(services, MACHINES, [Draft(definition=wanted, project=project.id)])
+    for job in found:
+        action = job.definition.action
+        assert isinstance(action, NotifyAction)
+        if (action.to, job.enabled) != (to, True) and (to or job.enabled):
+            changed = replace(job.definition, action=replace(action, to=to or action.to))
+            draft = Draft(definition=changed, enabled=bool(to))
+            with contextlib.suppress(ConflictError):
+                await jobs.change(services, MACHINES, job.id, partial(_always, draft))
+
+
+def _always(draft: Draft, _: Job) -> Draft:
+    return draft
+
+
+async def starts_on_time(services: Services) -> bool:
+    """Return whether no planned run is overdue. Raises StoreError.
+
+    Jobs that are bound to machines don't count, because these may be off.
+    """
+    next_us = await services.store.next_due_us(queued=False, labels=())
+    return next_us is None or services.clock.now_us() - next_us < OVERDUE_US
+
+
+async def unsent(store: Store) -> list[tuple[str, str]]:
+    """Return the alerts with messages that are being retried: name, and the oldest one's error."""
+    found = []
+    for alert in await read_alerts(store, None):
+        where = RunFilter(job_id=alert.id, states=UNFINISHED)
+        retried = [run for run in await store.list_runs(where, CHECKED) if run.attempt > 1]
+        if retried and (error := await last_error(store, retried[-1])):
+            found.append((alert.name, error))
+    return found
+
+
+async def report_runs(services: Services) -> None:
+    """Queue messages about late, unusually long and skipped runs, once for each alert.
+
+    An alert that has reported a job as failing or stalled doesn't add that it is late or slow.
+    """
+    store, now_us = services.store, services.clock.now_us()
+    searches: tuple[tuple[AlertOn, Search], ...] = (
+        ("long", _long),
+        ("late", _late),
+        ("skipped", _skipped),
+    )
+    for on, search in searches:
+        alerts = await read_alerts(store, None, on)
+        found = await search(store, now_us, alerts) if alerts else []
+        jobs_of = {job.id: job for job in await store.get_jobs([run.key.job_id for run in found])}
+        for alert in alerts if found else ():
+            scopes = {reported_scope(alert, on, run): run for run in found}
+            known = {scope for scope, _, _ in await store.recall(scopes)}
+            for scope, run in scopes.items():
+                job = jobs_of.get(run.key.job_id)
+                if job is None or scope in known or not reports(alert, job):
+                    continue
+                is_news = on == "skipped" or not (await Spells.read(store, job, now_us)).is_open(
+                    alert
+                )
+                if is_news and (
+                    on != "late" or await is_first_late(store, alert, job, run, now_us)
+                ):
+                    await _report(services, alert, job, (run.key, on), job.failures)
+                await store.remember(scope, "", b"", now_us)
+
+
+async def report_stalls(services: Services, after: int = 0) -> int:
+    """Queue messages about stalled jobs and their recovery. Raises StoreError.
+
+    One call checks a limited number of jobs with an id above ``after``, and returns the next one.
+    """
+    return await health_alerts.report_health(services, after)
+
+
+async def _report(
+    services: Services, alert: Job, job: Job, what: tuple[RunKey, AlertOn], failures: int
+) -> None:
+    (key, on), clock = what, services.clock
+    event = AlertEvent(
+        on=on, run=key.id, job_id=job.id, job=job.name, at_us=clock.now_us(), failures=failures
+    )
+    queued = await messages(services.store, clock, alert, event, f"{key.id} is {on}")
+    await enqueue(services.store, clock, queued)
+
+
+async def _long(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
+    """Return the runs that take much longer than usual."""
+    owners = tuple({alert.project_id for alert in alerts})
+    return [one.run for one in await long_runs(store, now_us, project_ids=owners)]
+
+
+async def _late(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
+    """Return active runs that may be late, and slots that no node has decided yet."""
+    owners, before_us = {alert.project_id for alert in alerts}, now_us - LATE_US
+    where = RunFilter(
+        project_ids=tuple(owners),
+        states=UNFINISHED,
+        triggers=tuple(PLANNED),
+        to_us=before_us,
+    )
+    undecided = [
+        Run(
+            key=RunKey(due.next_slot_us, due.id),
+            project_id=due.project_id,
+            version=due.version,
+            state="queued",
+        )
+        for due in await store.due(before_us, CHECKED)
+        if due.project_id in owners
+    ]
+    manual = await store.list_runs(replace(where, triggers=("manual",)), CHECKED)
+    later = {it.key.job_id: it for it in manual if is_later(it.key)}  # the oldest of each job
+    holds = await store.list_holds() if later else []
+    expected = [
+        later[job.id]
+        for job in await store.get_jobs(sorted(later))
+        if may_plan(job, held=any(hold.covers(job) for hold in holds))
+    ]
+    return undecided + await store.list_runs(where, CHECKED) + expected
+
+
+async def _skipped(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run]:
+    """Return runs that were skipped because of others, if that is new for their job."""
+    where = RunFilter(
+        project_ids=tuple({alert.project_id for alert in alerts}),
+        states=("skipped",),
+        from_us=now_us - SKIPPED_US,
+        to_us=now_us,
+    )
+    found = [run for run in await store.list_runs(where, CHECKED) if is_crowded_out(run)]
+    before = [await runs_before(store, run, ON_TIME) for run in found]
+    return [
+        run
+        for run, earlier in zip(found, before, strict=True)
+        if not any(map(is_crowded_out, earlier))
+    ]

@@ -1,0 +1,52 @@
+"""Which alerts cover a job, and whether their messages arrive."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from everbell.core.alerts.alerts import read_alerts
+from everbell.domain.alerts.alerts import reports
+from everbell.domain.job import Job
+from everbell.domain.ledger.marks import STATES
+from everbell.domain.run import FINAL, Run
+from everbell.ports.store import RunFilter
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.ledger.explain_run import last_error
+
+SEARCHED = 10
+"""How many of an alert's newest runs are searched for a message; others had nothing to report."""
+
+
+class Delivery(NamedTuple):
+    """A message of an alert. ``error``: why it failed, or why it is being retried."""
+
+    run: Run
+    error: str
+
+
+async def covering(services: Services, actor: Actor, job: Job) -> list[Job]:
+    """Return the enabled alerts that report events of a job."""
+    actor.require("read")
+    return [it for it in await read_alerts(services.store, (job.project_id,)) if reports(it, job)]
+
+
+async def recent(services: Services, actor: Actor, alert: Job, limit: int) -> list[Delivery]:
+    """Return the messages among an alert's newest ``limit`` runs, newest first."""
+    actor.require("read")
+    where = RunFilter(project_ids=actor.project_ids, job_id=alert.id)
+    found, now_us = [], services.clock.now_us()
+    for run in await services.store.list_runs(where, limit):
+        is_retried = run.state not in FINAL and run.attempt > 1
+        if run.state in STATES["failed"]:
+            found.append(Delivery(run, run.error or run.state))
+        elif is_retried:
+            found.append(Delivery(run, await last_error(services.store, run) or ""))
+        elif run.reason != "nothing_else" and run.due_us <= now_us:
+            found.append(Delivery(run, ""))
+    return found
+
+
+async def last(services: Services, actor: Actor, alert: Job) -> Delivery | None:
+    """Return the newest message that was sent or has failed; None = there is none."""
+    found = await recent(services, actor, alert, SEARCHED)
+    return next((it for it in found if it.error or it.run.state == "succeeded"), None)

@@ -1,0 +1,48 @@
+"""Refuses to store what an older node of the cluster can't read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from everbell.domain.cluster.formats import FORMAT, new_parts, older_nodes
+from everbell.domain.errors import OLDER_NODE, ConflictError, FieldProblem
+from everbell.domain.job import Definition
+from everbell.usecases.context import Actor, Services
+
+
+async def require_format(services: Services, actor: Actor, what: str, needed: int = FORMAT) -> None:
+    """Raise ConflictError if a live node has a format below ``needed``.
+
+    Call it before storing a new field or value. ``what`` names that: "the field `priority`".
+    Pass its format as a number, because the default rises with each release.
+    """
+    older = older_nodes(await services.store.list_nodes(), services.clock.now_us(), needed)
+    if not older:
+        return
+    # Names of nodes contain those of their machines, which a project's own keys don't see.
+    name = older[0].name if actor.project_id is None else older[0].id
+    others = f" and {len(older) - 1} more run" if len(older) > 1 else " runs"
+    message = f"{what} can't be used yet: node {name}{others} an older version of Everbell"
+    raise ConflictError(
+        message,
+        hint="upgrade or stop every older node, then try again",
+        problems=(FieldProblem("", message, code=OLDER_NODE),),
+    )
+
+
+async def refuse_new_parts(
+    services: Services, actor: Actor, changes: Iterable[tuple[Definition, Definition | None]]
+) -> None:
+    """Raise ConflictError if jobs begin to use something that a live node can't read.
+
+    ``changes`` are the wanted definitions, each with the stored one, or None for a new job.
+    """
+    older = older_nodes(await services.store.list_nodes(), services.clock.now_us())
+    if not older:
+        return
+    known = min(node.format for node in older)
+    for wanted, stored in changes:
+        used = () if stored is None else set(new_parts(stored, known))
+        if part := next((it for it in new_parts(wanted, known) if it not in used), ""):
+            await require_format(services, actor, f"job {wanted.name!r:.80}: {part}", known + 1)
+            return

@@ -1,0 +1,259 @@
+"""The nodes of the cluster: their state and shards, and draining and removing them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from everbell.core.health.health import note_resumed
+from everbell.core.lookup import node_names
+from everbell.domain.agents.agents import latest_sessions, serves
+from everbell.domain.cluster.cluster_warnings import group_of, notices
+from everbell.domain.cluster.placement import SHARDS, places, ratio
+from everbell.domain.cluster.replication import Replication
+from everbell.domain.errors import ConflictError
+from everbell.domain.job import Record
+from everbell.domain.machines.machines import given_labels
+from everbell.domain.records import Node
+from everbell.ports.observer import Change
+from everbell.ports.store import ShardAssignment
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import LOCAL, Actor, Services, missing
+
+_GONE = frozenset({"dead", "left"})
+_SUMS = ("workers", "running", "queued", "rss_bytes", "cpu_percent")
+
+
+class NodeStatus(Record, frozen=True):
+    """A node, the number of its shards, their load in seconds of work per hour, and warnings.
+
+    Several ``processes`` that were started together are one node, with the id of the oldest.
+    """
+
+    node: Node
+    shards: int = 0
+    load: float = 0.0
+    notes: tuple[str, ...] = ()
+    processes: int = 1
+
+
+class ClusterStatus(Record, frozen=True):
+    """The state of the cluster.
+
+    ``ratio`` is the load per capacity of the most loaded scheduler, divided by that of the least
+    loaded one; None if it can't be computed. ``epoch`` counts the assignments of shards to nodes.
+    ``assigned`` counts the ``shards`` that belong to a live node. A single scheduler needs no
+    assignment.
+    """
+
+    members: tuple[NodeStatus, ...]
+    epoch: int
+    assigned: int
+    shards: int
+    alive: int
+    load: float
+    ratio: float | None
+
+
+async def list_nodes(services: Services) -> list[Node]:
+    """Return all known nodes.
+
+    A node with an expired lease is shown as dead, even if no other node has declared it dead.
+    """
+    now = services.clock.now_us()
+    return [_as_seen(node, now) for node in await services.store.list_nodes()]
+
+
+async def names(services: Services, actor: Actor, ids: Iterable[str]) -> dict[str, str]:
+    """Return the names of nodes by id, also of those that are gone. Raises ForbiddenError.
+
+    An actor of one project gets none, because a name contains that of the machine.
+    """
+    actor.require("read")
+    wanted = set(ids) - {""}
+    if actor.project_id is not None or not wanted:
+        return {}
+    return await node_names(services.store, wanted)
+
+
+async def survey(services: Services, actor: Actor = LOCAL) -> ClusterStatus:
+    """Return the state of the cluster; an actor of one project gets only the nodes' states."""
+    actor.require("read")
+    nodes = _without_old_sessions(await list_nodes(services), actor)
+    assignment = await services.store.get_assignment()
+    loads = await services.store.shard_loads()
+    now = services.clock.now_us()
+    alive = {node.id for node in nodes if node.state not in _GONE}
+    shards, weights = _owned(assignment, loads)
+    able = [place for place in places(nodes, now) if place.capacity > 0]
+    uneven = ratio(able, loads, assignment.owners) if assignment.owners and able else math.inf
+    members = _by_machine(
+        NodeStatus(
+            node=node,
+            shards=shards.get(node.id, 0) if node.id in alive else 0,
+            load=round(weights.get(node.id, 0.0), 1) if node.id in alive else 0.0,
+            notes=_notes(node, nodes, now) if node.id in alive else (),
+        )
+        for node in nodes
+    )
+    return ClusterStatus(
+        members=members if actor.project_id is None else tuple(map(_outline, members)),
+        epoch=assignment.epoch,
+        assigned=sum(count for owner, count in shards.items() if owner in alive),
+        shards=SHARDS,
+        alive=sum(it.node.is_up for it in members),
+        load=round(sum(loads.values()), 1),
+        ratio=round(uneven, 3) if math.isfinite(uneven) else None,
+    )
+
+
+def _by_machine(members: Iterable[NodeStatus]) -> tuple[NodeStatus, ...]:
+    """Add up the live processes of each group, and leave out those that it has replaced."""
+    groups: dict[tuple[object, ...], list[NodeStatus]] = {}
+    for it in members:
+        groups.setdefault(group_of(it.node), []).append(it)
+    found = []
+    for group in groups.values():
+        live = [it for it in group if it.node.state not in _GONE]
+        if not live:
+            found.append(max(group, key=lambda it: it.node.heartbeat_us))
+            continue
+        first = min(live, key=lambda it: it.node.started_us)
+        sums = {name: sum(getattr(it.node, name) for it in live) for name in _SUMS}
+        found.append(
+            NodeStatus(
+                node=replace(first.node, **sums),
+                shards=sum(it.shards for it in live),
+                load=round(sum(it.load for it in live), 1),
+                notes=tuple(dict.fromkeys(note for it in live for note in it.notes)),
+                processes=len(live),
+            )
+        )
+    return tuple(found)
+
+
+async def replication(services: Services, actor: Actor) -> Replication | None:
+    """Return the machines that replicate the database, if it reports them.
+
+    An actor of one project gets none, because their names are those of machines.
+    """
+    actor.require("read")
+    return await services.store.replication() if actor.project_id is None else None
+
+
+def _without_old_sessions(nodes: list[Node], actor: Actor) -> list[Node]:
+    """Return the nodes, and the latest session of each agent that may run the actor's jobs."""
+    agents = {
+        it.id for it in latest_sessions(nodes).values() if serves(it.labels, actor.project_id)
+    }
+    return [it for it in nodes if not it.is_agent or it.id in agents]
+
+
+def _outline(it: NodeStatus) -> NodeStatus:
+    """Return a node without details of its machine and of other projects."""
+    hidden = {"host": "", "pid": 0, "address": "", "reason": "", "drained": "", "cores": 1}
+    usage = dict.fromkeys(("workers", "running", "queued", "rss_bytes", "cpu_percent"), 0)
+    machine = dict.fromkeys(("machine_cpu", "memory_total_bytes", "memory_free_bytes"), 0)
+    labels = given_labels(it.node.labels)
+    return NodeStatus(
+        node=replace(it.node, name=it.node.id, labels=labels, **hidden, **usage, **machine)
+    )
+
+
+async def drain(services: Services, actor: Actor, key: str, reason: str = "") -> NodeStatus:
+    """Stop the nodes of a name from taking new runs until ``resume``; running ones finish.
+
+    Raises ForbiddenError, ValidationError, NotFoundError.
+    """
+    actor.require("admin")
+    actor.require_all_projects("drain a node")
+    name = (await _find(services, key)).name
+    store = audited_store(services, actor, "node.drain", target=name)
+    await store.drain(name, reason.strip() or f"by {actor.name}", services.clock.now_us())
+    services.hints.changed(Change(nodes=True))
+    return await _member(services, name)
+
+
+async def resume(services: Services, actor: Actor, key: str) -> NodeStatus:
+    """Let a drained node take new runs again. Raises ForbiddenError, NotFoundError."""
+    actor.require("admin")
+    actor.require_all_projects("resume a node")
+    node = await _find(services, key)
+    name = node.name
+    if node.drained:
+        await note_resumed(services.store, node, services.clock.now_us())
+    await audited_store(services, actor, "node.resume", target=name).resume(name)
+    services.hints.changed(Change(nodes=True))
+    return await _member(services, name)
+
+
+async def remove(services: Services, actor: Actor, key: str) -> None:
+    """Remove a dead node by id, or all dead nodes of a name.
+
+    Raises ForbiddenError, NotFoundError, and ConflictError if one of them is alive.
+    """
+    actor.require("admin")
+    actor.require_all_projects("remove a node")
+    found = await list_nodes(services)
+    chosen = [it for it in found if it.id == key] or [it for it in found if it.name == key]
+    if not chosen:
+        raise missing("node", key)
+    living = next((it for it in chosen if it.state not in _GONE), None)
+    if living is not None:
+        message = f"node {living.name} is {living.state}; only dead nodes can be removed"
+        raise ConflictError(message, hint="stop its process first")
+    for one in chosen:
+        store = audited_store(services, actor, "node.remove", target=one.name)
+        await store.remove_node(one.id, services.clock.now_us())
+
+
+async def check_store(services: Services) -> None:
+    """Check that the database responds. Raises StoreError."""
+    await services.store.change_counter()
+
+
+def _as_seen(node: Node, now_us: int) -> Node:
+    if node.state in _GONE:
+        return replace(node, reason="")
+    if node.lease_until_us >= now_us:
+        return node
+    return replace(node, reason="", state="dead", running=0, queued=0)
+
+
+def _notes(node: Node, nodes: Iterable[Node], now_us: int) -> tuple[str, ...]:
+    said = [f"{subject}: {text}" for subject, text in notices(node, nodes, now_us).items()]
+    return (node.reason, *said) if node.state == "up" and node.reason else tuple(said)
+
+
+def _owned(
+    assignment: ShardAssignment, loads: Mapping[int, float]
+) -> tuple[dict[str, int], dict[str, float]]:
+    shards: dict[str, int] = {}
+    weights: dict[str, float] = {}
+    for shard, owner in enumerate(assignment.owners):
+        shards[owner] = shards.get(owner, 0) + 1
+        weights[owner] = weights.get(owner, 0.0) + loads.get(shard, 0.0)
+    return shards, weights
+
+
+async def _find(services: Services, key: str) -> Node:
+    """Return a node by id, or the live or most recent one of a name."""
+    found = await list_nodes(services)
+    chosen = [it for it in found if it.id == key] or [it for it in found if it.name == key]
+    if not chosen:
+        raise missing("node", key)
+    return max(chosen, key=_rank)
+
+
+async def _member(services: Services, name: str) -> NodeStatus:
+    found = [it for it in (await survey(services)).members if it.node.name == name]
+    if not found:
+        raise missing("node", name)
+    return max(found, key=lambda it: _rank(it.node))
+
+
+def _rank(node: Node) -> tuple[bool, bool, int]:
+    """Order the nodes of one name: the current one is last."""
+    return (node.state not in _GONE, node.is_up, node.heartbeat_us)

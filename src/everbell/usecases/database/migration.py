@@ -1,0 +1,132 @@
+"""Copies a whole database into another one, checks the copy, and marks the old one as moved."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.domain.database.migration import Move, nodes_running
+from everbell.domain.errors import ConflictError
+from everbell.domain.job import Record
+from everbell.ports.clock import Clock
+from everbell.ports.migration import (
+    Copied,
+    MigrationSource,
+    MigrationTarget,
+    Progress,
+    Source,
+    TargetState,
+)
+
+_FINISH = "finish it: run that `everbell migrate` again"
+
+
+class Plan(Record, frozen=True):
+    """Both databases before a move, and what prevents it."""
+
+    source: Source
+    target: TargetState
+    obstacle: ConflictError | None
+
+
+class Moved(Record, frozen=True):
+    """The result of a move. ``already``: an earlier call had moved the data."""
+
+    move: Move
+    source: Source
+    already: bool
+    copied: Copied
+
+
+async def plan(source: MigrationSource, target: MigrationTarget, now_us: int) -> Plan:
+    """Check both databases without changing them. Raises NotFoundError, StoreError."""
+    found, state = await source.inspect(now_us), await target.state(now_us)
+    known = found.move
+    if known is not None and known.state == "moved":
+        obstacle = _moved_elsewhere(known, target, state)
+    else:
+        obstacle = _in_use(found) or _not_empty(target, state, _begun_id(found))
+    return Plan(source=found, target=state, obstacle=obstacle)
+
+
+async def move(
+    source: MigrationSource, target: MigrationTarget, clock: Clock, new_id: str, progress: Progress
+) -> Moved:
+    """Move all data. After an interruption, call it again to finish.
+
+    Raises ConflictError for an obstacle of ``plan``, StoreError.
+    """
+    before = await plan(source, target, clock.now_us())
+    if before.obstacle is not None:
+        raise before.obstacle
+    found, there = before.source, before.target.move
+    if there is not None and found.move is not None and found.move.state == "moved":
+        made = replace(there, state="done")
+        if there != made:
+            await target.done(made)
+        return Moved(move=made, source=found, already=True, copied=Copied(tables={}))
+    made = Move(
+        id=_begun_id(found) or new_id,
+        source=source.where,
+        target=target.where,
+        at_us=clock.now_us(),
+        state="begun",
+    )
+    copied = await target.fill(made, await source.begin(made), progress)
+    await target.commit(replace(made, state="copied"))
+    await source.leave(replace(made, state="moved"))
+    made = replace(made, state="done")
+    await target.done(made)
+    return Moved(move=made, source=found, already=False, copied=copied)
+
+
+def _begun_id(source: Source) -> str:
+    """Return the id of an interrupted move out of this database, or ""."""
+    return source.move.id if source.move is not None and source.move.state == "begun" else ""
+
+
+def _moved_elsewhere(
+    known: Move, target: MigrationTarget, state: TargetState
+) -> ConflictError | None:
+    # The id is not enough: an earlier attempt may have left an older copy in another database.
+    if state.move in (replace(known, state="copied"), replace(known, state="done")):
+        return None
+    message = f"{known.source} was already moved to {known.target}"
+    return ConflictError(message, hint=f"move that database to {target.where} instead")
+
+
+def _in_use(source: Source) -> ConflictError | None:
+    """Return an error if nothing can be moved out of this database now."""
+    if source.move is not None and source.move.state == "copied":
+        message = f"{source.where} contains an unfinished move from {source.move.source}"
+        return ConflictError(message, hint=_FINISH)
+    if source.users:
+        who = f"opened by process {', '.join(map(str, source.users))}"
+        if source.nodes:
+            who = f"node {', '.join(dict.fromkeys(source.nodes))} is running; {who}"
+        message = f"{source.where} is in use: {who}"
+        return ConflictError(message, hint="stop all nodes first: `everbell stop`")
+    if source.users is None and source.nodes:
+        return nodes_running(source.where, source.nodes)
+    return None
+
+
+def _not_empty(target: MigrationTarget, state: TargetState, move_id: str) -> ConflictError | None:
+    """Return an error if nothing can be moved into this database."""
+    there, where = state.move, target.where
+    if there is not None and there.state == "copied":
+        if there.id == move_id:
+            return None
+        message = f"{where} contains an unfinished move from {there.source}"
+        return ConflictError(message, hint=f"{_FINISH}, or use another database")
+    if there is not None and there.state == "moved":
+        message = f"{where} still contains the data that was moved to {there.target}"
+    elif state.nodes:
+        return nodes_running(where, state.nodes)
+    elif state.rows:
+        name, rows = max(state.rows.items(), key=lambda item: item[1])
+        message = f"{where} is not empty: {name} has {rows} {'row' if rows == 1 else 'rows'}"
+    elif there is not None:
+        message = f"{where} already contains the data of {there.source}"
+    else:
+        return None
+    return ConflictError(message, hint=target.how_to_empty)

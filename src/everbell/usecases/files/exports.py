@@ -1,0 +1,67 @@
+"""Exports jobs as files: like the API's answers without default values, or as a crontab."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from typing import Any
+
+import msgspec
+
+# Fields that a file sets once for all of its jobs.
+_SET_BY_FILE = frozenset({"project", "owner"})
+_FREE = frozenset({"data", "kwargs"})
+
+
+def without_defaults(shown: Mapping[str, Any], kind: type[msgspec.Struct]) -> dict[str, Any]:
+    """Return the request body that creates a job from its public form; ``kind`` is the body's type.
+
+    Project and owner are left out, because a file sets them once for all of its jobs.
+    """
+    names = _defaults(kind).keys() - _SET_BY_FILE
+    given = {name: value for name, value in shown.items() if name in names}
+    try:
+        body = _without_defaults(msgspec.convert(given, kind))
+    except msgspec.ValidationError:
+        # A later server knows more fields or values. The whole form means the same, and loses none.
+        return _without_nulls(given)
+    if body["action"]["kind"] == "external":
+        body["overlap"] = given["overlap"]  # another default than for the other kinds
+    return body
+
+
+def _without_defaults(value: msgspec.Struct) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    if value.__struct_config__.tag_field is not None:
+        fields[str(value.__struct_config__.tag_field)] = value.__struct_config__.tag
+    pairs = zip(_defaults(type(value)).items(), msgspec.structs.astuple(value), strict=True)
+    return fields | {name: _plain(own) for (name, default), own in pairs if own != default}
+
+
+@cache
+def _defaults(kind: type[msgspec.Struct]) -> dict[str, Any]:
+    """Return the default of each field by its public name; NODEFAULT for a required one."""
+    return {field.encode_name: _default(field) for field in msgspec.structs.fields(kind)}
+
+
+def _default(field: msgspec.structs.FieldInfo) -> Any:
+    if field.default_factory is not msgspec.NODEFAULT:
+        return field.default_factory()
+    return field.default
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, msgspec.Struct):
+        return _without_defaults(value)
+    if isinstance(value, tuple):
+        return [_plain(one) for one in value]
+    return msgspec.to_builtins(value)
+
+
+def _without_nulls(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Remove the fields that are null, which TOML can't write. Users' own values stay whole."""
+    return {
+        name: _without_nulls(value) if isinstance(value, dict) and name not in _FREE else value
+        for name, value in fields.items()
+        if value is not None
+    }

@@ -1,0 +1,81 @@
+"""Finds runs that take much longer than usual, and the slots that they block."""
+
+from __future__ import annotations
+
+from everbell.core.health.durations import of_successes
+from everbell.domain.health import long_run
+from everbell.domain.health.long_run import SHORTEST_S, LongRun, is_long, usual_s
+from everbell.domain.job import US, ExternalAction
+from everbell.domain.run import Run, RunKey
+from everbell.ports.store import RunFilter, Store
+
+PAGE = 200
+PAGES = 5
+JUDGED = 50
+"""Maximum active runs that are checked, oldest first; each needs two queries."""
+HISTORY = long_run.HISTORY
+MAX_BLOCKED = 1000
+_WAITS = frozenset({"overlap", "queue", "queue_full"})
+
+
+async def long_runs(
+    store: Store, now_us: int, *, project_ids: tuple[int, ...] | None = None, node: str = ""
+) -> tuple[LongRun, ...]:
+    """Return the runs that take much longer than usual, the oldest first.
+
+    ``node``: only runs of this node (an id).
+    """
+    found = []
+    for run in await _active(store, now_us, project_ids, node):
+        durations = await recent_durations(store, run)
+        running_s = (now_us - (run.started_us or now_us)) / US
+        if is_long(running_s, durations):
+            blocked = await _blocked(store, run)
+            found.append(
+                LongRun(run=run, running_s=running_s, usual_s=usual_s(durations), blocked=blocked)
+            )
+    return tuple(found)
+
+
+async def _active(
+    store: Store, now_us: int, project_ids: tuple[int, ...] | None, node: str
+) -> list[Run]:
+    """Return the oldest runs that started at least a minute ago.
+
+    Jobs that run elsewhere are left out: their runs wait for a ping, as long as their grace allows.
+    """
+    latest_us = now_us - int(SHORTEST_S * US)
+    where = RunFilter(
+        project_ids=project_ids, states=("running",), to_us=latest_us, nodes=(node,) if node else ()
+    )
+    runs: list[Run] = []
+    before: RunKey | None = None
+    for _ in range(PAGES):
+        page = await store.list_runs(where, PAGE, before)
+        runs += [run for run in page if run.started_us is not None and run.started_us <= latest_us]
+        if len(page) < PAGE:
+            break
+        before = page[-1].key
+    jobs = await store.get_jobs(sorted({run.key.job_id for run in runs})) if runs else []
+    elsewhere = {job.id for job in jobs if isinstance(job.definition.action, ExternalAction)}
+    runs = [run for run in runs if run.key.job_id not in elsewhere]
+    return sorted(runs, key=lambda run: run.started_us or 0)[:JUDGED]
+
+
+async def recent_durations(store: Store, run: Run) -> list[float]:
+    """Return the durations of the job's last successful runs in seconds."""
+    return await of_successes(store, run)
+
+
+async def _blocked(store: Store, run: Run) -> int:
+    """Return how many slots were skipped or are waiting since the run started, up to 1,000 runs."""
+    where = RunFilter(
+        project_ids=(run.project_id,),
+        job_id=run.key.job_id,
+        states=("skipped", "queued"),
+        from_us=run.started_us,
+        future=False,
+        now_us=run.started_us or 0,
+    )
+    rows = await store.list_runs(where, MAX_BLOCKED)
+    return sum(one.count for one in rows if one.reason in _WAITS)

@@ -1,0 +1,137 @@
+"""What is going on: which jobs need attention, what runs, and what is held."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.core.health.health import with_problems
+from everbell.domain.health.health import Problem
+from everbell.domain.health.long_run import usual_s
+from everbell.domain.job import Job
+from everbell.domain.records import Hold
+from everbell.domain.run import Run
+from everbell.ports.store import JobFilter, Page, RunFilter
+from everbell.usecases import holds
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.health.long_runs import recent_durations
+from everbell.usecases.health.stalls import stalls
+from everbell.usecases.ledger.timeline import count_slots, schedule_of
+from everbell.usecases.recent import Pause
+
+Group = Literal["all", "failing", "running", "held", "parked", "disabled"]
+GROUPS: dict[Group, dict[str, bool]] = {
+    "all": {},
+    "failing": {"failing": True},
+    "running": {"running": True},
+    "held": {"held": True},
+    "parked": {"parked": True},
+    "disabled": {"enabled": False},
+}
+"""The groups of a list of jobs, with their fields of ``JobFilter``."""
+
+PASSED_JOBS, PASSED_SLOTS = 500, 1000
+"""How many jobs of a hold are read, and how many slots of each are counted exactly."""
+
+
+def in_group(where: JobFilter, group: Group) -> JobFilter:
+    """Return a filter for the jobs of a group, without alerts."""
+    return replace(where, without_alerts=True, **GROUPS[group])
+
+
+async def group_sizes(
+    services: Services, actor: Actor, where: JobFilter, groups: Sequence[Group]
+) -> dict[Group, int] | None:
+    """Count the jobs of a filter by group; None = they are being counted. Raises ForbiddenError."""
+    actor.require("read")
+    where = replace(where, project_ids=actor.project_ids or where.project_ids, order="id")
+
+    async def count(_: Pause) -> dict[Group, int]:
+        store, now_us = services.store, services.clock.now_us()
+        filters = {it: await with_problems(store, in_group(where, it), now_us) for it in groups}
+        return {it: (await store.list_jobs(filters[it], Page(limit=0)))[1] for it in groups}
+
+    return await services.recent.get(services.clock, ("groups", where, *groups), count)
+
+
+async def stalled(services: Services, actor: Actor) -> list[Problem]:
+    """Return the stalled jobs that the latest search found. Raises ForbiddenError."""
+    actor.require("read")
+    now_us, ids = services.clock.now_us(), actor.project_ids
+    found = await services.recent.get(
+        services.clock, ("stalls", ids), lambda _: stalls(services.store, now_us, project_ids=ids)
+    )
+    return found or []
+
+
+class Running(NamedTuple):
+    """A run with its job, and how long the job usually takes; None = it never succeeded."""
+
+    run: Run
+    job: Job
+    usual_s: float | None
+
+
+async def running(services: Services, actor: Actor, limit: int) -> list[Running]:
+    """Return the newest runs that are running. Raises ForbiddenError."""
+    actor.require("read")
+    store = services.store
+    where = RunFilter(project_ids=actor.project_ids, states=("running",), without_alerts=True)
+    runs = await store.list_runs(where, limit)
+    jobs = {job.id: job for job in await store.get_jobs([run.key.job_id for run in runs])}
+    durations = await asyncio.gather(*(recent_durations(store, run) for run in runs))
+    return [
+        Running(run, jobs[run.key.job_id], usual_s(took))
+        for run, took in zip(runs, durations, strict=True)
+        if run.key.job_id in jobs
+    ]
+
+
+class Passed(NamedTuple):
+    """A hold, the name of its job or project, and the jobs whose slots passed, most slots first.
+
+    Without ``is_whole``, there are more jobs.
+    """
+
+    hold: Hold
+    target: str
+    jobs: list[tuple[Job, int]]
+    is_whole: bool
+
+    @property
+    def slots(self) -> int:
+        """The slots that passed."""
+        return sum(count for _, count in self.jobs)
+
+
+async def passed(services: Services, actor: Actor, hold: Hold) -> Passed:
+    """Return what a hold of ``holds.list_all`` has held back so far. Raises ForbiddenError."""
+    actor.require("read")
+    store, now_us, target = services.store, services.clock.now_us(), ""
+    where = JobFilter(project_ids=actor.project_ids, enabled=True, parked=False, order="next")
+    if hold.scope == "job":
+        jobs = await store.get_jobs([hold.target_id])
+        target = jobs[0].name if jobs else ""
+        if jobs and jobs[0].definition.on_each:
+            where = replace(where, copy_of=hold.target_id)
+            jobs, _ = await store.list_jobs(where, Page(limit=PASSED_JOBS))
+    else:
+        if hold.scope == "project":
+            target = (await store.get_project(hold.target_id)).name
+            where = replace(where, project_ids=(hold.target_id,))
+        jobs, _ = await store.list_jobs(where, Page(limit=PASSED_JOBS))
+    due = [it for it in jobs if (it.next_slot_us or now_us) < now_us and holds.held_by(it, [hold])]
+    counted = await services.offload.run(_with_passed_slots, due, now_us)
+    return Passed(hold, target, counted, is_whole=len(due) < PASSED_JOBS)
+
+
+def _with_passed_slots(jobs: Sequence[Job], now_us: int) -> list[tuple[Job, int]]:
+    found = [
+        (job, count_slots(schedule, job.next_slot_us - 1, now_us, PASSED_SLOTS))
+        for job in jobs
+        if (schedule := schedule_of(job)) and job.next_slot_us is not None
+    ]
+    return sorted((it for it in found if it[1]), key=lambda it: -it[1])

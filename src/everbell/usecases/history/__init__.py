@@ -1,0 +1,1 @@
+"""History: the versions of jobs, and their earlier actions."""

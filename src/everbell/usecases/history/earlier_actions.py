@@ -1,0 +1,122 @@
+"""The earlier actions of jobs, each with its check and data.
+
+They may contain a pasted password that was replaced since. So they are encrypted like secrets,
+only the latest are kept, and only those who can change the job can read them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from everbell.domain.database.stored import decode, encode, is_readable
+from everbell.domain.job import Definition, Job, JobVersion
+from everbell.domain.records import EarlierAction
+from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_id
+from everbell.ports.clock import Entropy
+from everbell.ports.store import Store
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import Actor, Services, missing
+from everbell.usecases.projects import quotas
+from everbell.usecases.rights import control
+
+
+def work_of(definition: Definition) -> dict[str, Any]:
+    """Return the fields that the outline of a version lacks."""
+    return {name: getattr(definition, name) for name in ("action", "check", "data")}
+
+
+async def replaced(
+    services: Services, actor: Actor, job: Job, new: Definition
+) -> EarlierAction | None:
+    """Return what to keep when a job gets a new definition; None = its action stays."""
+    if job.copy_of or work_of(job.definition) == work_of(new):
+        return None
+    kept = EarlierAction(job_id=job.id, version=job.version)
+    if not is_readable(job):
+        return kept
+    key, nonce = services.keys_of_values[0], services.entropy.token_bytes(NONCE_BYTES)
+    kept = await services.offload.run(
+        lambda: _sealed(key, job, kept, encode(job.definition), nonce)
+    )
+    if actor.project_id is not None:
+        await quotas.count_size(services, actor.project_id, len(kept.sealed))
+    return kept
+
+
+def _sealed(key: bytes, job: Job, it: EarlierAction, text: str, nonce: bytes) -> EarlierAction:
+    return replace(it, key_id=key_id(key), sealed=encrypt(key, _label(job, it), text, nonce))
+
+
+def _opened(keys: Sequence[bytes], job: Job, it: EarlierAction) -> str | None:
+    key = next((one for one in keys if key_id(one) == it.key_id), None)
+    return None if key is None else decrypt(key, _label(job, it), it.sealed)
+
+
+def _label(job: Job, it: EarlierAction) -> bytes:
+    return f"earlier action {job.uuid} {it.version}".encode()
+
+
+async def whole_definitions(
+    services: Services,
+    actor: Actor,
+    job: Job,
+    kept: Sequence[EarlierAction],
+    versions: Sequence[JobVersion],
+) -> dict[int, Definition]:
+    """Return versions with their actions, by number, if those are kept and the actor may see them.
+
+    The actor must be able to change the job now, and as it was then.
+    """
+    if job.copy_of or not await control.controlled(services, actor, [job]):
+        return {}
+    found = await services.offload.run(_with_work, services.keys_of_values, job, kept, versions)
+    then = [replace(job, id=number, definition=it) for number, it in found.items()]
+    return {number: found[number] for number in await control.controlled(services, actor, then)}
+
+
+def _with_work(
+    keys: Sequence[bytes], job: Job, kept: Sequence[EarlierAction], versions: Sequence[JobVersion]
+) -> dict[int, Definition]:
+    sources: dict[EarlierAction | None, Definition | None] = {
+        None: job.definition if is_readable(job) else None
+    }
+    found = {}
+    for it in versions:
+        source = next((one for one in kept if one.version >= it.version), None)
+        if source is not None and source not in sources:
+            definition, problem = decode(_opened(keys, job, source), job.name)
+            sources[source] = None if problem else definition
+        if (whole := sources[source]) is not None and it.version <= job.version:
+            found[it.version] = replace(it.definition, **work_of(whole))
+    return found
+
+
+async def erase(services: Services, actor: Actor, job: Job) -> None:
+    """Erase the earlier actions of a job. Raises ForbiddenError, NotFoundError."""
+    actor.require("write")
+    if not actor.sees(job.project_id):
+        raise missing("job", job.id)
+    await control.require(services.store, actor, [job])
+    store = audited_store(
+        services,
+        actor,
+        "job.erase_actions",
+        job,
+        target=job.id,
+        project_id=job.project_id,
+        after=job,
+    )
+    await store.erase_actions(job.id)
+
+
+async def change_key(store: Store, keys: Sequence[bytes], entropy: Entropy) -> None:
+    """Encrypt all earlier actions with the first key, if one of the others decrypts them."""
+    for job_id in await store.jobs_with_earlier_actions(key_id(keys[0])):
+        job = await store.get_job(job_id)
+        for it in await store.earlier_actions(job_id):
+            if (text := _opened(keys[1:], job, it)) is not None:
+                nonce = entropy.token_bytes(NONCE_BYTES)
+                await store.reseal_action(_sealed(keys[0], job, it, text, nonce))

@@ -1,0 +1,192 @@
+"""Holds: no new runs start in a scope until the hold is released or ends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Literal, NamedTuple
+
+from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
+from everbell.domain.job import US, Job
+from everbell.domain.records import Hold, ReleaseChoice, hold_targets
+from everbell.domain.times import time_text
+from everbell.ports.observer import Change
+from everbell.ports.store import RunFilter, Store
+from everbell.usecases.audit import audited_store
+from everbell.usecases.cluster.formats import require_format
+from everbell.usecases.context import Actor, Services, missing
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import projects
+
+LATEST_US = 3_660 * 86_400 * US
+CLAIMS_MAX = 10_000
+"""Maximum claimed runs that are searched for pending retries."""
+HoldScope = Literal["all", "project", "job"]
+
+
+class End(NamedTuple):
+    """When a hold ends automatically, and what happens to the runs missed during it."""
+
+    until_us: int
+    then: ReleaseChoice
+
+
+async def add(
+    services: Services,
+    actor: Actor,
+    scope: HoldScope,
+    target: int | str | None = None,
+    *,
+    project: int | str | None = None,
+    reason: str = "",
+    end: End | None = None,
+    pause_retries: bool = False,
+) -> Hold:
+    """Hold everything, a project or a job, until ``end`` or until ``release``.
+
+    ``project`` is the project of a job given by name. Raises ForbiddenError, ValidationError,
+    NotFoundError, and ConflictError if this scope is held already, or an older node would ignore
+    ``pause_retries``.
+    """
+    actor.require("write")
+    now_us = services.clock.now_us()
+    if end is not None and not now_us < end.until_us <= now_us + LATEST_US:
+        message = "is in the past" if end.until_us <= now_us else "is more than ten years ahead"
+        raise ValidationError.of(FieldProblem("/until", message))
+    target_id = await _target(services, actor, scope, target, project)
+    if pause_retries:
+        await require_format(services, actor, "a hold that pauses retries", 1)
+    hold = Hold(
+        id=0,
+        scope=scope,
+        target_id=target_id,
+        reason=reason,
+        who=actor.name,
+        created_us=now_us,
+        until_us=None if end is None else end.until_us,
+        then="skip" if end is None else end.then,
+        pause_retries=pause_retries,
+    )
+    store = audited_store(
+        services, actor, "hold.create", project_id=await _project_of(services, hold)
+    )
+    stored = await store.add_hold(hold)
+    touched = (target_id,) if scope == "job" else ()
+    services.hints.changed(Change(jobs=touched))
+    return stored
+
+
+async def retry_notes(store: Store, hold: Hold, *, with_hint: bool = True) -> list[str]:
+    """Return a warning if retries are pending that start despite a hold."""
+    if hold.pause_retries:
+        return []
+    owners = (hold.target_id,) if hold.scope == "project" else None
+    claimed = await store.list_runs(RunFilter(project_ids=owners, states=("claimed",)), CLAIMS_MAX)
+    retries = [run for run in claimed if run.attempt > 1]
+    found = await store.get_jobs(sorted({run.key.job_id for run in retries}))
+    held = {job.id for job in found if hold.covers(job)}
+    due = [run.due_us for run in retries if run.key.job_id in held]
+    if not due:
+        return []
+    pending = (
+        "1 retry is pending and starts"
+        if len(due) == 1
+        else f"{len(due)} retries are pending and start"
+    )
+    hint = "to prevent that, release it and hold again with --pause-retries (API: pause_retries)"
+    text = f"{pending} despite this hold, from {time_text(min(due))}"
+    return [f"{text}; {hint}" if with_hint else text]
+
+
+async def list_all(services: Services, actor: Actor) -> list[Hold]:
+    """Return the holds that affect projects of the actor."""
+    actor.require("read")
+    return await _visible(services, actor)
+
+
+async def pausing(
+    services: Services, actor: Actor, job: int | str | None, project: int | str | None
+) -> list[Hold]:
+    """Return the holds that pause a job, or else all jobs of a project; without either, all.
+
+    Raises ForbiddenError, NotFoundError.
+    """
+    found = await list_all(services, actor)
+    if job is not None:
+        paused = await jobs.find(services, actor, job, project)
+        return [hold for hold in found if hold.covers(paused)]
+    if project is not None:
+        targets = hold_targets((await projects.find(services, actor, project)).id)
+        return [hold for hold in found if (hold.scope, hold.target_id) in targets]
+    return found
+
+
+def held_by(job: Job, holds: Iterable[Hold]) -> Hold | None:
+    """Return the first of the holds that pauses a job."""
+    return next((hold for hold in holds if hold.covers(job)), None)
+
+
+async def _visible(services: Services, actor: Actor) -> list[Hold]:
+    return [one for one in await services.store.list_holds() if await _sees(services, actor, one)]
+
+
+async def release(services: Services, actor: Actor, hold_id: int, choice: ReleaseChoice) -> Hold:
+    """Release a hold; ``choice`` decides on the runs missed during it. Raises NotFoundError."""
+    actor.require("write")
+    holds = {one.id: one for one in await _visible(services, actor)}
+    if hold_id not in holds:
+        raise missing("hold", hold_id)
+    if holds[hold_id].scope == "all":
+        _require_all(actor, "release a hold of all projects")
+    it = holds[hold_id]
+    store = audited_store(
+        services, actor, f"hold.release.{choice}", it, project_id=await _project_of(services, it)
+    )
+    hold = await store.release(hold_id, choice, services.clock.now_us())
+    services.hints.changed(Change(jobs=(hold.target_id,) if hold.scope == "job" else ()))
+    return hold
+
+
+def _require_all(actor: Actor, what: str) -> None:
+    actor.require_all_projects(what)
+    actor.require("admin")
+
+
+async def _target(
+    services: Services,
+    actor: Actor,
+    scope: HoldScope,
+    target: int | str | None,
+    project: int | str | None,
+) -> int:
+    if scope == "all":
+        _require_all(actor, "hold all projects")
+        for pointer, value in (("/target", target), ("/project", project)):
+            if value is not None:
+                message = "can't be used with scope 'all'"
+                raise ValidationError.of(FieldProblem(pointer, message, hint="leave it out"))
+        return 0
+    if target is None:
+        hint = f"id, uuid or name of the {scope}"
+        raise ValidationError.of(FieldProblem("/target", "is missing", hint=hint))
+    if scope == "project":
+        return (await projects.find(services, actor, target)).id
+    return (await jobs.find(services, actor, target, project)).id
+
+
+async def _project_of(services: Services, hold: Hold) -> int | None:
+    if hold.scope == "job":
+        found = await services.store.get_jobs([hold.target_id])
+        return found[0].project_id if found else None
+    return hold.target_id if hold.scope == "project" else None
+
+
+async def _sees(services: Services, actor: Actor, hold: Hold) -> bool:
+    if actor.project_id is None or hold.scope == "all":
+        return True
+    if hold.scope == "project":
+        return hold.target_id == actor.project_id
+    try:
+        job = await services.store.get_job(hold.target_id)
+    except NotFoundError:
+        return False
+    return actor.sees(job.project_id)

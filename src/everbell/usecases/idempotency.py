@@ -1,0 +1,95 @@
+"""Idempotency keys: repeating a request with the same key does its work only once.
+
+Before a request does anything, its plan is stored: a fingerprint of the request, and the ids and
+the time that it will use. A repetition follows the same plan, and returns what exists under those
+ids. So neither a crash nor two requests at once can do the work twice.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+
+from everbell.domain.errors import FieldProblem, UserError, ValidationError
+from everbell.domain.remembered import answer_topic, request_topic
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.ids import short_id, uuid7
+
+MAX_KEY = 255
+
+
+class KeyReused(ValidationError):
+    """The key was used for another request."""
+
+    code = "idempotency_key_reused"
+
+
+class KeyedRequest(msgspec.Struct, frozen=True):
+    """A request: its route, and the idempotency key of its sender, if any."""
+
+    route: str
+    key: str | None
+
+
+class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    """The ids and the time of a request. ``replayed``: an earlier request made the plan."""
+
+    digest: str
+    uuids: tuple[str, ...]
+    slot_us: int
+    trigger_id: str
+    scope: str = ""
+    key: str = ""
+    replayed: bool = False
+
+
+async def plan(
+    services: Services, actor: Actor, request: KeyedRequest, body: bytes, count: int = 1
+) -> Plan:
+    """Return the plan that is stored for the key, or store a new one.
+
+    Raises UserError for an unusable key, and KeyReused if the key belongs to a different body.
+    """
+    fresh = Plan(
+        digest="",
+        uuids=tuple(uuid7(services.clock, services.entropy) for _ in range(count)),
+        slot_us=services.clock.now_us(),
+        trigger_id=short_id(services.entropy),
+    )
+    key = request.key
+    if key is None:
+        return fresh
+    if not 0 < len(key) <= MAX_KEY or not (key.isascii() and key.isprintable()):
+        raise UserError("the Idempotency-Key is unusable", hint="1 to 255 ASCII characters")
+    # In a thread, and only if there is a key: it takes about 20 ms for the longest body.
+    digest = await services.offload.run(lambda: hashlib.sha256(body).hexdigest())
+    fresh = msgspec.structs.replace(fresh, digest=digest)
+    scope = request_topic(actor.credential_id, request.route)
+    earlier = await services.store.remember(scope, key, msgspec.json.encode(fresh), fresh.slot_us)
+    if earlier is None:
+        return msgspec.structs.replace(fresh, scope=scope, key=key)
+    found = msgspec.json.decode(earlier, type=Plan)
+    if found.digest != fresh.digest:
+        problem = FieldProblem("", "the body differs from the first one", code=KeyReused.code)
+        raise KeyReused(
+            "this Idempotency-Key was used for another request",
+            hint="use a new key for every new request",
+            problems=(problem,),
+        )
+    return msgspec.structs.replace(found, scope=scope, key=key, replayed=True)
+
+
+async def answered(services: Services, found: Plan) -> bytes | None:
+    """Return the recorded response to a replayed request, if there is one."""
+    if not found.replayed:
+        return None
+    now_us = services.clock.now_us()
+    return await services.store.remember(answer_topic(found.scope), found.key, b"", now_us) or None
+
+
+async def record(services: Services, done: Plan, answer: bytes) -> None:
+    """Store the response for retries of the request."""
+    if done.key:
+        now_us = services.clock.now_us()
+        await services.store.remember(answer_topic(done.scope), done.key, answer, now_us)

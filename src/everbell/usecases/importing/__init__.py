@@ -1,0 +1,1 @@
+"""Importing: jobs from crontabs, timers and other schedulers."""

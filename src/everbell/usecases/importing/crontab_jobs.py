@@ -1,0 +1,224 @@
+"""Fits the lines of a crontab to the stored jobs, for the command line and the dashboard.
+
+Jobs have their public form, and the stored ones are given by name.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import count as numbers
+from pathlib import Path, PurePath
+from typing import Any, Literal, NamedTuple
+
+from everbell.compat.crontab import Line, Owner, Stored, settle_names
+from everbell.compat.crontab.environment import CronEnvironment
+from everbell.compat.crontab.mail import alert_body, set_mail_tag
+from everbell.compat.crontab.moved import TAG
+from everbell.compat.crontab.names import programs
+from everbell.compat.crontab.reimport import command_of, match_lines, merged
+from everbell.domain.errors import ConflictError
+from everbell.domain.machines.machines import AT_BOOT
+from everbell.shapes.job import JobIn
+from everbell.usecases.files.exports import without_defaults
+
+Body = dict[str, Any]
+_FULL_PATH = re.compile(r"/[\w./+-]+")
+
+
+class SameCrontab(ConflictError):
+    """The crontab was imported under another path or user; the author must choose."""
+
+
+class Remark(NamedTuple):
+    """What the author of an import should know. ``option`` is advice for the command line only."""
+
+    level: Literal["warning", "note"]
+    message: str
+    hint: str = ""
+    option: str = ""
+
+
+OLDER_NODES = Remark(
+    "warning",
+    "an older node is running, so jobs get its umask and background programs stop",
+    "upgrade every node, then import again",
+)
+
+
+class Fitted(NamedTuple):
+    """A job for each line, and the missing ``alerts``. ``take_over``: some jobs change owners."""
+
+    bodies: list[Body]
+    alerts: list[Body]
+    take_over: bool
+    remarks: list[Remark]
+
+
+def fit(
+    lines: Sequence[Body],
+    jobs: Mapping[str, Any],
+    owner: Owner,
+    *,
+    take_over: bool | None,
+    is_here: bool,
+    prune: bool = False,
+    has_delivery: bool = False,
+) -> Fitted:
+    """Return the jobs to apply. Raises SameCrontab if ``take_over`` must be decided.
+
+    ``is_here``: the jobs run on this machine. ``has_delivery``: the import sets ``delivery``.
+    """
+    bodies, remarks = [dict(it) for it in lines], list[Remark]()
+    changes_owner = _name_jobs(bodies, jobs, owner, remarks, take_over=take_over)
+    for index, line in enumerate(bodies):
+        # A job keeps what a crontab can't set, such as a timeout.
+        if job := jobs.get(line["name"]):
+            bodies[index] = merged(line, without_defaults(job, JobIn), has_delivery=has_delivery)
+        set_mail_tag(bodies[index])
+    remarks += _other_jobs(bodies, jobs, owner, prune=prune)
+    if any(it["name"] in jobs for it in bodies) or any(
+        it["owner"] == str(owner) for it in jobs.values()
+    ):
+        remarks += _new_boot_lines(bodies, jobs)
+    if is_here:
+        remarks += _missing_programs(bodies)
+    alerts = {alert["name"]: alert for body in bodies if (alert := alert_body(body))}
+    missing = [alert for name, alert in alerts.items() if name not in jobs]
+    return Fitted(bodies, missing, changes_owner, remarks)
+
+
+def about_variables(cron: CronEnvironment, *, is_here: bool) -> Iterator[Remark]:
+    """Say where the jobs' variables come from, and which ones they lack."""
+    if not is_here:
+        said = f"the jobs get PATH={cron.variables['PATH']}, and nothing from their machine's"
+        yield Remark("warning", f"{said} /etc/environment", "set what they need in the crontab")
+    if cron.files:
+        said = f"as under cron, the jobs get the variables of {' and '.join(cron.files)}"
+        yield Remark("note", f"{said}; import again when they change")
+    for file in cron.unread:
+        said = f"cron also sets the variables of {file}, which the jobs will lack"
+        yield Remark("warning", said, "set those that they need in the crontab")
+
+
+def for_older_nodes(bodies: Sequence[Body]) -> list[Body]:
+    """Return the jobs without the fields that nodes before 1.0.0 can't read."""
+    without = {"umask": None, "keep_background": False}
+    return [body | {"action": body["action"] | without} for body in bodies]
+
+
+def new_alert(alert: Body, *, dry_run: bool) -> Remark:
+    """Return the note about an alert for MAILTO."""
+    verb, to = "would mail" if dry_run else "mails", ", ".join(alert["action"]["to"])
+    return Remark("note", f"the alert `{alert['name']}` {verb} the output to {to}")
+
+
+def no_alert(alert: Body, why: str, hint: str) -> Remark:
+    """Return the warning about an alert for MAILTO that was refused."""
+    message = f"MAILTO has no effect for {', '.join(alert['action']['to'])}: {why}"
+    return Remark("warning", message, f"{hint or 'fix this'}, then import again")
+
+
+def _name_jobs(
+    bodies: Sequence[Body],
+    jobs: Mapping[str, Any],
+    owner: Owner,
+    remarks: list[Remark],
+    *,
+    take_over: bool | None,
+) -> bool:
+    """Give each line the name of its job, or a free one; return whether some jobs change owners.
+
+    Raises SameCrontab for jobs that the same crontab has under another owner already.
+    """
+    own = {name: job for name, job in jobs.items() if job["owner"] == str(owner)}
+    matched = match_lines(bodies, list(own.values()))
+    for index, name in matched.items():
+        bodies[index]["name"] = name
+    new = [body for index, body in enumerate(bodies) if index not in matched]
+    taken = jobs.keys() | {body["name"] for body in bodies}
+    # The first release stored only the file name as the owner, and named jobs by their commands.
+    first = f"crontab:{PurePath(owner.path).name}"
+    old = {_line(job).argv: name for name, job in jobs.items() if job["owner"] == first}
+    for body in new:
+        name = body["name"] = old.pop(_line(body).argv, body["name"])
+        if name in own:
+            body["name"] = next(it for n in numbers(2) if (it := f"{name}-{n}") not in taken)
+            taken.add(body["name"])
+    stored = {name: Stored(job["owner"], _line(job)) for name, job in jobs.items()}
+    stored |= dict.fromkeys(own, Stored("", Line(())))  # only their names matter now
+    wanted = [(body["name"], _line(body)) for body in new]
+    settled = settle_names(wanted, stored, owner, copy=take_over is False)
+    if settled.same and take_over is None:
+        name, more = settled.same[0], len(settled.same) - 1
+        others = "1 other job" if more == 1 else f"{more:,} other jobs"
+        which = f"`{name}` and {others} were" if more else f"`{name}` was"
+        message = f"{which} imported from the same crontab as {stored[name].owner}"
+        hint = "if it was moved, add --take-over; to run both copies, add --no-take-over"
+        raise SameCrontab(message, hint=hint)
+    for body, name in zip(new, settled.names, strict=True):
+        if name != body["name"]:
+            if there := stored.get(body["name"]):
+                whose = f" of {there.owner}" if there.owner else ""
+                said = f"there is already a job `{body['name']}`{whose}; this one is named `{name}`"
+                remarks.append(Remark("note", said))
+            body["name"] = name
+    return bool(take_over) or settled.adopted
+
+
+def _other_jobs(
+    bodies: Sequence[Body], jobs: Mapping[str, Any], owner: Owner, *, prune: bool
+) -> Iterator[Remark]:
+    """Warn about the crontab's jobs that have no line, and others that run a line's command."""
+    names = {body["name"] for body in bodies}
+    lines = {(_line(body)[:2], body.get("run_on") or ""): body["name"] for body in bodies}
+    for name, job in jobs.items():
+        if name in names or not job["enabled"]:
+            continue
+        if job["owner"] != str(owner):
+            if twin := lines.get((_line(job)[:2], job.get("run_on") or "")):
+                said = f"`{twin}` has the same command as the job `{name}`; both run it"
+                yield Remark("warning", said)
+        elif not prune and TAG not in job["tags"]:
+            said = f"`{name}` has no line any more, but still runs"
+            yield Remark("warning", said, option="--prune removes it")
+
+
+def _new_boot_lines(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator[Remark]:
+    """Warn about ``@reboot``: earlier releases left it out, and advised to use the init system."""
+    for body in bodies:
+        if AT_BOOT in body["tags"] and body["name"] not in jobs:
+            said = (
+                f"`{body['name']}` is a new job for an @reboot line, so its command may start twice"
+            )
+            yield Remark("warning", said, "if your init system starts it too, remove one of them")
+
+
+def _missing_programs(bodies: Sequence[Body]) -> Iterator[Remark]:
+    """Warn about programs that a job won't find."""
+    for body in bodies:
+        path, words = body["action"]["env"].get("PATH"), command_of(body).split()
+        if _FULL_PATH.fullmatch(words[0]) and _is_missing(words[0]):
+            yield Remark("warning", f"`{body['name']}` will fail: there is no {words[0]:.200}")
+        for program in programs(command_of(body)) if path else ():
+            if not shutil.which(program, path=path):
+                said = f"`{body['name']}` won't find `{program}` on its PATH, which is {path:.500}"
+                hint = "set PATH= in the crontab, or write the full path"
+                if words[0] == program and "".join(words[1:2]).startswith("/"):
+                    hint = f"if `{program}` is a user, import a system crontab; otherwise {hint}"
+                yield Remark("warning", said, hint)
+
+
+def _is_missing(program: str) -> bool:
+    try:
+        Path(program).stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)  # the job's user may see more than we do
+    return False
+
+
+def _line(job: Mapping[str, Any]) -> Line:
+    action = job["action"]
+    argv = tuple(action.get("argv") or ())
+    return Line(argv, action.get("user") or "", action.get("cwd") or "")

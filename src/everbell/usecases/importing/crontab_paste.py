@@ -1,0 +1,186 @@
+"""Imports the text of a crontab on a node, as ``everbell import crontab -`` does on its machine.
+
+The author has no account here, so jobs get a user only if the request or the crontab names one.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from everbell.compat.crontab import STDIN, Choices, Crontab, Owner, files, job_bodies
+from everbell.compat.crontab.environment import UNKNOWN, cron_environment
+from everbell.config.addresses import is_shared
+from everbell.config.service import HOME
+from everbell.core.importing import binding, host_of
+from everbell.core.lookup import all_jobs
+from everbell.domain.errors import OLDER_NODE, ConflictError, ForbiddenError, ValidationError
+from everbell.domain.job import Job, Record
+from everbell.ports.store import JobFilter
+from everbell.shapes.job import as_body, to_draft
+from everbell.usecases import views
+from everbell.usecases.cluster import nodes
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.files import apply
+from everbell.usecases.importing import crontab_jobs
+from everbell.usecases.importing.crontab_jobs import Body, Fitted, Remark
+from everbell.usecases.importing.crontabs import _parsed, _project_id
+from everbell.usecases.jobs import job_warnings
+
+
+class Paste(Record, frozen=True):
+    """A crontab with the options of ``import crontab``; "" = not given."""
+
+    text: str
+    timezone: str
+    system: bool = False
+    project: int | str | None = None
+    user: str = ""
+    run_on: str = ""
+    cwd: str = ""
+    take_over: bool | None = None
+
+
+class Prepared(NamedTuple):
+    """What a paste would store. ``bodies`` and ``existing`` are by line.
+
+    ``existing``: names of jobs with other owners that already run a line, which is left out.
+    """
+
+    paste: Paste
+    crontab: Crontab
+    owner: Owner
+    bodies: dict[int, Body]
+    existing: dict[int, str]
+    fitted: Fitted
+
+
+class Imported(NamedTuple):
+    """The steps of an import, and what its author should know."""
+
+    planned: apply.Planned
+    remarks: list[Remark]
+
+
+async def prepare(services: Services, actor: Actor, paste: Paste) -> Prepared:
+    """Return the jobs of a crontab. Raises ValidationError, NotFoundError, SameCrontab."""
+    actor.require("exec")
+    actor.require("read")
+    crontab = await _parsed(services, paste.text, paste.timezone, system=paste.system)
+    # The keys of one project see neither the names of machines nor their users.
+    here = "" if actor.project_id else services.settings.node.host or socket.gethostname()
+    host = host_of(paste.run_on) or here
+    is_here = bool(here) and host == here
+    default_user = _commands_user(services) if is_here else ""
+    user = paste.user or default_user
+    homes = files.home_directories([crontab], user) if is_here else {}
+    if not paste.user and homes.get("") == str(HOME):  # it has the database and the secrets
+        del homes[""]
+    cron = cron_environment() if is_here else UNKNOWN
+    choices = Choices(
+        user=paste.user or None, cwd=paste.cwd or None, homes=homes, login=user, cron=cron
+    )
+    bound = {"run_on": paste.run_on} if paste.run_on else await _binding(services, actor, here)
+    lines = zip(crontab.entries, job_bodies(crontab, choices), strict=True)
+    bodies = {entry.line: body | bound for entry, body in lines}
+    owner = Owner(host, user, STDIN)
+    stored = await _stored(services, await _project_id(services, actor, paste.project))
+
+    def fit() -> Prepared:
+        others = [job for job in stored.values() if job["owner"] != str(owner)]
+        existing = _existing(bodies, others, f"host={here}", default_user)
+        wanted = {line: body for line, body in bodies.items() if line not in existing}
+        fitted = crontab_jobs.fit(
+            list(wanted.values()), stored, owner, take_over=paste.take_over, is_here=is_here
+        )
+        fitted.remarks[:0] = crontab_jobs.about_variables(cron, is_here=is_here)
+        by_line = dict(zip(wanted, fitted.bodies, strict=True))
+        return Prepared(paste, crontab, owner, by_line, existing, fitted)
+
+    return await services.offload.run(fit)
+
+
+async def perform(services: Services, actor: Actor, it: Prepared, *, dry_run: bool) -> Imported:
+    """Store the jobs, and the alerts for MAILTO. Raises as ``apply`` does."""
+    actor.require("write")
+    fitted, remarks = it.fitted, list(it.fitted.remarks)
+
+    async def send(bodies: Sequence[Body], owner: str = "") -> apply.Planned:
+        drafts = await services.offload.run(
+            lambda: tuple(to_draft(body, f"/{body['name']}")[0] for body in bodies)
+        )
+        wanted = apply.ApplyRequest(
+            drafts=drafts,
+            given=tuple(frozenset(body) for body in bodies),
+            owner=owner,
+            project=it.paste.project,
+            take_over=fitted.take_over,
+        )
+        return await (apply.plan if dry_run else apply.apply)(services, actor, wanted)
+
+    try:
+        planned = await send(fitted.bodies, str(it.owner))
+    except ConflictError as error:
+        if not any(one.code == OLDER_NODE for one in error.problems):
+            raise
+        planned = await send(crontab_jobs.for_older_nodes(fitted.bodies), str(it.owner))
+        remarks.append(crontab_jobs.OLDER_NODES)
+    for alert in fitted.alerts:
+        try:
+            await send([alert])
+        except (ValidationError, ForbiddenError) as error:
+            why = error.problems[0] if error.problems else error
+            remarks.append(crontab_jobs.no_alert(alert, why.message, why.hint))
+        else:
+            remarks.append(crontab_jobs.new_alert(alert, dry_run=dry_run))
+    warnings = await job_warnings.of_plan(services, actor, planned)
+    return Imported(planned, [*remarks, *(Remark("warning", text) for text in warnings)])
+
+
+def _commands_user(services: Services) -> str:
+    """Return the user of this node's commands; "" = each project has its own."""
+    execution = services.settings.execution
+    return "" if execution.project_uids else execution.user or files.user_of("-")
+
+
+async def _binding(services: Services, actor: Actor, host: str) -> dict[str, str]:
+    if not host:
+        return {}
+    members = (await nodes.survey(services, actor)).members
+    shown = msgspec.to_builtins([views.node(it) for it in members])
+    return binding(shown, host, is_shared=is_shared(services.settings.database.url))
+
+
+async def _stored(services: Services, project_id: int) -> dict[str, Body]:
+    """Return the jobs of a project by name, in their public form."""
+    where = JobFilter(project_ids=(project_id,), without_copies=True)
+    return {job.name: _shown(job) async for job in all_jobs(services.store, where)}
+
+
+def _shown(job: Job) -> Body:
+    """Return a job of a crontab whole, and of others only what lines are compared with."""
+    it = job.definition
+    if it.owner.startswith("crontab:"):
+        return as_body(job) | {"owner": it.owner, "enabled": job.enabled}
+    action = {name: getattr(it.action, name, None) for name in ("argv", "user", "cwd")}
+    found = {name: getattr(it, name) for name in ("name", "owner", "schedule", "run_on")}
+    return found | {"action": action, "enabled": job.enabled}
+
+
+def _existing(
+    bodies: dict[int, Body], jobs: Sequence[Body], here: str, default_user: str
+) -> dict[int, str]:
+    """Return the jobs with the command, schedule, machine and user of a line, by that line."""
+
+    def key(job: Body) -> tuple[Any, ...]:
+        action = job["action"]
+        user = action.get("user") or default_user
+        return tuple(action.get("argv") or ()), job["schedule"], job.get("run_on") or here, user
+
+    names: dict[tuple[Any, ...], list[str]] = {}
+    for job in jobs:
+        names.setdefault(key(job), []).append(job["name"])
+    return {line: same.pop(0) for line, it in bodies.items() if (same := names.get(key(it)))}

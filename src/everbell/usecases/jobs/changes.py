@@ -1,0 +1,97 @@
+"""Reports which jobs have changed, so that pages and programs know when to read again."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator
+from typing import NamedTuple
+
+from everbell.domain.errors import StoreError
+from everbell.shapes.records import RunOut
+from everbell.usecases.cluster.nodes import list_nodes
+from everbell.usecases.context import LOCAL, Actor, Services
+from everbell.usecases.runs.events import RunEvents, Subscriber
+
+log = logging.getLogger(__name__)
+
+EVERY_S = 2.0
+"""Changes are collected for this long."""
+IDLE_S = 15.0
+"""After this long without a change, an empty report shows that the connection is alive."""
+POLL_S, PAUSES = 1.0, 50
+
+
+class Changed(NamedTuple):
+    """``jobs``: ids of those with a changed run. ``others``: a definition, hold or node changed."""
+
+    jobs: tuple[int, ...] = ()
+    others: bool = False
+
+
+class Changes:
+    """Polls the database once for all followers, and not at all if there are none.
+
+    ``number`` increases with each report.
+    """
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._runs = RunEvents(services, poll_s=POLL_S, pauses=PAUSES)
+        self._followers: dict[asyncio.Queue[Changed], Actor] = {}
+        self._polling: asyncio.Task[None] | None = None
+        self.number = 0
+
+    async def follow(self, actor: Actor) -> AsyncGenerator[Changed]:
+        """Yield what the actor may see of each report. Raises ForbiddenError."""
+        actor.require("read")
+        queue = asyncio.Queue[Changed](1)
+        self._followers[queue] = actor
+        if self._polling is None or self._polling.done():
+            self._polling = asyncio.get_running_loop().create_task(self._poll())
+        try:
+            while True:
+                yield await queue.get()
+        finally:
+            del self._followers[queue]
+            if not self._followers:
+                self._polling.cancel()
+                self._polling = None
+
+    async def _poll(self) -> None:
+        clock, owners = self._services.clock, dict[int, int]()
+
+        def note(run: RunOut) -> None:
+            owners[run.job_id] = run.project_id  # type: ignore[attr-defined]
+
+        subscriber = Subscriber(LOCAL, None, note)
+        self._runs.add(subscriber)
+        try:
+            known, reported_s = await self._state(None), clock.monotonic()
+            while True:
+                await clock.sleep(EVERY_S)
+                was, known = known, await self._state(known)
+                if owners or was != known or clock.monotonic() - reported_s >= IDLE_S:
+                    self._report(owners, others=was != known)
+                    reported_s = clock.monotonic()
+                    owners.clear()
+        finally:
+            self._runs.remove(subscriber)
+
+    async def _state(self, known: object) -> object:
+        """Return a value that differs after any change except those of runs."""
+        try:
+            latest = await self._services.store.list_audit(None, 1)
+            nodes = await list_nodes(self._services)
+        except StoreError as error:
+            log.info("changes are reported later: %s", error)
+            return known
+        return latest, [(node.id, node.state) for node in nodes]
+
+    def _report(self, owners: dict[int, int], *, others: bool) -> None:
+        self.number += 1
+        for queue, actor in self._followers.items():
+            jobs = tuple(job_id for job_id, owner in owners.items() if actor.sees(owner))
+            # A follower that hasn't read the last report has missed something.
+            missed = queue.full() and queue.get_nowait() is not None
+            queue.put_nowait(Changed(jobs, others or missed))

@@ -1,0 +1,54 @@
+"""The fields of jobs that cost more to read, so that callers request them by name."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, Literal
+
+from msgspec.structs import replace
+
+from everbell.domain.health.long_run import usual_s
+from everbell.domain.job import Job
+from everbell.shapes.job import JobOut
+from everbell.usecases import holds, views
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.health import status
+from everbell.usecases.health.long_runs import recent_durations
+from everbell.usecases.ledger.timeline import schedule_of
+
+Detail = Literal["schedule_words", "last", "usual_s", "held_by", "overdue"]
+
+
+async def show(
+    services: Services, actor: Actor, jobs: Sequence[Job], wanted: Collection[Detail]
+) -> list[JobOut]:
+    """Show jobs as ``views.jobs`` does, with the wanted fields. Raises ForbiddenError."""
+    actor.require("read")
+    shown = await views.jobs(services, actor, jobs)
+    if not wanted or not jobs:
+        return shown
+    columns: dict[Detail, list[Any]] = {}
+    if "schedule_words" in wanted:
+        columns["schedule_words"] = await services.offload.run(_words, jobs)
+    if "last" in wanted or "usual_s" in wanted:
+        found = await services.store.last_runs([job.id for job in jobs], services.clock.now_us())
+        last = [found.get(job.id, (None, None))[0] for job in jobs]
+        columns["last"] = [run and views.run(run, job) for run, job in zip(last, jobs, strict=True)]
+        if "usual_s" in wanted:
+            store = services.store
+            columns["usual_s"] = [it and usual_s(await recent_durations(store, it)) for it in last]
+    if "held_by" in wanted or "overdue" in wanted:
+        held = await holds.list_all(services, actor)
+        pairs = list(zip(held, await views.holds(services, held), strict=True))
+        columns["held_by"] = [tuple(out for it, out in pairs if it.covers(job)) for job in jobs]
+        if "overdue" in wanted:
+            late = {job.id for job in await status.overdue(services, actor, held, jobs)}
+            columns["overdue"] = [job.id in late for job in jobs]
+    return [
+        replace(one, **{str(name): columns[name][index] for name in wanted})
+        for index, one in enumerate(shown)
+    ]
+
+
+def _words(jobs: Sequence[Job]) -> list[str | None]:
+    return [None if it is None else it.describe() for it in map(schedule_of, jobs)]

@@ -1,0 +1,197 @@
+"""The warnings about jobs: what is allowed, but may not do what its author expects.
+
+Every interface shows these, and no list of its own.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from msgspec.structs import replace
+
+from everbell.core.pipelines.needed import needs_of
+from everbell.core.pipelines.repair import blocked_by, repair_for
+from everbell.domain.errors import ScheduleError
+from everbell.domain.fields import DAY_S
+from everbell.domain.job import US, Definition, Job, compile_schedule, needed_names
+from everbell.domain.jobs import moved_slots
+from everbell.domain.jobs.edits import reschedules
+from everbell.domain.jobs.job_rules import actions_of
+from everbell.domain.pipelines.needs import has_given_up, obstacle
+from everbell.domain.pipelines.needs_warnings import warnings_of
+from everbell.domain.run import PLANNED, RunKey
+from everbell.domain.schedule.days_off import cut_off_warning, excluded_warning, too_far_warning
+from everbell.domain.secrets.shell_text import secrets_in_shell_text
+from everbell.domain.urls.job_urls import replaced_url_notes
+from everbell.ports.store import NewJob, RunFilter, Store
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.files.apply import Planned
+from everbell.usecases.importing.twins import twin_notes
+from everbell.usecases.jobs.referrers import removal_notes
+from everbell.usecases.jobs.validate import job_warnings
+from everbell.usecases.machines.machines import without_machine
+from everbell.usecases.pipelines.chains import LOOKUPS_MAX, missing_followers
+from everbell.usecases.pipelines.needs_checks import WARNINGS_MAX, needs_warnings
+from everbell.usecases.rights.control import stopped_links
+
+
+async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list[str]:
+    """Return the warnings about those jobs that the actor may see. They needn't be stored yet."""
+    store, now_us = services.store, services.clock.now_us()
+    jobs = [job for job in jobs if actor.sees(job.project_id)]
+    found = []
+    for project_id in sorted({job.project_id for job in jobs if job.definition.run_on}):
+        own = [job.definition for job in jobs if job.project_id == project_id]
+        waiting = await without_machine(store, own, now_us, project_id)
+        found += [f"job `{name:.80}` can't run: {why}" for name, why in waiting.items()]
+    for job in jobs:
+        found += [*job_warnings(services, job.definition), *_executed_secrets(job.definition)]
+        if job.id and job.definition.on_each:
+            where = RunFilter(job_id=job.id, future=True, now_us=now_us)
+            if await store.count_future_runs(where):
+                found.append(
+                    f"job `{job.name:.80}` runs on each machine, so its future runs won't start:"
+                    " request them for its copies"
+                )
+    if with_days_off := [it for it in jobs if it.definition.exclude or it.definition.on_day_off]:
+        found += await services.offload.run(_lost_slots, with_days_off, now_us)
+    found += await needs_warnings(services, jobs)
+    found += await stopped_links(store, jobs)
+    return found + await missing_followers(store, _with_outside_followers(jobs))
+
+
+async def of_change(services: Services, old: Job, new: Job) -> list[str]:
+    """Return the warnings about a change of a job, which the caller was allowed to make."""
+    notes = list(replaced_url_notes(old.definition, new.definition))
+    if not reschedules(old.definition, new.definition):
+        return notes
+    if schedules := await services.offload.run(moved_slots.comparable, old, new):
+        now_us = services.clock.now_us()
+        from_us, to_us = now_us - moved_slots.REACH_US, now_us + moved_slots.REACH_US
+        where = RunFilter(
+            job_id=old.id, triggers=(*PLANNED, "backfill"), from_us=from_us, to_us=to_us
+        )
+        rows = await services.store.list_runs(where, moved_slots.SLOTS_MAX)
+        kept_us = now_us - int(services.settings.engine.history_days * DAY_S * US)
+        job = replace(old, definition=new.definition)
+        compare = moved_slots.crossing_notes
+        notes += await services.offload.run(compare, job, schedules, rows, now_us, kept_us)
+    return notes
+
+
+async def of_plan(services: Services, actor: Actor, planned: Planned) -> list[str]:
+    """Return the warnings about the jobs of a file, and about what it does to other jobs."""
+    stored = [step.job for step in planned.steps if step.job is not None]
+    removed = [step.job for step in planned.steps if step.job and step.what == "remove"]
+    changed, by_id = list(_changed_jobs(planned)), {job.id: job for job in stored}
+    return [
+        *await of_jobs(services, actor, [*changed, *planned.kept]),
+        *[
+            note
+            for job in changed
+            if job.id in by_id
+            for note in await of_change(services, by_id[job.id], job)
+        ],
+        *await removal_notes(services.store, removed, stored),
+        *await twin_notes(services.store, () if planned.is_part else planned.steps),
+    ]
+
+
+async def of_manual_run(services: Services, actor: Actor, job: Job) -> list[str]:
+    """Return what a manual run doesn't do in a pipeline: wait for jobs, and repair a slot."""
+    if not actor.has("read") or not actor.sees(job.project_id):
+        return []
+    store, now = services.store, RunKey(services.clock.now_us(), job.id)
+    unmet = obstacle(await needs_of(store, job, now))
+    found = [f"a manual run doesn't wait for {unmet.text()}"] if unmet else []
+    return found + await _still_blocked(services, job)
+
+
+async def of_needs(store: Store, now_us: int, days: float) -> list[str]:
+    """Return the warnings about the ``needs`` of all enabled jobs, except for missing jobs."""
+    found = await store.needing_jobs(None, None, LOOKUPS_MAX)
+    jobs = (job for job in found if job.enabled and not job.copy_of)
+    pairs = [(job, name) for job in jobs for name in needed_names(job.definition)][:LOOKUPS_MAX]
+    stored = (
+        await store.named_jobs([(job.project_id, name) for job, name in pairs]) if pairs else []
+    )
+    named = {(job.project_id, job.name): job for job in stored}
+    texts = (
+        text
+        for job, name in pairs
+        if (needed := named.get((job.project_id, name))) is not None
+        for text in warnings_of(job, name, needed, now_us, days)
+    )
+    return list(islice(texts, WARNINGS_MAX))
+
+
+async def _still_blocked(services: Services, job: Job) -> list[str]:
+    blocked = await blocked_by(services.store, job)
+    if not blocked:
+        return []
+    first = min(blocked, key=lambda it: it.run is None)
+    verb = "will wait" if first.run is None else "still waits"
+    verb = "gave up waiting" if first.run is not None and has_given_up(first.run) else verb
+    count = len({it.job.id for it in blocked}) - 1
+    others = f" (like {count} more)" if count else ""
+    need, repair = replace(first.need, detail=""), await repair_for(services.store, job, blocked)
+    text = f"a manual run doesn't count for `{first.job.name:.80}`{others}: it {verb} for"
+    return [f"{text} {need.text()}; {repair.hint}"]
+
+
+def _changed_jobs(planned: Planned) -> Iterator[Job]:
+    """Yield the added and changed jobs as they are, or would be, stored."""
+    for step in planned.steps:
+        if step.draft is not None:
+            definition, project_id = step.draft.definition, step.project.id
+            new = NewJob(
+                uuid=step.uuid, project_id=project_id, definition=definition, next_slot_us=None
+            )
+            job = step.job or new.stored(0, planned.now_us)
+            yield replace(job, definition=definition, enabled=step.draft.enabled)
+
+
+def _lost_slots(jobs: Sequence[Job], now_us: int) -> list[str]:
+    """Return the warnings about rare slots that exclusions remove, or that move too far."""
+    found: list[str] = []
+    for job in jobs:
+        try:
+            schedule = compile_schedule(
+                replace(job.definition, run_on=""), job.uuid, job.created_us
+            )
+        except ScheduleError:
+            continue
+        if schedule is not None:
+            texts = (
+                too_far_warning(schedule, now_us),
+                excluded_warning(schedule, now_us),
+                cut_off_warning(schedule, now_us, job.definition.start_us, job.definition.end_us),
+            )
+            found += [f"job `{job.name:.80}`: {text}" for text in texts if text]
+    return found
+
+
+def _with_outside_followers(jobs: Sequence[Job]) -> Iterator[Job]:
+    """Yield the jobs with only those followers that aren't among them."""
+    names = {(job.project_id, job.name) for job in jobs}
+    for job in jobs:
+        then = tuple(it for it in job.definition.then if (job.project_id, it.job) not in names)
+        if then:
+            yield replace(job, definition=replace(job.definition, then=then))
+
+
+def _executed_secrets(definition: Definition) -> Iterator[str]:
+    for pointer, action in actions_of(definition):
+        argv = getattr(action, "argv", ())
+        whose = "the check of " if pointer == "/check" else ""
+        for name in secrets_in_shell_text(argv):
+            variable = re.sub(r"\W|^(?=\d)", "_", name).upper()
+            has_sudo = any(word.rpartition("/")[2] == "sudo" for word in argv)
+            yield (
+                f"{whose}job `{definition.name:.80}` has `${{secret.{name}}}` in the text for a"
+                " shell, which can execute parts of the value and show them in the output; set the"
+                f' variable `{variable}=${{secret.{name}}}` (env), and write `"${variable}"` in the'
+                " text" + (f"; sudo needs `--preserve-env={variable}`" if has_sudo else "")
+            )

@@ -1,0 +1,165 @@
+"""Finds a text in jobs and in the output of runs. No index helps, so each call reads a part."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.core.attempts.output import readable
+from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.job import (
+    Definition,
+    Job,
+)
+from everbell.domain.jobs.job_rules import actions_of
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.run import Run, RunKey
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger import ledger
+
+LONGEST = 200
+"""Characters of the text."""
+JOB_PAGES, JOBS_PER_PAGE = 5, 1000
+MOST_RUNS, MOST_BYTES, MOST_S = 2000, 16 << 20, 1.0
+"""A search of output ends after the run with which it reaches one of these."""
+_RUNS_PER_PAGE, _PIECE_BYTES, _AROUND = 200, 262_144, 60
+
+
+class FoundJobs(NamedTuple):
+    """Jobs by id, each with the line that has the text. ``after``: where the search continues."""
+
+    jobs: list[tuple[Job, str]]
+    after: int | None
+
+
+class FoundRuns(NamedTuple):
+    """Runs, newest first, and the line that has the text by their id. See ``ledger.Found``."""
+
+    runs: list[Run]
+    lines: dict[str, str]
+    before: RunKey | None
+
+
+def _wanted(text: str, field: str) -> str:
+    if not 0 < len(text) <= LONGEST or "\n" in text:
+        problem = FieldProblem(f"/{field}", f"needs 1 to {LONGEST} characters in one line")
+        raise ValidationError.of(problem)
+    return text.casefold()
+
+
+def _line_with(text: str, wanted: str) -> str:
+    """Return the first line that has a folded text, shortened around it; "" = none has."""
+    if wanted not in text.casefold():
+        return ""
+    line = next(it for it in text.split("\n") if wanted in it.casefold())
+    begin = max(0, min(line.casefold().index(wanted), len(line) - len(wanted)) - _AROUND)
+    end = begin + len(wanted) + 2 * _AROUND
+    return ("…" if begin else "") + line[begin:end] + ("…" if line[end:] else "")
+
+
+def _texts(definition: Definition) -> Iterator[str]:
+    """Yield the searched parts of a job. Every reader sees them: no header, variable or address."""
+    yield from (definition.name, definition.description)
+    for _, action in actions_of(definition):
+        for field in kind_of(action).searched:
+            value = getattr(action, field)
+            yield value if isinstance(value, str) else " ".join(value)
+
+
+def _matching(found: Sequence[Job], wanted: str) -> list[tuple[Job, str]]:
+    lines = ((job, _line_with("\n".join(_texts(job.definition)), wanted)) for job in found)
+    return [it for it in lines if it[1]]
+
+
+async def jobs_with(
+    services: Services, actor: Actor, where: JobFilter, text: str, limit: int
+) -> FoundJobs:
+    """Return jobs after ``where.after`` that have a text. Raises ValidationError."""
+    actor.require("read")
+    wanted, after, found = _wanted(text, "text"), where.after, list[tuple[Job, str]]()
+    page = Page(limit=JOBS_PER_PAGE, max_bytes=PAGE_BYTES)
+    for _ in range(JOB_PAGES):
+        part, left = await jobs.list_all(
+            services, actor, replace(where, after=after, order="id"), page
+        )
+        found += await services.offload.run(_matching, part, wanted)
+        if len(found) > limit:
+            return FoundJobs(found[:limit], found[limit - 1][0].id)
+        if not part or len(part) >= left:
+            return FoundJobs(found, None)
+        after = part[-1].id
+    return FoundJobs(found, after)
+
+
+async def runs_with(
+    services: Services,
+    actor: Actor,
+    where: RunFilter,
+    text: str,
+    *,
+    limit: int,
+    before: RunKey | None = None,
+) -> FoundRuns:
+    """Return runs of which an attempt printed a text. Raises ForbiddenError, ValidationError."""
+    actor.require("read")
+    search, until_s = _Output(services, _wanted(text, "grep")), services.clock.monotonic() + MOST_S
+    runs, lines, looked_at = list[Run](), dict[str, str](), 0
+    if where.future:  # they have printed nothing yet
+        return FoundRuns(runs, lines, None)
+
+    def is_enough() -> bool:
+        is_spent = search.read_bytes >= MOST_BYTES or services.clock.monotonic() > until_s
+        return is_spent or len(runs) == limit or looked_at >= MOST_RUNS
+
+    while True:
+        part, before = await ledger.search(services, actor, where, _RUNS_PER_PAGE, before)
+        for run in part:
+            looked_at += 1
+            if line := await search.line(run):
+                runs.append(run)
+                lines[run.id] = line
+            if is_enough() and run is not part[-1]:
+                return FoundRuns(runs, lines, run.key)
+        if before is None or is_enough():
+            return FoundRuns(runs, lines, before)
+
+
+class _Output:
+    """Searches the output of runs for one folded text."""
+
+    def __init__(self, services: Services, wanted: str) -> None:
+        self._services, self._wanted = services, wanted
+        self.read_bytes = 0
+
+    async def line(self, run: Run) -> str:
+        """Return a line with the text, from the latest attempt that has one; "" = none has."""
+        has_started = run.started_us is not None
+        for attempt in range(run.attempt if has_started else run.attempt - 1, 0, -1):
+            if line := await self._in_attempt(run.key, attempt):
+                return line
+        return ""
+
+    async def _in_attempt(self, key: RunKey, attempt: int) -> str:
+        decode, offset, rest = codecs.getincrementaldecoder("utf-8")("replace").decode, 0, ""
+        store = self._services.store
+        while chunks := await store.read_output(key, attempt, offset, _PIECE_BYTES):
+            self.read_bytes += sum(len(it.data) for it in chunks)
+            text = rest + decode(b"".join(it.data for it in chunks))
+            if line := await self._services.offload.run(self._shown_line, text):
+                return line
+            rest = text.rpartition("\n")[2][-4 * LONGEST :]
+            if (end := chunks[-1].offset + len(chunks[-1].data)) <= offset:
+                break
+            offset = end
+        return ""
+
+    def _shown_line(self, text: str) -> str:
+        # Color codes can stand inside the text; otherwise most output needs no closer look.
+        if "\x1b" not in text and self._wanted not in text.casefold():
+            return ""
+        return _line_with(readable(text), self._wanted)

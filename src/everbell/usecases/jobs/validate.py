@@ -1,0 +1,111 @@
+"""Checks a job or a run against the settings and executors of this node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from everbell.core.defaults import job_defaults
+from everbell.domain.attempts.expect import expect_warnings
+from everbell.domain.attempts.settle import timeout_of
+from everbell.domain.attempts.shebang import read_shebang
+from everbell.domain.errors import FieldProblem, MissingOnNode, RefusedError, UserError
+from everbell.domain.job import Action, Definition, ScriptAction
+from everbell.domain.jobs.job_rules import (
+    action_problem_at,
+    actions_of,
+    name_warnings,
+    own_problems,
+)
+from everbell.domain.jobs.kinds import action_problems
+from everbell.domain.run_input import NO_INPUT, RunInput, input_problems, with_input
+from everbell.domain.secrets.references import reference_problems
+from everbell.usecases.context import Services
+
+
+def job_problems(
+    services: Services, definition: Definition, stored: Definition | None = None
+) -> list[FieldProblem]:
+    """Return all problems of a definition except those of its schedule.
+
+    An action that is ``stored`` already isn't checked: this process may change a job's schedule
+    even if it can't run the job's action, such as a function of another program.
+    """
+    unchanged = () if stored is None else (stored.action, stored.check)
+    problems = [*own_problems(definition), *_data(services, definition)]
+    handed = (definition.action, definition.check, definition.data)
+    if stored is None or handed != (stored.action, stored.check, stored.data):
+        problems += reference_problems(definition)
+    for pointer, action in actions_of(definition):
+        if action not in unchanged and not any(one.pointer.startswith(pointer) for one in problems):
+            found = _refusals(services, action, elsewhere=bool(definition.run_on))
+            problems += [action_problem_at(pointer, one) for one in found]
+    return problems
+
+
+def job_warnings(services: Services, definition: Definition) -> Iterator[str]:
+    """Yield what is allowed in a definition, but may not do what its author expects."""
+    yield from name_warnings(definition.name)
+    if definition.delivery == "at_most_once" and definition.retry and definition.retry.max:
+        yield (
+            f"job `{definition.name:.80}` is never retried, because its delivery is at_most_once;"
+            " to allow retries, set it to at_least_once (--delivery at-least-once)"
+        )
+    if definition.expect is not None:
+        timeout_s = timeout_of(definition, job_defaults(services.settings))
+        yield from expect_warnings(definition, timeout_s)
+    for _, action in actions_of(definition):
+        if isinstance(action, ScriptAction) and not action.interpreter:
+            line = read_shebang(action.text)
+            if line is not None and line.name not in services.settings.execution.interpreters:
+                yield (
+                    f"job `{definition.name:.80}` runs with sh, because `{line.name:.80}` of its #!"
+                    " line is not in execution.interpreters"
+                )
+
+
+def run_problems(definition: Definition, given: RunInput) -> tuple[FieldProblem, ...]:
+    """Return the problems of parameters for one run of the job."""
+    if given == NO_INPUT:
+        return ()
+    if problems := tuple(input_problems(definition, given)):
+        return problems
+    action = with_input(definition, given).action
+    return tuple(action_problem_at("", one) for one in action_problems(action))
+
+
+def _data(services: Services, job: Definition) -> Iterator[FieldProblem]:
+    limit = int(services.settings.callbacks.payload_max_mb * 1_048_576)
+    try:
+        size = len(msgspec.json.encode(job.data))
+    except (OverflowError, RecursionError, TypeError, ValueError) as error:
+        yield FieldProblem("/data", f"can't be stored: {error}", hint="any JSON value")
+        return
+    if size > limit:
+        hint = f"at most {limit} bytes (setting callbacks.payload_max_mb)"
+        yield FieldProblem("/data", f"is {size} bytes long", hint=hint, code="limit_exceeded")
+
+
+def _refusals(services: Services, action: Action, *, elsewhere: bool) -> list[FieldProblem]:
+    """Return why this node can't run an action.
+
+    ``elsewhere``: the job is bound to machines, which may have what this node lacks.
+    """
+    kind = str(action.__struct_config__.tag)
+    check = services.checks.get(kind)
+    if check is None:
+        known = ", ".join(sorted(services.checks)) or "none"
+        return [
+            FieldProblem("/action/kind", f"{kind!r} is not supported here", hint=f"one of {known}")
+        ]
+    try:
+        check(action)
+    except (RefusedError, UserError) as error:
+        if elsewhere and isinstance(error, MissingOnNode):
+            return []
+        inner = getattr(error, "problems", ())
+        if inner:
+            return [action_problem_at("/action", problem) for problem in inner]
+        return [FieldProblem("/action", error.message, hint=error.hint, code=error.code)]
+    return []

@@ -1,0 +1,1 @@
+"""The ledger: what happens to each slot, and why."""

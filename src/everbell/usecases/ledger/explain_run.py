@@ -1,0 +1,438 @@
+"""Explains why a job did or didn't run at a given time, and what a run is waiting for."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from shlex import quote
+
+from everbell.core.health.failures import Comparison, compare, last_line, with_line
+from everbell.core.health.health import Examiner
+from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
+from everbell.domain.agents.agents import is_online
+from everbell.domain.errors import ScheduleError
+from everbell.domain.job import (
+    US,
+    Definition,
+    Job,
+    JobVersion,
+    Record,
+    compile_schedule,
+    needed_names,
+)
+from everbell.domain.ledger.why import (
+    NO_NODE,
+    Summary,
+    blocked_text,
+    no_node_text,
+    reason_text,
+    summarize,
+)
+from everbell.domain.pipelines.needs import has_given_up, is_waiting
+from everbell.domain.run import ACTIVE, Run, is_later, is_retry
+from everbell.domain.runs.run_rules import ignores_stop
+from everbell.domain.schedule import Schedule
+from everbell.domain.schedule.days_off import moved_note, no_slot_note
+from everbell.domain.times import duration_text, time_text
+from everbell.ports.store import RunFilter, Store
+from everbell.usecases.cluster import nodes
+from everbell.usecases.context import LOCAL, Actor, Services
+from everbell.usecases.machines.machines import without_machine
+from everbell.usecases.pipelines.slot_graph import repair_hint, waits_text
+from everbell.usecases.rights.control import stopped_links
+from everbell.usecases.urls.refusals import last_refusal
+
+BESIDE_MAX = 50
+NAMED_MAX = 3
+"""How many of the other active runs the facts name."""
+SLACK_US = 1 * US
+"""A time in whole seconds means the slot within that second."""
+SOON_US = 2 * US
+"""A run that is due within this time isn't described as waiting for its time."""
+
+
+class SlotOutcome(Record, frozen=True):
+    """A slot and what happened to it."""
+
+    at_us: int
+    summary: Summary
+    run: Run | None = None
+
+
+class Why(Record, frozen=True):
+    """The answer: ``verdict`` in one sentence, ``facts`` about it, and the slots around.
+
+    ``blocked``: what prevents the job from running now. ``hint``: the command that helps most.
+    ``version`` is the job's version at that time; None = the job did not exist. ``beside`` holds
+    other runs of the job that were active then. If the run failed, ``last_line`` is that of its
+    error output, with which the verdict ends, and ``comparison`` has the last success.
+    """
+
+    at_us: int
+    verdict: Summary
+    blocked: str
+    hint: str
+    facts: tuple[str, ...]
+    version: JobVersion | None
+    slot: SlotOutcome | None = None
+    before: SlotOutcome | None = None
+    after: SlotOutcome | None = None
+    beside: tuple[Run, ...] = ()
+    last_line: str = ""
+    comparison: Comparison | None = None
+
+    @property
+    def events(self) -> list[str]:
+        """The facts without the one that lists the job's policies."""
+        policies = self.version and _policies(self.version.definition)
+        return [it for it in self.facts if it != policies]
+
+
+async def why_run(services: Services, run: Run, job: Job) -> str:
+    """Return why a run is in its state; for one that has not started, what it waits for now."""
+    now_us, store = services.clock.now_us(), services.store
+    is_unstarted = run.state == "queued" or (run.state == "claimed" and run.started_us is None)
+    if run.cancel_requested or not is_unstarted:
+        return reason_text(run)
+    if is_waiting(run, now_us):
+        return await waits_text(store, job, run, now_us)
+    if run.due_us > now_us + SOON_US:
+        attempt = f"attempt {run.attempt} " if run.attempt > 1 else ""
+        error = await last_error(store, run) if attempt else ""
+        cause = f"; last error: {error}" if error else ""
+        if is_later(run.key) and not attempt:
+            blocked = blocked_text(job, await store.list_holds())
+            cause = f", but {blocked}" if blocked else ""
+        return f"{attempt}starts at {time_text(run.due_us)}{cause}"
+    if run.state == "claimed":
+        return ""
+    if blocked := blocked_text(job, await store.list_holds(), planned=not ignores_stop(run)):
+        return blocked
+    if job.definition.active_limit is not None:
+        where = RunFilter(job_id=job.id, states=ACTIVE)
+        others = await store.list_runs(where, job.definition.active_limit + 1)
+        # One that is claimed ahead of its time may have ended before anyone has read this.
+        active = [it.id for it in others if it.key != run.key and it.due_us <= now_us]
+        if len(active) >= job.definition.active_limit:
+            return f"waiting for an earlier run of the job to end ({', '.join(active[:3])})"
+    no_node = no_node_text(await store.list_nodes(), now_us)
+    no_machine = await without_machine(store, [job.definition], now_us, job.project_id)
+    return no_node or no_machine.get(job.name) or reason_text(run)
+
+
+async def last_error(store: Store, run: Run) -> str:
+    """Return the error of the last earlier attempt that has a result; "" = there is none."""
+    earlier = reversed(await store.attempts(run.key))
+    return next((one.error for one in earlier if one.state != "lost"), "")
+
+
+async def why(services: Services, job: Job, at_us: int | None = None, actor: Actor = LOCAL) -> Why:
+    """Explain the run at ``at_us``, or what is nearest; None = the latest one.
+
+    An actor of one project gets no names of machines.
+    """
+    now_us = services.clock.now_us()
+    versions = await services.store.job_versions(job.id)
+    explainer = _Explainer(services, actor, job, versions, now_us)
+    is_latest = at_us is None
+    if at_us is None:
+        last = await services.offload.run(explainer.slot_before, now_us + 1)
+        latest = await services.store.list_runs(RunFilter(job_id=job.id, to_us=now_us), 1)
+        at_us = max([last or 0, *(run.key.slot_us for run in latest)]) or now_us
+    return await explainer.explain(at_us, is_latest=is_latest)
+
+
+class _Explainer:
+    """Explains one job as it is at one moment."""
+
+    def __init__(
+        self,
+        services: Services,
+        actor: Actor,
+        job: Job,
+        versions: Sequence[JobVersion],
+        now_us: int,
+    ) -> None:
+        self._store = services.store
+        self._services = services
+        self._actor = actor
+        self._job = job
+        self._versions = versions
+        self._now_us = now_us
+
+    async def explain(self, at_us: int, *, is_latest: bool = False) -> Why:
+        """Return all that is known about an instant; with ``is_latest``, about its retry."""
+        # A change at an instant counts from the next slot on.
+        version = next((it for it in reversed(self._versions) if it.since_us < at_us), None)
+        slot_us, before_us, after_us = await self._services.offload.run(self._around, at_us)
+        blocked = blocked_text(self._job, await self._store.list_holds())
+        slot = await self._outcome(slot_us, blocked)
+        if slot is None:
+            slot = await self._unscheduled(at_us, at_us + SLACK_US - 1)
+        else:
+            at_us = slot.at_us
+        first = slot.run if slot is not None and is_latest else None
+        slot, earlier = await self._as_retried(first) or (slot, [])
+        before = await self._unscheduled((before_us or 0) + 1, at_us - 1)
+        run = None if slot is None else slot.run
+        beside = [it for it in await self._active(at_us) if run is None or it.key != run.key]
+        now = blocked
+        if run is not None and run.state == "queued":
+            now = await why_run(self._services, run, self._job)
+        elif not now and (slot is None or run is not None):  # otherwise the outcome says it
+            no_machine = await without_machine(
+                self._store, [self._job.definition], self._now_us, self._job.project_id
+            )
+            now = no_machine.get(self._job.name, "")
+        verdict = Summary("", self._no_slot(at_us, version)) if slot is None else slot.summary
+        if run is not None and now and is_waiting(run, self._now_us):
+            verdict, now = Summary(run.state, f": it {now}"), blocked
+        facts = [f"now: {now}"] if now not in verdict.detail else []
+        hint = await self._hint(verdict.state, run, is_blocked=bool(blocked))
+        if waiting := await blocked_by(self._store, self._job):
+            facts += [f"`{waiting[0].job.name}` needs {waiting[0].need.text()}"]
+            facts += [hint] if run is not None and run.started_us and hint else []
+            hint = (await repair_for(self._store, self._job, waiting)).hint or hint
+        for problem in await Examiner(self._store, self._now_us).problems(self._job):
+            is_said = problem.cause == blocked or (problem.run == run and problem.failures == 1)
+            if problem.is_stall or not is_said:
+                facts.append(f"the job {problem.text}")
+            hint = f"to end the run that blocks it: {problem.hint}" if problem.blocker else hint
+        if run is not None:
+            facts += await self._run_facts(run)
+        facts += [*earlier, *await stopped_links(self._store, [self._job])]
+        if refusal := await last_refusal(self._services, self._job):
+            facts.append(refusal)
+        facts += [
+            f"run {it.id} was active at that time"
+            + ("" if it.state in ACTIVE else f" ({it.state} later)")
+            for it in beside[:NAMED_MAX]
+        ]
+        if version is not None:
+            facts += self._version_facts(version, at_us, is_slot=slot_us is not None)
+        line = await last_line(self._store, run)
+        return Why(
+            at_us=at_us,
+            verdict=Summary(verdict.state, with_line(verdict.detail, line)),
+            blocked=now,
+            hint=hint,
+            facts=tuple(facts),
+            version=version,
+            slot=slot,
+            before=before or await self._outcome(before_us, blocked),
+            after=await self._requested(at_us, after_us) or await self._outcome(after_us, blocked),
+            beside=tuple(beside),
+            last_line=line,
+            comparison=await compare(
+                self._store, run, shows_machines=self._actor.project_id is None
+            ),
+        )
+
+    # --- slots, from the schedules of all versions ---
+
+    def _around(self, at_us: int) -> tuple[int | None, int | None, int | None]:
+        """Return the slot at an instant, if there is one, the last before and the first after."""
+        # Times are shown in whole seconds, so `14s ago` also means a slot earlier in that second.
+        near = (self._slot_after(at_us - 1), self._slot_after(at_us - at_us % US - 1))
+        slot_us = next((it for it in near if it is not None and it < at_us + SLACK_US), None)
+        if slot_us is not None:
+            at_us = slot_us
+        return slot_us, self.slot_before(at_us), self._slot_after(at_us)
+
+    def slot_before(self, before_us: int) -> int | None:
+        """Return the last slot before an instant, by the version that was in force."""
+        for version in reversed(self._versions):
+            if version.since_us >= before_us:
+                continue
+            schedule = self._schedule(version)
+            found = schedule.previous_us(before_us) if schedule is not None else None
+            if found is not None and found > version.since_us:
+                return found
+            before_us = min(before_us, version.since_us + 1)
+        return None
+
+    def _slot_after(self, after_us: int) -> int | None:
+        for index, version in enumerate(self._versions):
+            last = index + 1 == len(self._versions)
+            until = None if last else self._versions[index + 1].since_us
+            if until is not None and until <= after_us:
+                continue
+            schedule = self._schedule(version)
+            begin = max(after_us, version.since_us)
+            found = schedule.next_us(begin) if schedule is not None else None
+            if found is not None and (until is None or found <= until):
+                return found
+        return None
+
+    def _schedule(self, version: JobVersion) -> Schedule | None:
+        if not version.enabled:
+            return None
+        try:
+            return compile_schedule(version.definition, self._job.uuid, self._job.created_us)
+        except ScheduleError:
+            return None
+
+    # --- what happened to a slot ---
+
+    def _no_slot(self, at_us: int, version: JobVersion | None) -> str:
+        if version is None or at_us <= self._job.created_us:
+            return "the job did not exist yet"
+        if not version.enabled:
+            return "no run was scheduled at that time: the job was disabled"
+        if version.definition.on_each:
+            return f"each machine runs its own copy of the job, such as `{self._job.name}@HOST`"
+        if version.definition.active_schedule is None:
+            return "no run was scheduled at that time: the job has no schedule"
+        if (schedule := self._schedule(version)) is None:
+            return "it is unknown whether a run was scheduled: the schedule can't be read here"
+        note = no_slot_note(schedule, at_us)
+        return "no run was scheduled at that time" + (f": {note}" if note else "")
+
+    async def _outcome(self, slot_us: int | None, blocked: str) -> SlotOutcome | None:
+        if slot_us is None:
+            return None
+        where = RunFilter(job_id=self._job.id, to_us=slot_us, triggers=("schedule", "catch_up"))
+        for run in await self._store.list_runs(where, BESIDE_MAX):
+            if run.key.slot_us == slot_us or (run.until_us or 0) >= slot_us:
+                summary = summarize(run, self._definition_of(run))
+                return SlotOutcome(at_us=slot_us, summary=summary, run=run)
+        return SlotOutcome(at_us=slot_us, summary=await self._without_run(slot_us, blocked))
+
+    async def _unscheduled(self, from_us: int, to_us: int) -> SlotOutcome | None:
+        """Return the latest run between two instants that a person or another run started."""
+        where = RunFilter(
+            job_id=self._job.id,
+            from_us=from_us,
+            to_us=to_us,
+            triggers=("manual", "retry", "chain", "backfill"),
+        )
+        return await self._first(where)
+
+    async def _requested(self, at_us: int, slot_us: int | None) -> SlotOutcome | None:
+        """Return the soonest future run between an instant and the job's next slot."""
+        where = RunFilter(
+            job_id=self._job.id,
+            from_us=at_us + SLACK_US,
+            to_us=slot_us,
+            future=True,
+            now_us=self._now_us,
+        )
+        return await self._first(where)
+
+    async def _first(self, where: RunFilter) -> SlotOutcome | None:
+        for run in await self._store.list_runs(where, 1):
+            summary = summarize(run, self._definition_of(run))
+            if run.state == "queued" and is_later(run.key) and run.key.slot_us > self._now_us:
+                summary = Summary("scheduled", ", on request")
+            return SlotOutcome(at_us=run.key.slot_us, summary=summary, run=run)
+        return None
+
+    def _definition_of(self, run: Run) -> Definition:
+        version = next((it for it in self._versions if it.version == run.version), None)
+        return self._job.definition if version is None else version.definition
+
+    async def _without_run(self, slot_us: int, blocked: str) -> Summary:
+        job = self._job
+        if slot_us > self._now_us:
+            return Summary("scheduled", f", but {blocked}" if blocked else "")
+        days = self._services.settings.engine.history_days
+        if slot_us < self._now_us - int(days * 86_400 * US):
+            return Summary("", f"no longer known: runs are kept for {days:g} days")
+        if not job.enabled or job.next_slot_us is None or slot_us < job.next_slot_us:
+            detail = "there is no run and no explanation (see `everbell verify`)"
+            return Summary("", f"unaccounted for: {detail}")
+        no_machine = await without_machine(
+            self._store, [job.definition], self._now_us, job.project_id
+        )
+        no_node = no_node_text(await self._store.list_nodes(), self._now_us)
+        cause = blocked or no_machine.get(job.name) or no_node or "a node is about to start it"
+        return Summary("undecided", f": {cause}")
+
+    async def _active(self, at_us: int) -> list[Run]:
+        """Return the runs of the job that were active at an instant."""
+        found = await self._store.list_runs(RunFilter(job_id=self._job.id, to_us=at_us), BESIDE_MAX)
+        return [
+            run
+            for run in found
+            if run.started_us is not None
+            and run.started_us <= at_us + SLACK_US
+            and (run.finished_us is None or run.finished_us >= at_us)
+        ]
+
+    # --- facts ---
+
+    async def _run_facts(self, run: Run) -> list[str]:
+        facts: list[str] = []
+        if has_given_up(run) or is_waiting(run, self._now_us):
+            causes = (await repair_of(self._store, self._job, run)).causes
+            own_needs = needed_names(self._job.definition)
+            earlier = [it for it in causes if it.job not in own_needs][:NAMED_MAX]
+            facts += [f"it began with {it.text()}" for it in earlier]
+        if run.state not in {"skipped", "missed"}:
+            own = next((it for it in await self._store.list_nodes() if it.id == run.node), None)
+            names = await nodes.names(self._services, self._actor, [run.node])
+            node = f" on node {names.get(run.node, run.node)}" if run.node else ""
+            attempt = f", attempt {run.attempt}" if run.attempt > 1 else ""
+            facts.append(f"run {run.id}{node}{attempt}")
+            if run.state in ACTIVE and own and own.is_agent and not is_online(own, self._now_us):
+                since = time_text(own.heartbeat_us)
+                facts.append(f"it waits for that agent, which has been silent since {since}")
+        if (retry := await self._retry_of(run)) and not is_retry(run.key):
+            facts.append(f"it was retried as run {retry.id} ({retry.state})")
+        if run.reason == "project_limit":
+            most = self._services.settings.engine.max_project_runs
+            facts.append(f"a node runs at most {most} runs of one project at the same time")
+        return facts
+
+    async def _as_retried(self, first: Run | None) -> tuple[SlotOutcome, list[str]] | None:
+        """Return the outcome of a run's retry, and the fact about the run itself."""
+        if first is None or (retry := await self._retry_of(first)) is None:
+            return None
+        was, now = (summarize(it, self._definition_of(it)) for it in (first, retry))
+        outcome = SlotOutcome(at_us=first.key.slot_us, summary=now, run=retry)
+        return outcome, [f"before that, run {first.id} {was.text}"]
+
+    async def _retry_of(self, run: Run) -> Run | None:
+        where = RunFilter(job_id=self._job.id, from_us=run.key.slot_us, to_us=run.key.slot_us)
+        found = await self._store.list_runs(where, 1)
+        return next((it for it in found if it.key != run.key and is_retry(it.key)), None)
+
+    def _version_facts(self, version: JobVersion, at_us: int, *, is_slot: bool) -> list[str]:
+        newer = sum(one.since_us >= at_us for one in self._versions)
+        schedule = self._schedule(version) if is_slot else None
+        moved = schedule and moved_note(schedule, at_us)
+        facts = [f"this slot {moved}"] if moved else []
+        facts.append(_policies(version.definition))
+        if newer:
+            times = "once" if newer == 1 else f"{newer} times"
+            facts.append(
+                f"the job has been changed {times} since (it was version {version.version})"
+            )
+        return facts
+
+    async def _hint(self, state: str, run: Run | None, *, is_blocked: bool) -> str:
+        """Return the command that helps most; "" = none does."""
+        name = quote(self._job.name)
+        if run is not None and (has_given_up(run) or is_waiting(run, self._now_us)):
+            retry = await self._retry_of(run)
+            if retry is not None and not has_given_up(retry):
+                return ""
+            return await repair_hint(self._store, self._job, run)
+        if state in {"undecided", "queued"} and not is_blocked:
+            is_down = no_node_text(await self._store.list_nodes(), self._now_us) == NO_NODE
+            return "to start a node: everbell start" if is_down else ""
+        if run is None:
+            return f"see its output: everbell logs {name}" if self._job.parked else ""
+        if state in {"failed", "timed_out", "lost"}:
+            return f"see its output: everbell run logs {run.id}"
+        if state == "skipped" and run.reason == "overlap":
+            return f"to queue such runs instead: everbell job edit {name} --overlap queue"
+        return f"to run it now: everbell job run {name}" if state in {"missed", "skipped"} else ""
+
+
+def _policies(it: Definition) -> str:
+    text = it.schedule if it.override is None else it.override
+    kind = " (override)" if it.override is not None else ""
+    schedule = "no schedule" if text is None else f"schedule `{text}`{kind} in {it.timezone}"
+    window = "" if it.misfire.policy == "skip" else f" within {duration_text(it.misfire.window_s)}"
+    most = f" (at most {it.max_running})" if it.max_running > 1 else ""
+    return f"{schedule}, overlap {it.overlap}{most}, misfire {it.misfire.policy}{window}"

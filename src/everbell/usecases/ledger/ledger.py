@@ -1,0 +1,93 @@
+"""Reads long stretches of the ledger in short queries, so that other requests get their turn."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.domain.job import US
+from everbell.domain.ledger.marks import RunCount
+from everbell.domain.run import FINAL, Run, RunKey
+from everbell.ports.store import RunFilter
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.recent import Pause
+
+QUERY_S, QUERY_ROWS = 0.03, 4000
+"""The most that one query should take and read."""
+SEARCH_S = 0.08
+"""A search for runs ends after this time, even if its page isn't full."""
+FIRST_US = 600 * US
+GROWTH = 8
+
+
+class Found(NamedTuple):
+    """Runs, newest first. ``before``: where the search continues; None = there are no more."""
+
+    runs: list[Run]
+    before: RunKey | None
+
+
+def _next_length(length_us: int, took_s: float, rows: int = 0) -> int:
+    """Return how much time the next query should cover, from the cost of the last one."""
+    load = max(took_s / QUERY_S, rows / QUERY_ROWS, 1 / GROWTH)
+    # On a slow connection, every query takes long; shorter ones would only be more.
+    return max(FIRST_US, int(length_us / load))
+
+
+def _visible(actor: Actor, where: RunFilter) -> RunFilter:
+    actor.require("read")
+    if where.project_ids is None:
+        return replace(where, project_ids=actor.project_ids)
+    return replace(where, project_ids=tuple(filter(actor.sees, where.project_ids)))
+
+
+async def count(
+    services: Services, actor: Actor, where: RunFilter, step_us: int, pause: Pause | None = None
+) -> list[RunCount]:
+    """Count the planned slots between the filter's times. Raises ForbiddenError.
+
+    A step can have several counts of the same kind.
+    """
+    where = _visible(actor, where)
+    clock, from_us, to_us = services.clock, where.from_us or 0, where.to_us or 0
+    found, length_us = list[RunCount](), FIRST_US
+    while to_us >= from_us:
+        began_s, first_us = clock.monotonic(), max(from_us, to_us - length_us)
+        part = await services.store.count_runs(
+            replace(where, from_us=first_us, to_us=to_us), step_us
+        )
+        found += part
+        rows = sum(it.slots for it in part)
+        length_us, to_us = _next_length(length_us, clock.monotonic() - began_s, rows), first_us - 1
+        if pause is not None:
+            await pause()
+    return found
+
+
+async def search(
+    services: Services, actor: Actor, where: RunFilter, limit: int, before: RunKey | None = None
+) -> Found:
+    """Return up to ``limit`` runs, or those that are found within a moment. Raises ForbiddenError.
+
+    No index finds a rare state, so the database reads every run until it has enough.
+    """
+    where, clock = _visible(actor, where), services.clock
+    now_us, until_s = clock.now_us(), clock.monotonic() + SEARCH_S
+    to_us = min(now_us, where.to_us or now_us, before.slot_us if before else now_us)
+    kept_us = now_us - int(services.settings.engine.history_days * 86_400 * US)
+    has_index = where.job_id is not None or (where.states and FINAL.isdisjoint(where.states))
+    from_us = to_us if has_index else min(to_us, max(where.from_us or 0, kept_us))
+    runs, length_us, last_us = list[Run](), FIRST_US, where.to_us
+    while True:
+        began_s, first_us = clock.monotonic(), max(from_us, to_us - length_us)
+        # The first query includes the future, and the last one runs that are about to be deleted.
+        is_last = first_us == from_us
+        part = replace(where, from_us=where.from_us if is_last else first_us, to_us=last_us)
+        runs += await services.store.list_runs(part, limit + 1 - len(runs), before)
+        if len(runs) > limit:
+            return Found(runs[:limit], runs[limit - 1].key)
+        if is_last or clock.monotonic() > until_s:
+            return Found(runs, None if is_last else RunKey(first_us, 0))
+        length_us = _next_length(length_us, clock.monotonic() - began_s)
+        to_us = last_us = first_us - 1

@@ -1,0 +1,153 @@
+"""The past and the planned slots of one job, for charts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from everbell.domain.errors import ScheduleError
+from everbell.domain.job import Job, compile_schedule
+from everbell.domain.ledger.marks import Mark, RunCount, mark_of
+from everbell.domain.ledger.why import reason_text
+from everbell.domain.records import Hold
+from everbell.domain.run import PLANNED, Run, RunKey
+from everbell.domain.schedule import Schedule
+from everbell.domain.schedule.explain import mark_slots
+from everbell.ports.store import RunFilter
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.holds import held_by
+from everbell.usecases.ledger import ledger
+from everbell.usecases.recent import Pause
+
+
+class Stretch(NamedTuple):
+    """Slots with the same mark, from ``first_us`` to ``last_us``; ``run`` is that of the first."""
+
+    mark: Mark
+    first_us: int
+    last_us: int
+    slots: int = 1
+    why: str = ""
+    run: Run | None = None
+
+    @classmethod
+    def of(cls, run: Run) -> Stretch:
+        """Return the slots of a run."""
+        at_us = run.key.slot_us
+        return cls(mark_of(run), at_us, run.until_us or at_us, run.count, reason_text(run), run)
+
+
+def schedule_of(job: Job) -> Schedule | None:
+    """Return a job's schedule; None if it has none, or if this node can't read it."""
+    try:
+        return compile_schedule(job.definition, job.uuid, job.created_us)
+    except ScheduleError:
+        return None
+
+
+def count_slots(schedule: Schedule, after_us: int, until_us: int, most: int) -> int:
+    """Return the number of slots in a time range; above ``most``, it is an estimate."""
+    found = schedule.slots_us(after_us, most, until_us)
+    if len(found) < most:
+        return len(found)
+    return 1 + (most - 1) * (until_us - found[0]) // (found[-1] - found[0])
+
+
+def _undecided(job: Job, at_us: int, now_us: int, hold: Hold | None) -> Stretch:
+    """Return a slot that has no row yet."""
+    if job.parked or job.quarantined:
+        return Stretch("held", at_us, at_us, why="the job is parked")
+    if hold is not None and at_us < (hold.until_us or at_us + 1):
+        return Stretch("held", at_us, at_us, why=hold.reason)
+    if at_us > now_us:
+        return Stretch("planned", at_us, at_us)
+    why = "for a machine" if job.definition.run_on else "for a node"
+    return Stretch("waiting", at_us, at_us, why=why)
+
+
+async def by_slot(
+    services: Services, actor: Actor, job: Job, holds: Sequence[Hold], places: tuple[int, int]
+) -> tuple[list[Stretch], list[Stretch]]:
+    """Return a job's last runs and undecided slots, and its next slots; both oldest first.
+
+    ``places``: how many of each. Raises ForbiddenError.
+    """
+    actor.require("read")
+    now_us, (behind, ahead) = services.clock.now_us(), places
+    where = RunFilter(project_ids=actor.project_ids, job_id=job.id, future=False, now_us=now_us)
+    runs = (await services.store.list_runs(where, behind + ahead))[::-1]
+    past = [Stretch.of(run) for run in runs if run.key.slot_us <= now_us]
+    schedule, hold = schedule_of(job) if job.enabled else None, held_by(job, holds)
+    if schedule is None:
+        return past[-behind:], []
+    decided = {run.key.slot_us: run for run in runs if not run.key.trigger_id}
+    at_us = schedule.previous_us(now_us + 1)
+    for _ in range(behind):
+        if at_us is None or job.next_slot_us is None or at_us < job.next_slot_us:
+            break
+        if at_us not in decided:
+            past.append(_undecided(job, at_us, now_us, hold))
+        at_us = schedule.previous_us(at_us)
+    coming = []
+    for slot in mark_slots(schedule, schedule.slots_us(now_us, ahead)):
+        run, planned = decided.get(slot.at_us), _undecided(job, slot.at_us, now_us, hold)
+        is_skipped = run is not None and run.state == "skipped"
+        note = slot.note if slot.mark else planned.why
+        coming.append(Stretch.of(run) if run and is_skipped else planned._replace(why=note))
+    return sorted(past, key=lambda it: it.first_us)[-behind:], coming
+
+
+async def recorded(
+    services: Services,
+    actor: Actor,
+    job: Job,
+    times: tuple[int, int],
+    step_us: int,
+    *,
+    pause: Pause | None = None,
+) -> list[Stretch]:
+    """Return a job's slots with a row between two times, merged by step. Raises ForbiddenError."""
+    actor.require("read")
+    from_us, to_us = times
+    where = RunFilter(job_id=job.id, from_us=from_us, to_us=to_us)
+    counts = await ledger.count(services, actor, where, step_us, pause)
+    found = [_stretch(job, it) for it in counts]
+    where = RunFilter(
+        project_ids=actor.project_ids, job_id=job.id, to_us=from_us - 1, triggers=tuple(PLANNED)
+    )
+    earlier = await services.store.list_runs(where, 1)
+    found += [Stretch.of(run) for run in earlier if (run.until_us or 0) >= from_us]
+    return sorted(found, key=lambda it: it.first_us)
+
+
+def _stretch(job: Job, it: RunCount) -> Stretch:
+    first = Run(
+        key=RunKey(it.first_us, job.id),
+        project_id=job.project_id,
+        version=job.version,
+        state=it.state,
+        trigger=it.trigger,
+        error=it.error,
+        reason=it.reason,
+    )
+    return Stretch(it.mark, it.first_us, it.last_us, it.slots, reason_text(first), first)
+
+
+def undecided(
+    job: Job, holds: Sequence[Hold], times: tuple[int, int, int], step_us: int
+) -> list[Stretch]:
+    """Return a job's slots without a row, at most one in each step.
+
+    ``times``: the start of the range, now, and its end.
+    """
+    from_us, now_us, to_us = times
+    schedule = schedule_of(job) if job.enabled else None
+    if schedule is None or job.next_slot_us is None:
+        return []
+    found, hold = [], held_by(job, holds)
+    at_us = schedule.next_us(max(from_us, job.next_slot_us) - 1)
+    while at_us is not None and at_us <= to_us:
+        slots = count_slots(schedule, at_us - 1, at_us + step_us - 1, 3)
+        found.append(_undecided(job, at_us, now_us, hold)._replace(slots=slots))
+        at_us = schedule.next_us(at_us + step_us - 1)
+    return found

@@ -1,0 +1,379 @@
+"""Checks that every slot is accounted for: compares the stored runs with the schedules."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
+
+from msgspec.structs import replace
+
+from everbell.domain.job import US, Job, JobVersion, Record
+from everbell.domain.ledger.account import Account, Finding, Slots, periods_of, set_back
+from everbell.domain.ledger.why import blocked_text, no_node_text
+from everbell.domain.records import Hold, Node
+from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.machines.machines import without_machine
+
+SETTLE_US = 5 * US
+"""Slots in the last seconds are not checked: their runs may not be stored yet."""
+LATE_US = 60 * US
+"""A run that waits longer than this needs an explanation."""
+PAGE_SLOTS = 500
+"""Slots that are checked without a pause; few, so that the node starts runs on time."""
+PAGE_ROWS = 500
+FEW_FROM = 10
+"""From this many jobs on, one query for all of them is tried first."""
+REQUEST_WORK = 50_000
+"""Slots and runs after which a request ends; the next request continues from its cursor."""
+REQUEST_JOBS = 500
+FINDINGS_MAX = 1_000
+BEFORE_MAX = 50
+"""How many runs before the first slot are searched for ranges that include it."""
+
+DELETED = "the run that covered these slots has been deleted because of its age"
+
+
+class VerifyCursor(Record, frozen=True):
+    """Where the next request continues: after this job, or with ``from_us`` inside it."""
+
+    job_id: int
+    from_us: int | None = None
+
+    def __str__(self) -> str:
+        """Return the cursor as the API shows it."""
+        return str(self.job_id) if self.from_us is None else f"{self.job_id}-{self.from_us}"
+
+    @classmethod
+    def parse(cls, text: str) -> VerifyCursor:
+        """Parse a cursor. Raises ValueError."""
+        job, _, at = text.partition("-")
+        parts = [job, at] if at else [job]
+        if not all(one.isascii() and one.isdigit() and len(one) <= 18 for one in parts):
+            raise ValueError("is not a cursor")
+        return cls(job_id=int(job), from_us=int(at) if at else None)
+
+
+class VerifyRequest(Record, frozen=True):
+    """The jobs and the time range to check; None = all jobs, and all runs that are kept."""
+
+    project_id: int | None = None
+    job_id: int | None = None
+    from_us: int | None = None
+    to_us: int | None = None
+    cursor: VerifyCursor | None = None
+
+
+class JobFinding(Record, frozen=True):
+    """A finding about a job. ``is_blocked``: the job is held or parked."""
+
+    job: Job
+    finding: Finding
+    is_blocked: bool = False
+
+
+class Verified(Record, frozen=True):
+    """The result for a part of the jobs; if there are more, ``cursor`` says where to continue.
+
+    ``states`` counts the slots by the state of their runs, ``resumed`` only those of ranges that
+    began before ``from_us``.
+    """
+
+    from_us: int
+    to_us: int
+    jobs: int
+    slots: int
+    states: dict[str, int]
+    findings: tuple[JobFinding, ...]
+    unexplained: int
+    explained: int
+    cursor: VerifyCursor | None = None
+    resumed: Mapping[str, int] = MappingProxyType({})
+
+
+async def verify(services: Services, actor: Actor, request: VerifyRequest) -> Verified:
+    """Compare the stored runs with the slots of the schedules, up to the limits of one request."""
+    actor.require("read")
+    engine, now_us = services.settings.engine, services.clock.now_us()
+    look_ahead_us, history_us = int(engine.look_ahead * US), int(engine.history_days * 86_400 * US)
+    to_us = min(request.to_us or now_us, now_us - look_ahead_us - SETTLE_US)
+    cluster = _Cluster(await services.store.list_holds(), await services.store.list_nodes(), now_us)
+    work_left, jobs, slots, unexplained, explained = REQUEST_WORK, 0, 0, 0, 0
+    states, resumed = Counter[str](), Counter[str]()
+    findings: list[JobFinding] = []
+    cursor, queue, more = request.cursor, list[Job](), True
+    few: dict[int, list[Run]] = {}
+    while work_left > 0 and jobs < REQUEST_JOBS:
+        # 1. Take the next job, or the one at which the last request stopped.
+        if not queue:
+            queue = await _next_jobs(services, actor, request, cursor)
+            few = await _few_runs(services, queue)
+        if not queue:
+            more = False
+            break
+        job = queue.pop(0)
+        oldest_us = services.clock.now_us() - history_us
+        first_us = max(oldest_us, job.created_us - 1, (request.from_us or 0) - 1)
+        if cursor is not None and cursor.job_id == job.id and cursor.from_us is not None:
+            first_us = max(first_us, cursor.from_us)
+        else:
+            jobs += 1
+        # 2. Compare its slots with its runs, and repeat that if the job has changed meanwhile.
+        times = (first_us, to_us, history_us)
+        check = _JobCheck(services, cluster, job, times, work_left)
+        await check.run(look_ahead_us, few.get(job.id))
+        if not all(one.why for one in check.findings):
+            current = await services.store.get_jobs([job.id])
+            if not current:
+                check.findings.clear()
+            elif few or _position(current[0]) != _position(job):
+                check = _JobCheck(services, cluster, current[0], times, check.work_left)
+                await check.run(look_ahead_us)
+        # 3. Add up the results, and remember where to continue.
+        work_left, slots = check.work_left, slots + check.slots
+        states += check.states
+        resumed += check.resumed
+        explained += sum(bool(one.why) for one in check.findings)
+        unexplained += sum(not one.why for one in check.findings)
+        room = FINDINGS_MAX - len(findings)
+        findings += [
+            JobFinding(job=job, finding=one, is_blocked=bool(cluster.blocked(job)))
+            for one in check.findings[:room]
+        ]
+        unfinished = check.ended_us < to_us
+        cursor = VerifyCursor(job_id=job.id, from_us=check.ended_us if unfinished else None)
+        if unfinished:
+            break
+    return Verified(
+        from_us=max(services.clock.now_us() - history_us, request.from_us or 0),
+        to_us=to_us,
+        jobs=jobs,
+        slots=slots,
+        states=dict(sorted(states.items())),
+        findings=tuple(findings),
+        unexplained=unexplained,
+        explained=explained,
+        cursor=cursor if more else None,
+        resumed=dict(resumed),
+    )
+
+
+def _position(job: Job) -> tuple[int, int | None]:
+    return job.version, job.next_slot_us
+
+
+async def _few_runs(services: Services, jobs: Sequence[Job]) -> dict[int, list[Run]]:
+    """Return all runs of each job, newest first, with one query; nothing if there are many."""
+    found: dict[int, list[Run]] = {job.id: [] for job in jobs}
+    if len(jobs) < FEW_FROM:
+        return {}
+    runs = await services.store.list_runs(RunFilter(job_ids=tuple(found)), PAGE_ROWS)
+    for run in runs:
+        found[run.key.job_id].append(run)
+    return found if len(runs) < PAGE_ROWS else {}
+
+
+async def _next_jobs(
+    services: Services, actor: Actor, request: VerifyRequest, cursor: VerifyCursor | None
+) -> list[Job]:
+    """Return jobs from the cursor on that the actor may see. The cursor is untrusted input."""
+    after, page = 0, Page(limit=100, max_bytes=PAGE_BYTES, most_counted=1)
+    if cursor is not None:
+        after = cursor.job_id if cursor.from_us is None else cursor.job_id - 1
+    if request.job_id is not None:
+        found = await services.store.get_jobs([request.job_id]) if after < request.job_id else []
+        if not found:  # then its copies for machines, which have greater ids
+            copies = JobFilter(copy_of=request.job_id, after=after)
+            found, _ = await services.store.list_jobs(copies, page)
+        return [job for job in found if actor.sees(job.project_id)]
+    if request.project_id is not None and not actor.sees(request.project_id):
+        return []
+    ids = actor.project_ids if request.project_id is None else (request.project_id,)
+    return (await services.store.list_jobs(JobFilter(project_ids=ids, after=after), page))[0]
+
+
+class _Cluster:
+    """The holds and nodes, which explain why runs wait."""
+
+    def __init__(self, holds: list[Hold], nodes: list[Node], now_us: int) -> None:
+        self.now_us = now_us
+        self._holds = holds
+        self._nodes = {node.id: node for node in nodes}
+        self.no_node = no_node_text(nodes, now_us)
+
+    def blocked(self, job: Job) -> str:
+        """Return why the job can't run now; "" if it can."""
+        return blocked_text(job, self._holds)
+
+    def is_alive(self, node_id: str) -> bool:
+        """Return whether a node is alive, or was a moment ago."""
+        node = self._nodes.get(node_id)
+        if node is None or node.state in {"dead", "left"}:
+            return False
+        return node.lease_until_us >= self.now_us - LATE_US
+
+
+class _JobCheck:
+    """Compares the slots and runs of one job, page by page, up to ``ended_us``.
+
+    ``times``: the first and the last slot to check, and how long runs are kept.
+    """
+
+    def __init__(
+        self,
+        services: Services,
+        cluster: _Cluster,
+        job: Job,
+        times: tuple[int, int, int],
+        work_left: int,
+    ) -> None:
+        self._store = services.store
+        self._compute = services.offload.run
+        self._cluster = cluster
+        self._job = job
+        self._clock = services.clock
+        self._first_us, self._to_us, self._history_us = times
+        self._first_slot_us: int | None = None
+        self._known: Sequence[Run] | None = None
+        self._no_node = cluster.no_node
+        self.work_left = work_left
+        self.ended_us = self._to_us
+        self.slots = 0
+        self.states: Counter[str] = Counter()
+        self.resumed: Counter[str] = Counter()
+        self.findings: list[Finding] = []
+
+    async def run(self, look_ahead_us: int, known: Sequence[Run] | None = None) -> None:
+        """Check up to the last slot, or until no work is left.
+
+        ``known``: all runs of the job, newest first; None = read them.
+        """
+        self._known, job = known, self._job
+        versions = [_first_version(job)]
+        if known is None or job.version > 1:
+            versions = await self._store.job_versions(job.id)
+        at_us = self._first_us
+        if not versions or at_us >= self._to_us:
+            return
+        no_machine = await without_machine(
+            self._store, [self._job.definition], self._cluster.now_us
+        )
+        self._no_node = self._no_node or no_machine.get(self._job.name, "")
+        account = Account(
+            self._job,
+            versions,
+            periods_of(versions, self._cluster.now_us, look_ahead_us),
+            twice=set_back(versions),
+            open_us=self._job.next_slot_us if self._job.enabled else None,
+        )
+        where = RunFilter(job_id=self._job.id, to_us=at_us, triggers=("schedule", "catch_up"))
+        for run in reversed(await self._list(where, BEFORE_MAX)):
+            if run.until_us and run.until_us > at_us:
+                account.resume(run)
+        while at_us < self._to_us:
+            slots = await self._compute(account.slots, at_us, self._to_us, PAGE_SLOTS)
+            runs = await self._runs(at_us, slots.until_us)
+            at_us = slots.until_us
+            planned = [run for run in runs if not run.key.trigger_id]
+            await self._compute(self._compare, account, slots, runs, planned)
+            self.work_left -= len(slots.must) + len(planned)
+            if self.work_left <= 0 and not account.in_range:
+                break
+        self._add(account.end())
+        self.states, self.resumed = account.states, account.resumed
+        self._add(_unreadable(account, versions))
+        self.ended_us = at_us
+
+    async def _runs(self, after_us: int, until_us: int) -> list[Run]:
+        """Return the planned and the unfinished runs of a time range, oldest first."""
+        where = RunFilter(job_id=self._job.id, from_us=after_us + 1, to_us=until_us)
+        found: list[Run] = []
+        before: RunKey | None = None
+        while True:
+            page = await self._list(where, PAGE_ROWS, before)
+            found += [run for run in page if not run.key.trigger_id or run.state not in FINAL]
+            if len(page) < PAGE_ROWS:
+                return found[::-1]
+            before = page[-1].key
+
+    async def _list(self, where: RunFilter, limit: int, before: RunKey | None = None) -> list[Run]:
+        """Return runs as the store does. The known ones are fewer than a page."""
+        if self._known is None:
+            return await self._store.list_runs(where, limit, before)
+        first_us, last_us = where.from_us or 0, where.to_us or 0
+        runs = (run for run in self._known if first_us <= run.key.slot_us <= last_us)
+        return [run for run in runs if not where.triggers or run.trigger in where.triggers][:limit]
+
+    def _compare(
+        self, account: Account, slots: Slots, runs: Sequence[Run], planned: Sequence[Run]
+    ) -> None:
+        needed = [slot for slot, must in slots.must.items() if must]
+        self.slots += len(needed)
+        if self._first_slot_us is None:
+            self._first_slot_us = min(needed, default=None)
+        self._add(account.page(slots, planned))
+        self._add(one for run in runs if (one := self._unfinished(run)) is not None)
+
+    def _add(self, found: Iterable[Finding]) -> None:
+        """Add findings, with an explanation if there is one."""
+        oldest_us = self._clock.now_us() - self._history_us  # advances during the check
+        for one in found:
+            why = one.why
+            if one.kind == "gap" and one.last_us <= oldest_us:
+                continue  # the runs have been deleted meanwhile
+            if one.kind == "gap" and self._first_us <= oldest_us:
+                why = DELETED if one.first_us == self._first_slot_us else why
+            elif one.kind == "undecided":
+                why = self._cluster.blocked(self._job) or self._no_node
+                if not why and one.first_us > self._cluster.now_us - LATE_US:
+                    why = "a node is about to start it"
+            self.findings.append(replace(one, why=why))
+
+    def _unfinished(self, run: Run) -> Finding | None:
+        """Return a finding if a run has waited or run for too long."""
+        now_us, active = self._cluster.now_us, run.state in ACTIVE
+        since = max(run.due_us, run.claimed_us or 0)
+        alive = active and self._cluster.is_alive(run.node)
+        if run.state in FINAL or since > now_us - LATE_US or alive:
+            return None
+        definition = self._job.definition
+        why = self._no_node
+        if not why and not active:
+            why = self._cluster.blocked(self._job)
+            if not why and (definition.overlap != "allow" or definition.limits):
+                why = "it is waiting for other runs to end"
+        return Finding(
+            kind="not_final",
+            first_us=run.key.slot_us,
+            last_us=run.key.slot_us,
+            run=run.id,
+            detail=f"{run.state} for {(now_us - since) // US} s",
+            why=why,
+        )
+
+
+def _first_version(job: Job) -> JobVersion:
+    """Return the only version of a job that was never changed."""
+    return JobVersion(
+        job_id=job.id,
+        version=1,
+        since_us=job.created_us,
+        enabled=job.enabled,
+        definition=job.definition,
+    )
+
+
+def _unreadable(account: Account, versions: Sequence[JobVersion]) -> Iterable[Finding]:
+    """Yield a finding for each version of the job with an invalid schedule."""
+    for one in versions:
+        if one.version in account.unreadable:
+            yield Finding(
+                kind="gap",
+                first_us=one.since_us,
+                last_us=one.since_us,
+                count=0,
+                detail=f"the schedule of version {one.version} can't be read here",
+                why="its slots weren't checked; a node that has its time zone can check them",
+            )

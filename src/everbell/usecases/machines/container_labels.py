@@ -1,0 +1,163 @@
+"""Keeps the jobs of a machine in step with the labels of its containers.
+
+Jobs are never deleted, because their history would go with them. One whose label is gone is
+disabled and tagged, and the tag says that it may be enabled again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from everbell.compat.container_labels import Problem, read_labels
+from everbell.core.lookup import all_jobs
+from everbell.domain.errors import ConflictError, LimitError, NotFoundError, UserError
+from everbell.domain.job import US, Job
+from everbell.domain.machines.containers import GONE_TAG, ContainerList, within_limits
+from everbell.domain.records import SCOPES, Project
+from everbell.ports.store import JobFilter, Store
+from everbell.shapes.job import Draft, to_draft
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.files import apply
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import projects
+
+log = logging.getLogger(__name__)
+
+LABELS = Actor(name="container labels", scopes=SCOPES)
+GONE_US = 300 * US
+"""How long a container or label may be missing, as during an update, before its job is disabled."""
+FRESH_US = 600 * US
+"""An older report is from a machine that no longer reads labels."""
+MAX_JOBS = 2000
+"""Maximum jobs of one machine, including disabled ones."""
+MAX_PROBLEMS = 100
+
+
+class Report(msgspec.Struct, frozen=True):
+    """The last update for a machine. ``missing``: since when each job's label is gone, by id."""
+
+    at_us: int = 0
+    problems: tuple[Problem, ...] = ()
+    missing: dict[int, int] = {}
+
+
+def _key(host: str) -> str:
+    return f"container labels {host}"
+
+
+async def _report(store: Store, host: str) -> Report:
+    return msgspec.json.decode(await store.meta(_key(host)) or "{}", type=Report)
+
+
+async def reports(store: Store, hosts: Iterable[str], now_us: int) -> dict[str, Report]:
+    """Return the recent reports of these machines."""
+    found = {host: await _report(store, host) for host in sorted(set(hosts))}
+    return {host: it for host, it in found.items() if now_us - it.at_us < FRESH_US}
+
+
+async def update(services: Services, host: str, project: int | str, listed: ContainerList) -> None:
+    """Store the jobs of a machine's labels, and a report. Raises StoreError.
+
+    ``project``: an id, or a name, which is created; "" = the default project. Nothing in ``listed``
+    can choose the project, the machine or the owner of a job.
+    """
+    before, now_us = await _report(services.store, host), services.clock.now_us()
+    report = replace(before, at_us=now_us)
+    try:
+        if problem := within_limits(listed).problem:
+            raise UserError(problem)
+        report = await _update(services, host, await _project(services, project), listed, report)
+    except UserError as error:
+        text = f"no job of a label is updated: {error.message}"
+        report = replace(report, problems=(Problem(text, error.hint),))
+    shown = (Problem(*map(_printable, it)) for it in report.problems[:MAX_PROBLEMS])
+    report = replace(report, problems=tuple(shown))
+    for text, hint in (it for it in report.problems if it not in before.problems):
+        log.warning("containers on %s: %s%s", host, text, f"; {hint}" if hint else "")
+    await services.store.meta(_key(host), msgspec.json.encode(report).decode(), overwrite=True)
+
+
+def _printable(text: str) -> str:
+    return "".join(it if it.isprintable() else " " for it in text[:1000])
+
+
+async def _project(services: Services, key: int | str) -> Project:
+    if not key:
+        return await projects.default(services, LABELS)
+    try:
+        return await projects.find(services, LABELS, key)
+    except NotFoundError:
+        if isinstance(key, int):
+            raise
+        return await projects.create(services, LABELS, key)
+
+
+async def _update(
+    services: Services, host: str, project: Project, listed: ContainerList, report: Report
+) -> Report:
+    labeled, problems = await services.offload.run(read_labels, listed)
+    owner = f"containers:{host}"
+    where = JobFilter(run_on=f"host={host}", owner=owner, kind="container")
+    own = [job async for job in all_jobs(services.store, where)]
+    keys = {(project.id, it.name) for it in labeled}
+    gone = [job for job in own if (job.project_id, job.name) not in keys]
+    if len(keys) + len(gone) > MAX_JOBS:
+        message = f"the machine would have {len(keys) + len(gone)} jobs from labels"
+        raise LimitError(message, hint=f"at most {MAX_JOBS}; delete those with the tag {GONE_TAG}")
+    named = [(project.id, it.name) for it in labeled if it.body and it.name.isprintable()]
+    found = await services.store.named_jobs(named) if named else []
+    stored = {job.name: job for job in found if job.project_id == project.id}
+    for name, place, body in labeled:
+        try:
+            if body is not None:
+                bound = body | {"run_on": f"host={host}", "owner": owner}
+                await _store(services, project, bound, stored.get(name))
+        except UserError as error:
+            first = error.problems[0] if error.problems else error
+            field = getattr(first, "pointer", "").removeprefix("/").removeprefix("action/")
+            problems.append(
+                Problem(f"{place}: {f'{field} ' * bool(field)}{first.message}", first.hint)
+            )
+        await services.clock.sleep(0)  # hundreds of jobs must not delay a run
+    missing = {job.id: report.missing.get(job.id, report.at_us) for job in gone if job.enabled}
+    for job in gone:
+        if job.enabled and report.at_us - missing[job.id] >= GONE_US:
+            await _disable(services, job)
+    return replace(report, problems=tuple(problems), missing=missing)
+
+
+async def _store(
+    services: Services, project: Project, body: dict[str, Any], stored: Job | None
+) -> None:
+    """Create or change one job. Raises UserError."""
+    if stored is not None and (theirs := stored.definition.owner) != body["owner"]:
+        whose = f"belongs to {theirs}" if theirs else "exists already"
+        hint = "rename one of them, or use another project for this machine's labels"
+        raise ConflictError(f"the job `{stored.name}` {whose}", hint=hint)
+    draft, _ = to_draft(body, zone=services.settings.server.timezone)
+    if stored is not None and stored.definition == draft.definition:
+        return
+    is_back = stored is not None and GONE_TAG in stored.definition.tags
+    request = apply.ApplyRequest(
+        drafts=(draft,),
+        given=(frozenset({"enabled"} if is_back else ()),),
+        owner=body["owner"],
+        project=project.id,
+        days=1,
+        is_part=True,
+    )
+    await apply.apply(services, LABELS, request)
+
+
+async def _disable(services: Services, job: Job) -> None:
+    tags = [tag for tag in job.definition.tags if tag != GONE_TAG][:31]
+    draft = Draft(definition=replace(job.definition, tags=(*tags, GONE_TAG)), enabled=False)
+    with contextlib.suppress(ConflictError, NotFoundError):  # a person has just changed it
+        await jobs.change(services, LABELS, job.id, lambda _: draft, job.version)
+        log.warning("job %s is disabled: its container or label is gone", job.name)

@@ -1,0 +1,171 @@
+"""Keeps a copy per machine of each job with ``run_on: each``.
+
+A copy is an ordinary job that runs only on the machine with its host name. So each machine has its
+own slots, runs, misfires and overlaps, even while it is off.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Iterable, Mapping
+from uuid import UUID, uuid5
+
+import msgspec
+
+from everbell.core.lookup import all_jobs
+from everbell.domain.agents.agents import node_runs
+from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.database.stored import is_readable
+from everbell.domain.errors import (
+    ConflictError,
+    NotFoundError,
+    StoreError,
+    UserError,
+    ValidationError,
+)
+from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.jobs.job_rules import schedule_problem
+from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
+from everbell.domain.machines.no_machine import no_machine_texts
+from everbell.domain.records import LIVING, Node
+from everbell.ports.observer import Change
+from everbell.ports.store import JobFilter, NewJob, Store
+from everbell.shapes.job import Draft
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import MACHINES, Services
+from everbell.usecases.jobs import jobs
+
+log = logging.getLogger(__name__)
+
+PERIOD_S = 2.0
+
+
+async def keep_copies(services: Services) -> None:
+    """Update the copies every 2 seconds until cancelled."""
+    logged: set[tuple[str, int, str]] = set()
+    while True:
+        try:
+            for template, name, error in await update_copies(services):
+                if (template.uuid, template.version, name) not in logged:
+                    logged.add((template.uuid, template.version, name))
+                    log.warning("can't create job %s: %s", name, error.message)
+        except StoreError as error:
+            log.debug("can't update the copies of jobs, retrying: %s", error)
+        await services.clock.sleep(PERIOD_S)
+
+
+async def update_copies(services: Services) -> list[tuple[Job, str, UserError]]:
+    """Create, change, disable and delete copies; return those that can't be created, and why.
+
+    The copy for a machine that was removed, or has lost its label, is disabled; its runs are kept.
+    """
+    bound = [job async for job in all_jobs(services.store, JobFilter(bound=True))]
+    # Leave a job and its copies to other nodes if this one can't read one of them.
+    unreadable = {job.copy_of or job.id for job in bound if not is_readable(job)}
+    bound = [job for job in bound if (job.copy_of or job.id) not in unreadable]
+    templates = {job.id: job for job in bound if job.definition.on_each}
+    left = {(job.copy_of, job.definition.run_on): job for job in bound if job.copy_of}
+    refused: list[tuple[Job, str, UserError]] = []
+    nodes = await services.store.list_nodes() if templates else []
+    # An older node makes copies for all agents, and would enable those that this one disables.
+    is_exact = not older_nodes(nodes, services.clock.now_us(), 1)
+    latest = _machines(nodes)
+    for template in templates.values():
+        machines = {
+            host: node.labels
+            for host, node in latest.items()
+            if not is_exact or node_runs(node, template.definition, template.project_id)
+        }
+        for host, definition in wanted_copies(template, machines).items():
+            copy = left.pop((template.id, definition.run_on), None)
+            try:
+                await _update(services, template, definition, copy, host)
+            except (ConflictError, NotFoundError) as error:
+                # Another node has updated it, or another job has this name.
+                log.debug("%s: %s", definition.name, error.message)
+            except UserError as error:
+                refused.append((template, definition.name, error))
+    for copy in left.values():
+        with contextlib.suppress(ConflictError, NotFoundError):  # another node has done it
+            if copy.copy_of not in templates:
+                await jobs.delete(services, MACHINES, copy.id)
+            elif copy.enabled:
+                await jobs.set_enabled(services, MACHINES, copy.id, enabled=False)
+    return refused
+
+
+def wanted_copies(template: Job, machines: Mapping[str, Iterable[str]]) -> dict[str, Definition]:
+    """Return the definition of each copy by host name; ``machines`` are labels by host name."""
+    label, name = label_wanted(template.definition.run_on), template.name
+    return {
+        host: msgspec.structs.replace(
+            template.definition, name=f"{name}@{host}", run_on=f"host={host}", owner=""
+        )
+        for host, labels in sorted(machines.items())
+        if not label or label in labels
+    }
+
+
+async def _update(
+    services: Services, template: Job, definition: Definition, copy: Job | None, host: str
+) -> None:
+    if copy is not None:
+        if (copy.definition, copy.enabled) != (definition, template.enabled):
+            draft = Draft(definition=definition, enabled=template.enabled)
+            await jobs.change(services, MACHINES, copy.id, lambda _: draft)
+        return
+    # Every node uses the same uuid, so that only one can store the job.
+    uuid, now_us = str(uuid5(UUID(template.uuid), host)), services.clock.now_us()
+    first, invalid = schedule_problem(definition, uuid, now_us, now_us)
+    if invalid is not None:
+        raise invalid if isinstance(invalid, UserError) else ValidationError(invalid.message)
+    new = NewJob(
+        uuid=uuid,
+        project_id=template.project_id,
+        definition=definition,
+        next_slot_us=first if template.enabled else None,
+        enabled=template.enabled,
+        copy_of=template.id,
+    )
+    store = audited_store(services, MACHINES, "job.create")
+    [stored] = await store.add_jobs([new], now_us, services.settings.api.max_jobs)
+    services.hints.changed(Change(jobs=(stored.id,)))
+
+
+def _machines(nodes: Iterable[Node]) -> dict[str, Node]:
+    """Return the latest node of each machine that runs jobs."""
+    # A finishing node still sends heartbeats, but the node that replaced it has the current labels.
+    ordered = sorted(nodes, key=lambda it: it.started_us if it.is_finishing else it.heartbeat_us)
+    return {host_in(it.labels): it for it in ordered if "worker" in it.roles and it.labels}
+
+
+async def without_machine(
+    store: Store, jobs: Iterable[Definition], now_us: int, project_id: int | None = None
+) -> dict[str, str]:
+    """Return why no live node can run a job, by the names of such jobs; ``project_id`` is theirs.
+
+    Returns nothing if no node is running, because then all jobs wait.
+    """
+    bound = [job for job in jobs if job.run_on]
+    nodes = await store.list_nodes() if bound else []
+    return no_machine_texts(bound, nodes, now_us, project_id)
+
+
+async def other_user(store: Store) -> list[str]:
+    """Return names of jobs from crontabs that lost their user's rights by a setting.
+
+    They were imported while commands ran as the user of the node. Where ``execution.user`` or
+    ``execution.project_uids`` is set, an import stores the user.
+    """
+    nodes = await store.list_nodes()
+    apart = any(is_isolated(node.labels) for node in nodes if node.state in LIVING)
+    if not apart:
+        return []
+    return [
+        job.name
+        async for job in all_jobs(store, JobFilter(enabled=True))
+        if job.definition.owner.startswith("crontab:")
+        and isinstance(job.definition.action, CommandAction)
+        and job.definition.action.user is None
+    ]

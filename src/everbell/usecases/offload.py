@@ -1,0 +1,148 @@
+"""Runs the computations of requests in threads, so that they don't block the event loop.
+
+Checking a thousand schedules takes seconds. In a thread, it delays the event loop by a millisecond
+at most (``sys.setswitchinterval``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import ParamSpec, Protocol, TypeVar
+from weakref import WeakValueDictionary
+
+from everbell.domain.budget import budget
+from everbell.domain.errors import LimitError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+MAX_CPU_S = 10.0
+"""Limit for the CPU time of one request, in seconds."""
+
+SLICE_S = 0.01
+"""CPU time in seconds after which a computation lets another one continue."""
+
+MAX_CALLERS = 32
+"""Maximum callers whose computations take turns; further callers wait until one has finished."""
+
+
+class Offload(Protocol):
+    """Runs long computations that don't use the event loop."""
+
+    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Return the result of ``work``. Raises LimitError if it takes too long."""
+        ...
+
+
+class InPlace:
+    """Runs computations directly and without a limit, for the command line and for tests."""
+
+    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Offload.run."""
+        return work(*args, **kwargs)
+
+
+class RequestThreads:
+    """Threads for the computations of requests.
+
+    Only one thread computes at a time: more would not be faster, and each would delay the event
+    loop. Callers take turns, and a caller has one turn regardless of the number of its requests.
+    ``cpu_s`` returns the CPU time of the current thread in seconds.
+    """
+
+    def __init__(self, cpu_s: Callable[[], float]) -> None:
+        self._cpu_s = cpu_s
+        self._pool = ThreadPoolExecutor(MAX_CALLERS, thread_name_prefix="everbell-request")
+        self._callers: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._turns = _Turns()
+
+    def request(self, caller: str) -> Offload:
+        """Return an executor for the computations of one request."""
+        lock = self._callers.get(caller)
+        if lock is None:
+            lock = self._callers[caller] = asyncio.Lock()
+        return _Request(self._pool, self._turns, lock, self._cpu_s)
+
+
+class _Turns:
+    """A fair lock for threads: the one that has waited longest gets it."""
+
+    def __init__(self) -> None:
+        self._mutex = threading.Lock()
+        self._taken = False
+        self._waiting: deque[threading.Event] = deque()
+
+    def __enter__(self) -> None:
+        with self._mutex:
+            if not self._taken:
+                self._taken = True
+                return
+            mine = threading.Event()
+            self._waiting.append(mine)
+        mine.wait()
+
+    def __exit__(self, *_: object) -> None:
+        with self._mutex:
+            if self._waiting:
+                self._waiting.popleft().set()
+            else:
+                self._taken = False
+
+    def pass_on(self) -> None:
+        """Let other waiting threads continue first."""
+        self.__exit__()
+        self.__enter__()
+
+
+class _Request:
+    """The computations of one request, with a common time limit."""
+
+    def __init__(
+        self,
+        pool: ThreadPoolExecutor,
+        turns: _Turns,
+        caller: asyncio.Lock,
+        cpu_s: Callable[[], float],
+    ) -> None:
+        self._pool = pool
+        self._turns = turns
+        self._caller = caller
+        self._cpu_s = cpu_s
+        self._spent_s = 0.0
+        self._step = ""
+
+    async def run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Offload.run."""
+        loop = asyncio.get_running_loop()
+        async with self._caller:
+            return await loop.run_in_executor(
+                self._pool, self._measured, partial(work, *args, **kwargs)
+            )
+
+    def _measured(self, work: Callable[[], T]) -> T:
+        with self._turns, budget(self._check):
+            self._begun_s = self._cpu_s() - self._spent_s
+            self._slice_end_s = self._spent_s + SLICE_S
+            try:
+                return work()
+            finally:
+                self._spent_s = self._cpu_s() - self._begun_s
+
+    def _check(self, step: str) -> None:
+        """Stop the request if it has used up its time, or let another one continue."""
+        self._step = step or self._step
+        spent_s = self._cpu_s() - self._begun_s
+        if spent_s > MAX_CPU_S:
+            at = f" at {self._step}" if self._step else ""
+            raise LimitError(
+                f"the request needs more than {MAX_CPU_S:g} s of CPU time and was stopped{at}",
+                hint="send fewer jobs, a shorter time range, or schedules with fewer exclusions",
+            )
+        if spent_s > self._slice_end_s:
+            self._turns.pass_on()
+            self._slice_end_s = spent_s + SLICE_S

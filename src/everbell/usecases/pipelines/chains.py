@@ -1,0 +1,122 @@
+"""Checks chains of jobs: they must not form a cycle, and followers should exist."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from graphlib import CycleError, TopologicalSorter
+from itertools import islice
+from typing import NamedTuple
+
+from everbell.core.lookup import find_job
+from everbell.core.rights import Chains
+from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.job import Definition, Job
+from everbell.domain.rights.rights import changes_output
+from everbell.ports.store import Store
+from everbell.shapes.job import Draft
+from everbell.usecases.context import Actor, Services
+
+LOOKUPS_MAX = 1_000
+"""Maximum stored jobs that one request reads; longer chains end at runtime (``LINKS_MAX``)."""
+
+
+class _Graph(NamedTuple):
+    """The jobs of a project after a change; ``changed`` is the id of the changed job."""
+
+    store: Store
+    project_id: int
+    new: dict[str, Definition]
+    changed: int | None
+
+    async def find(self, key: str) -> Definition | None:
+        if key in self.new:
+            return self.new[key]
+        found = await find_job(self.store, self.project_id, key)
+        if found is None:
+            return None
+        if found.id == self.changed:
+            # The key is its id, its uuid or its old name.
+            return next(iter(self.new.values()))
+        return self.new.get(found.name, found.definition)
+
+
+async def refuse_cycles(
+    services: Services, project_id: int, drafts: Sequence[Draft], changed: int | None = None
+) -> None:
+    """Raise ValidationError if the jobs would start each other in a cycle.
+
+    ``changed`` is the id of the job that the only draft replaces. Followers that don't exist are
+    allowed, because they are looked up when a run ends. Two simultaneous changes can still create a
+    cycle; it ends after LINKS_MAX runs.
+    """
+    new = {draft.definition.name: draft.definition for draft in drafts}
+    graph = _Graph(services.store, project_id, new, changed)
+    links = await _links(graph)
+    cycle = await services.offload.run(find_cycle, links)
+    if not cycle:
+        return
+    # Start the cycle with a job of this request.
+    first = next((at for at, name in enumerate(cycle) if name in new), 0)
+    cycle = [*cycle[first:], *cycle[: first + 1]]
+    draft = next((one for one in drafts if one.definition.name == cycle[0]), drafts[0])
+    problem = FieldProblem(
+        f"/then/{links[cycle[0]][cycle[1]]}/job",
+        "forms a cycle: " + " > ".join(cycle),
+        hint="a chain must end; use a schedule to repeat it",
+    )
+    raise ValidationError.of(draft.at(problem))
+
+
+async def require_followers(
+    services: Services,
+    actor: Actor,
+    project_id: int,
+    drafts: Sequence[tuple[Draft, Definition | None]],
+) -> None:
+    """Raise ForbiddenError if a job would start one that the actor may not give parameters to.
+
+    A follower receives the output of the previous job, which affects a command like parameters do.
+    Each draft comes with the stored definition, if there is one.
+    """
+    chains = Chains(services.store, project_id)
+    for draft, old in drafts:
+        if draft.definition.then and changes_output(old, draft.definition):
+            actor.require_rights(await chains.rights(draft.definition))
+
+
+async def _links(graph: _Graph) -> dict[str, dict[str, int]]:
+    """Return the followers of each job in the chains, by name, with their index in ``then``."""
+    links: dict[str, dict[str, int]] = {}
+    names: dict[str, str | None] = {}
+    waiting = list(graph.new.values())
+    for definition in waiting:
+        if definition.name in links:
+            continue
+        for then in definition.then:
+            if then.job not in names and len(names) < LOOKUPS_MAX + len(graph.new):
+                found = await graph.find(then.job)
+                names[then.job] = None if found is None else found.name
+                waiting += [] if found is None else [found]
+        followers = enumerate(names.get(then.job) for then in definition.then)
+        links[definition.name] = {name: at for at, name in followers if name is not None}
+    return links
+
+
+def find_cycle(links: Mapping[str, Iterable[str]]) -> list[str]:
+    """Return the names of jobs that form a cycle, in order, or nothing."""
+    try:
+        TopologicalSorter(links).prepare()
+    except CycleError as error:
+        # The error lists predecessors, and repeats the first name at the end.
+        return list(reversed(error.args[1][1:]))
+    return []
+
+
+async def missing_followers(store: Store, jobs: Iterable[Job]) -> list[str]:
+    """Return a sentence for each follower that doesn't exist."""
+    wanted = {(job.project_id, then.job): job.name for job in jobs for then in job.definition.then}
+    return [
+        f"job {follower!r:.80}, which should run after {name!r:.80}, doesn't exist yet"
+        for (project_id, follower), name in islice(wanted.items(), LOOKUPS_MAX)
+        if await find_job(store, project_id, follower) is None
+    ]

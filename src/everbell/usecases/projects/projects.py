@@ -1,0 +1,225 @@
+"""Projects: namespaces of jobs."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+
+from everbell.domain.errors import (
+    ConflictError,
+    ForbiddenError,
+    NotFoundError,
+    StoreConflict,
+    ValidationError,
+)
+from everbell.domain.jobs.job_rules import description_problems, name_problems
+from everbell.domain.records import Project
+from everbell.domain.rights.access import parse_rule
+from everbell.ports.clock import Clock, Entropy
+from everbell.ports.store import Page, Store
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import Actor, Services, VersionMismatch, as_key, missing
+from everbell.usecases.ids import uuid7
+from everbell.usecases.projects.project_keys import credentials_of
+
+DEFAULT_PROJECT = "default"
+_ABOUT_DEFAULT = "Jobs that name no project"
+_MADE = "default_project"
+TRIES = 5
+"""How many times to try a change that conflicts with other requests."""
+
+
+async def create(
+    services: Services, actor: Actor, name: str, description: str = "", uuid: str = ""
+) -> Project:
+    """Store a new project. Raises ForbiddenError, ValidationError, ConflictError."""
+    actor.require("write")
+    actor.require_all_projects("create projects")
+    _check(name, description)
+    _require_for_rules(services, actor, name, uuid)
+    now_us = services.clock.now_us()
+    return await audited_store(services, actor, "project.create").add_project(
+        Project(
+            id=0,
+            uuid=uuid or uuid7(services.clock, services.entropy),
+            name=name,
+            description=description,
+            created_us=now_us,
+            updated_us=now_us,
+        )
+    )
+
+
+async def get(services: Services, actor: Actor, key: int | str) -> Project:
+    """Return a project by id, uuid or name. Raises ForbiddenError, NotFoundError."""
+    actor.require("read")
+    return await find(services, actor, key)
+
+
+async def find(services: Services, actor: Actor, key: int | str) -> Project:
+    """Look up a project for a use case that checks its own scope. Raises NotFoundError."""
+    try:
+        project = await services.store.get_project(as_key(key))
+    except NotFoundError:
+        if not isinstance(key, str) or as_key(key) == key:
+            raise missing("project", key) from None
+        # The name may consist of digits.
+        try:
+            project = await services.store.get_project(key)
+        except NotFoundError:
+            raise missing("project", key) from None
+    if not actor.sees(project.id):
+        raise missing("project", key)
+    return project
+
+
+async def list_all(services: Services, actor: Actor, page: Page) -> tuple[list[Project], int]:
+    """Return a page of the actor's projects, and their total number."""
+    actor.require("read")
+    return await services.store.list_projects(actor.project_ids, page)
+
+
+async def change(
+    services: Services,
+    actor: Actor,
+    key: int | str,
+    *,
+    name: str | None = None,
+    description: str | None = None,
+    expected_us: int | None = None,
+) -> Project:
+    """Change name or description; with ``expected_us`` only if that was the last change.
+
+    Raises NotFoundError, ForbiddenError, ValidationError, ConflictError, VersionMismatch.
+    """
+    actor.require("write")
+    for _ in range(TRIES):
+        project = await find(services, actor, key)
+        changed = msgspec.structs.replace(
+            project,
+            name=project.name if name is None else name,
+            description=project.description if description is None else description,
+            # Strictly later, because it identifies this state of the project.
+            updated_us=max(services.clock.now_us(), project.updated_us + 1),
+        )
+        renamed = changed.name != project.name
+        if renamed:
+            # The response could reveal the names of other projects.
+            actor.require_all_projects("rename it")
+            _require_for_rules(services, actor, project.name, changed.name)
+        _check(changed.name, changed.description)
+        store = audited_store(services, actor, "project.change", project)
+        known_us = project.updated_us if expected_us is None else expected_us
+        try:
+            return await store.change_project(changed, known_us)
+        except StoreConflict as error:
+            if expected_us is not None:
+                raise VersionMismatch(error.message, hint=error.hint) from error
+    raise ConflictError(f"project {str(key)[:80]!r} keeps changing", hint="try again")
+
+
+async def delete(
+    services: Services, actor: Actor, key: int | str, expected_us: int | None = None
+) -> None:
+    """Delete a project without jobs. Its keys and agents end, which only an administrator may do.
+
+    Raises NotFoundError, ForbiddenError, ConflictError, VersionMismatch.
+    """
+    actor.require("write")
+    project = await find(services, actor, key)
+    actor.require_all_projects("delete it")
+    _require_for_rules(services, actor, project.name, project.uuid)
+    ended = await credentials_of(services, project)
+    if ended and not actor.has("admin"):
+        message = f"project {project.name!r} has keys, agents or people, which would end with it"
+        raise ForbiddenError(message, hint="ask an administrator to delete it")
+    store = audited_store(
+        services, actor, "project.delete", project, target=project.id, project_id=project.id
+    )
+    try:
+        await store.delete_project(project.id, expected_us)
+    except StoreConflict as error:
+        raise VersionMismatch(error.message, hint=error.hint) from error
+    for it in ended:  # the store has archived them; this gives each an entry in the audit log
+        is_key = it.kind == "key"
+        what, target = ("credential.revoke", "") if is_key else (f"{it.kind}.remove", it.name)
+        archived = await services.store.get_credential(it.id)
+        store = audited_store(services, actor, what, it, target=target)
+        await store.change_credential(archived, archived)
+
+
+def _require_for_rules(services: Services, actor: Actor, *names: str) -> None:
+    """Raise ForbiddenError unless the actor may decide which project has one of these names.
+
+    Access rules name their projects, so a name gives people rights.
+    """
+    used = {parse_rule(text).project for text in services.settings.sign_in.access}
+    for name in names:
+        if name and name in used and not actor.has("admin"):
+            hint = "only an administrator can create, rename or delete such a project"
+            raise ForbiddenError(f"an access rule names the project {name!r}", hint=hint)
+
+
+async def default(services: Services, actor: Actor) -> Project:
+    """Return the default project. It is created on first use."""
+    if actor.project_id is not None:
+        return await find(services, actor, actor.project_id)
+    try:
+        return await services.store.get_project(DEFAULT_PROJECT)
+    except NotFoundError:
+        pass
+    try:
+        return await create(services, actor, DEFAULT_PROJECT, _ABOUT_DEFAULT)
+    except ConflictError:
+        return await services.store.get_project(DEFAULT_PROJECT)
+
+
+async def make_default(store: Store, clock: Clock, entropy: Entropy) -> None:
+    """Create the default project of a new store, once: it may be renamed or deleted later.
+
+    Several processes can do this at the same time.
+    """
+    if await store.meta(_MADE):
+        return
+    now_us = clock.now_us()
+    new = Project(
+        id=0,
+        uuid=uuid7(clock, entropy),
+        name=DEFAULT_PROJECT,
+        description=_ABOUT_DEFAULT,
+        created_us=now_us,
+        updated_us=now_us,
+    )
+    with contextlib.suppress(ConflictError):
+        await store.add_project(new)
+    await store.meta(_MADE, "yes")
+
+
+async def named_or_default(services: Services, actor: Actor, key: int | str | None) -> Project:
+    """Return the given project, or the default one. Raises NotFoundError."""
+    return await (default(services, actor) if key is None else find(services, actor, key))
+
+
+async def visible_project_ids(
+    services: Services, actor: Actor, key: int | str | None
+) -> tuple[int, ...] | None:
+    """Return the filter of a list: the given project, or all that the actor can see.
+
+    Raises NotFoundError.
+    """
+    return actor.project_ids if key is None else ((await find(services, actor, key)).id,)
+
+
+async def by_ids(services: Services, ids: set[int]) -> dict[int, Project]:
+    """Return the projects that exist, by id."""
+    if not ids:
+        return {}
+    found, _ = await services.store.list_projects(tuple(sorted(ids)), Page(limit=len(ids)))
+    return {project.id: project for project in found}
+
+
+def _check(name: str, description: str) -> None:
+    problems = (*name_problems(name), *description_problems(description))
+    if problems:
+        raise ValidationError("the project can't be stored", problems=problems)

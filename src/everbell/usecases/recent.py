@@ -1,0 +1,114 @@
+"""Keeps the results of expensive reads, so that many open pages cost little more than one.
+
+A result is computed again when it is older than ``REST`` times what it cost. On a small database
+it is therefore always current. On a large one, callers get the last result at once, while the
+next one is computed in the background.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from everbell.ports.clock import Clock
+
+T = TypeVar("T")
+Pause = Callable[[], Awaitable[None]]
+"""A long computation awaits this between its steps."""
+
+log = logging.getLogger(__name__)
+
+REST = 50
+WAIT_S = 0.1
+"""Callers wait for a new result until this long after its start, unless it is known to be slow."""
+FULL_SPEED_S = 0.5
+"""A computation pauses only after it has worked for this long."""
+FIRST_PAUSES, LATER_PAUSES = 3, 30
+"""The length of a pause, in multiples of the step before it: without a result, and with one.
+
+Computations that run at the same time share that, so together they take the same part of a core.
+"""
+ABANDONED_S = 600.0
+"""A computation ends if no caller has wanted its result for this long."""
+KEPT = 500
+
+
+@dataclass(slots=True)
+class _Entry:
+    wanted_s: float
+    value: Any = None
+    cost_s: float = 0.0
+    started_s: float = 0.0
+    fresh_until_s: float = float("-inf")
+    task: asyncio.Task[None] | None = None
+
+
+class Recent:
+    """The latest results by key. The key must include everything that limits what a caller sees."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
+
+    async def get(
+        self, clock: Clock, key: Hashable, compute: Callable[[Pause], Awaitable[T]]
+    ) -> T | None:
+        """Return the latest result; None = the first one isn't ready. Raises as ``compute``."""
+        now_s = clock.monotonic()
+        entry = self._entries.setdefault(key, _Entry(now_s))
+        entry.wanted_s = now_s
+        self._entries.move_to_end(key)
+        if len(self._entries) > KEPT and (oldest := self._entries.popitem(last=False)[1].task):
+            oldest.cancel()
+        if entry.task is None and now_s >= entry.fresh_until_s:
+            entry.started_s = now_s
+            entry.task = asyncio.get_running_loop().create_task(
+                self._refresh(entry, clock, compute)
+            )
+            entry.task.add_done_callback(_log_failure)
+        left_s = entry.started_s + WAIT_S - now_s
+        if (task := entry.task) is not None and left_s > 0 and entry.cost_s <= WAIT_S:
+            await asyncio.wait([task], timeout=left_s)
+            if task.done() and not task.cancelled():
+                task.result()
+        value: T | None = entry.value
+        return value
+
+    def expire(self) -> None:
+        """Compute quick results again when they are next wanted, because something has changed."""
+        for entry in self._entries.values():
+            if entry.cost_s <= WAIT_S:
+                entry.fresh_until_s = float("-inf")
+
+    async def _refresh(
+        self, entry: _Entry, clock: Clock, compute: Callable[[Pause], Awaitable[Any]]
+    ) -> None:
+        worked_s, began_s = 0.0, clock.monotonic()
+
+        async def pause() -> None:
+            nonlocal worked_s, began_s
+            now_s = clock.monotonic()
+            if now_s - entry.wanted_s > ABANDONED_S:
+                raise asyncio.CancelledError
+            worked_s += now_s - began_s
+            if worked_s > FULL_SPEED_S:
+                pauses = FIRST_PAUSES if entry.value is None else LATER_PAUSES
+                running = sum(it.task is not None for it in self._entries.values())
+                await clock.sleep(((pauses + 1) * running - 1) * (now_s - began_s))
+            began_s = clock.monotonic()
+
+        try:
+            entry.value = await compute(pause)
+            now_s = clock.monotonic()
+            entry.cost_s = worked_s + now_s - began_s
+            entry.fresh_until_s = now_s + REST * entry.cost_s
+        finally:
+            entry.task = None
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()):
+        log.info("a summary of the ledger could not be computed: %s", error)

@@ -1,0 +1,1 @@
+"""Rights: credentials, people, and what they may see and do."""

@@ -1,0 +1,232 @@
+"""People who sign in to the dashboard with a name and a password.
+
+Each is a credential of the kind ``person``, which no API accepts:
+
+- ``api_key`` is a keyed hash of the name, so the database keeps names unique.
+- ``secret_hash`` is that of the password, or of an invitation that lasts until ``old_until_us``.
+- ``old_hash`` is a stamp that changes with the password and the role. Sessions end with it.
+"""
+
+from __future__ import annotations
+
+import hmac
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import (
+    AuthenticationError,
+    ConflictError,
+    FieldProblem,
+    LimitError,
+    NotFoundError,
+    StoreConflict,
+    ValidationError,
+)
+from everbell.domain.job import US
+from everbell.domain.jobs.job_rules import looks_like_id, name_problems
+from everbell.domain.records import Credential, Scope
+from everbell.domain.rights import passwords
+from everbell.domain.rights.access import ROLES
+from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
+from everbell.ports.store import Page
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import LOCAL, MACHINES, Actor, Services, as_key
+from everbell.usecases.ids import api_secret, uuid7
+from everbell.usecases.projects import projects
+from everbell.usecases.rights import credentials
+
+INVITATION_S = 86_400
+MAX_PEOPLE = 10_000
+
+
+class Invitation(NamedTuple):
+    """A person, and the path of the link with which they choose a password."""
+
+    person: Credential
+    path: str
+
+
+def role_of(person: Credential) -> str:
+    """Return the name of a person's role."""
+    return next(name for name, scopes in ROLES.items() if scopes == person.scopes)
+
+
+def invited_until_us(person: Credential) -> int | None:
+    """Return when the person's invitation expires; None = they have chosen a password."""
+    return None if passwords.is_hash(person.secret_hash) else person.old_until_us
+
+
+def key_of(services: Services, name: str) -> str:
+    """Return the same text for all spellings of a name."""
+    return _keyed(services, "name", passwords.normal(name.strip()).casefold())
+
+
+def _keyed(services: Services, purpose: str, text: str) -> str:
+    # Not the key of API secrets: to older nodes, a person looks like an API key.
+    return hash_secret(derive_cluster_secret(services.secret_key, f"person/{purpose}"), text)
+
+
+def _pepper(services: Services) -> bytes:
+    return derive_cluster_secret(services.secret_key, "person/password")
+
+
+def _require_administrator(actor: Actor) -> None:
+    actor.require("admin")
+    actor.require_all_projects("manage people")
+
+
+async def _scopes(services: Services, role: str, project_id: int | None) -> tuple[Scope, ...]:
+    if role not in ROLES:
+        raise ValidationError.of(FieldProblem("/role", f"is not one of {', '.join(ROLES)}"))
+    if "exec" in ROLES[role] and project_id is not None:
+        await credentials.require_separate_users(services)
+    return ROLES[role]
+
+
+def _invited(services: Services, person: Credential) -> Invitation:
+    secret = api_secret(services.entropy)
+    person = replace(
+        person,
+        secret_hash=_keyed(services, "invitation", secret),
+        old_until_us=services.clock.now_us() + INVITATION_S * US,
+    )
+    return Invitation(person, f"/ui/welcome?link={person.api_key}.{secret}")
+
+
+async def invite(
+    services: Services, actor: Actor, name: str, role: str, project: int | str | None = None
+) -> Invitation:
+    """Add a person. Raises ForbiddenError, ValidationError, NotFoundError, ConflictError."""
+    _require_administrator(actor)
+    problems = name_problems(name)
+    if name.casefold() in {LOCAL.name, MACHINES.name} or looks_like_id(name):
+        problems += (FieldProblem("/name", "is reserved, or looks like an id"),)
+    if problems:
+        raise ValidationError("the person can't be invited", problems=problems)
+    project_id = None if project is None else (await projects.find(services, actor, project)).id
+    scopes, now_us = await _scopes(services, role, project_id), services.clock.now_us()
+    store, key = services.store, key_of(services, name)
+    if (earlier := await store.find_credential(key)) and earlier.archived:
+        await store.change_credential(replace(earlier, expires_us=0), earlier)
+        await store.purge_credentials(now_us)
+    if (await store.list_credentials(Page(limit=1), "person"))[1] >= MAX_PEOPLE:
+        raise LimitError(f"there are {MAX_PEOPLE:,} people", hint="remove some")
+    uuid = uuid7(services.clock, services.entropy)
+    new = Credential(0, uuid, name, key, "", scopes, project_id, now_us, kind="person")
+    person, path = _invited(services, replace(new, old_hash=uuid))
+    try:
+        person = await audited_store(services, actor, "person.invite").add_credential(person)
+    except ConflictError:
+        hint = "to give them a new link, reset their password"
+        raise ConflictError(f"there is already a person named {name!r}", hint=hint) from None
+    return Invitation(person, path)
+
+
+async def _named(services: Services, name: str) -> Credential | None:
+    found = await services.store.find_credential(key_of(services, name))
+    return None if found is None or found.archived else found
+
+
+async def get(services: Services, actor: Actor, key: int | str) -> Credential:
+    """Return a person by id or name. Raises ForbiddenError, NotFoundError."""
+    _require_administrator(actor)
+    key = as_key(key)
+    try:
+        found = await (
+            _named(services, key) if isinstance(key, str) else services.store.get_credential(key)
+        )
+    except NotFoundError:
+        found = None
+    if found is None or found.kind != "person" or found.archived:
+        raise NotFoundError(f"no person {str(key)[:80]!r}", hint="see `everbell person list`")
+    return found
+
+
+async def list_all(services: Services, actor: Actor) -> list[Credential]:
+    """Return all people by name. Raises ForbiddenError."""
+    _require_administrator(actor)
+    found, _ = await services.store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
+    return sorted((it for it in found if not it.archived), key=lambda it: it.name.casefold())
+
+
+async def _change(
+    services: Services, actor: Actor, what: str, new: Credential, was: Credential
+) -> Credential:
+    """Store a changed person, which ends their sessions."""
+    new = replace(new, old_hash=uuid7(services.clock, services.entropy))
+    try:
+        return await audited_store(services, actor, what, was).change_credential(new, was)
+    except StoreConflict:
+        raise ConflictError(f"{was.name} was changed meanwhile", hint="try again") from None
+
+
+async def reset(services: Services, actor: Actor, key: int | str) -> Invitation:
+    """Replace a person's password, or their earlier link, by a new link."""
+    was = await get(services, actor, key)
+    person, path = _invited(services, was)
+    return Invitation(await _change(services, actor, "person.reset", person, was), path)
+
+
+async def set_role(services: Services, actor: Actor, key: int | str, role: str) -> Credential:
+    """Give a person another role."""
+    was = await get(services, actor, key)
+    new = replace(was, scopes=await _scopes(services, role, was.project_id))
+    return was if new == was else await _change(services, actor, "person.change", new, was)
+
+
+async def remove(services: Services, actor: Actor, key: int | str) -> Credential:
+    """Remove a person. The history keeps their name."""
+    was = await get(services, actor, key)
+    new = replace(was, archived=True, secret_hash="", expires_us=0)
+    return await _change(services, actor, "person.remove", new, was)
+
+
+async def invited(services: Services, token: str) -> Credential:
+    """Return the person whose link has this token. Raises AuthenticationError."""
+    key, _, secret = token.partition(".")
+    is_readable = token.isascii() and token.isprintable()
+    found = await services.store.find_credential(key) if is_readable else None
+    if (
+        found is None
+        or found.archived
+        or not hmac.compare_digest(_keyed(services, "invitation", secret), found.secret_hash)
+        or found.old_until_us <= services.clock.now_us()
+    ):
+        hint = "ask an administrator for a new one"
+        raise AuthenticationError("this link was already used, or has expired", hint=hint)
+    return found
+
+
+async def authenticate(services: Services, name: str, password: str) -> Credential:
+    """Return the person with this name and password. Raises AuthenticationError.
+
+    An unknown name takes the same time as a wrong password, and gets the same answer.
+    """
+    found = await _named(services, name)
+    stored = found.secret_hash if found else ""
+    is_right = await services.offload.run(passwords.matches, password, stored, _pepper(services))
+    if found is None or not is_right:
+        raise AuthenticationError("the name or the password is wrong")
+    return found
+
+
+async def set_password(
+    services: Services, caller: Actor, person: Credential, password: str
+) -> Credential:
+    """Store the password of a person whom ``invited`` or ``authenticate`` has returned.
+
+    Raises ValidationError, and ConflictError if another request has used the link first.
+    """
+    passwords.check(password, person.name)
+    salt = services.entropy.token_bytes(16)
+    stored = await services.offload.run(passwords.hashed, password, salt, _pepper(services))
+    own = replace(caller, name=person.name, credential_id=person.id)
+    new = replace(person, secret_hash=stored, old_until_us=0)
+    return await _change(services, own, "person.password", new, person)
+
+
+async def browser_mark(services: Services, name: str) -> str:
+    """Return what the browsers know that have signed in with a person's present password."""
+    found = await _named(services, name)
+    return _keyed(services, "browser", found.secret_hash) if found else ""

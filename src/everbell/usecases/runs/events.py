@@ -1,0 +1,127 @@
+"""Sends the states of runs to subscribers as they change."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from typing import NamedTuple
+
+from everbell.domain.errors import LimitError, NotFoundError, StoreError
+from everbell.domain.job import US
+from everbell.domain.run import FINAL, UNFINISHED, Run, RunKey
+from everbell.ports.store import RunFilter
+from everbell.shapes.records import RunOut
+from everbell.usecases import views
+from everbell.usecases.context import Actor, Services
+
+log = logging.getLogger(__name__)
+
+POLL_S = 0.25
+PAUSES = 9
+"""A poll is followed by a pause of at least this many times its duration."""
+WINDOW = 1000
+"""Maximum runs in each query."""
+RECENT_US = 2 * US
+"""A run that started and ended between two polls was planned at most this long before them."""
+SWEEP_S = 5.0
+"""How often the latest runs are read regardless of their planned time, to find catch-up runs."""
+FOLLOWED = 100
+"""How many runs that are no longer active are fetched individually in each poll."""
+REMEMBERED = 10 * WINDOW
+MAX_SUBSCRIBERS = 100
+
+
+class Subscriber(NamedTuple):
+    """Receives the runs that an actor may see, of one job or all."""
+
+    actor: Actor
+    job_id: int | None
+    send: Callable[[RunOut], None]
+
+
+class RunEvents:
+    """Polls the database once for all subscribers, and not at all if there are none."""
+
+    def __init__(self, services: Services, *, poll_s: float = POLL_S, pauses: int = PAUSES) -> None:
+        self._services = services
+        self._poll_s = poll_s
+        self._pauses = pauses
+        self._subscribers: list[Subscriber] = []
+        self._polling: asyncio.Task[None] | None = None
+        self._states: dict[RunKey, tuple[str, int]] = {}
+        self._since_us = self._polled_us = 0
+        self._swept_s = 0.0
+
+    def add(self, subscriber: Subscriber) -> None:
+        """Send the active runs, and from now on each run whose state changes.
+
+        Raises ForbiddenError, LimitError.
+        """
+        subscriber.actor.require("read")
+        if len(self._subscribers) >= MAX_SUBSCRIBERS:
+            raise LimitError(f"this node already has {MAX_SUBSCRIBERS} subscribers")
+        if self._polling is None or self._polling.done():
+            self._since_us = self._polled_us = self._services.clock.now_us()
+            self._polling = asyncio.get_running_loop().create_task(self._poll())
+        self._subscribers.append(subscriber)
+        # Active runs count as changed, so the other subscribers receive them again.
+        self._states = {key: it for key, it in self._states.items() if it[0] in FINAL}
+
+    def remove(self, subscriber: Subscriber) -> None:
+        """Send nothing more."""
+        self._subscribers.remove(subscriber)
+
+    async def _poll(self) -> None:
+        clock = self._services.clock
+        while self._subscribers:
+            began_s = clock.monotonic()
+            try:
+                changed = [run for run in await self._current() if not self._knows(run)]
+                shown = await views.runs(self._services, changed)
+            except StoreError as error:
+                log.info("events of runs are delayed: %s", error)
+            else:
+                for run, out in zip(changed, shown, strict=True):
+                    self._remember(run)
+                    if run.finished_us is None or run.finished_us >= self._since_us:
+                        self._send(run, out)
+            await clock.sleep(max(self._poll_s, self._pauses * (clock.monotonic() - began_s)))
+
+    async def _current(self) -> list[Run]:
+        """Return the active and the newest runs, and those that were active until now."""
+        store, known, clock = self._services.store, self._states, self._services.clock
+        from_us: int | None = self._polled_us - RECENT_US
+        now_us, now_s = clock.now_us(), clock.monotonic()
+        if now_s - self._swept_s >= SWEEP_S:
+            self._swept_s, from_us = now_s, None
+        active = await store.list_runs(
+            RunFilter(states=UNFINISHED, future=False, now_us=now_us), WINDOW
+        )
+        newest = await store.list_runs(
+            RunFilter(from_us=from_us, future=False, now_us=now_us), WINDOW
+        )
+        self._polled_us = now_us
+        found = {run.key: run for run in (*reversed(active), *reversed(newest))}
+        left = [key for key, it in known.items() if it[0] not in FINAL and key not in found]
+        for key in left[:FOLLOWED]:
+            state = known.pop(key)
+            with contextlib.suppress(NotFoundError):  # its job was deleted
+                found[key] = await store.get_run(key)
+                known[key] = state  # at the end, so that the next poll reads others
+        return list(found.values())
+
+    def _knows(self, run: Run) -> bool:
+        return self._states.get(run.key) == (run.state, run.attempt)
+
+    def _remember(self, run: Run) -> None:
+        self._states.pop(run.key, None)  # the latest changes come last
+        self._states[run.key] = (run.state, run.attempt)
+        if len(self._states) > REMEMBERED:
+            del self._states[next(iter(self._states))]
+
+    def _send(self, run: Run, shown: RunOut) -> None:
+        for one in self._subscribers:
+            if one.actor.sees(run.project_id) and one.job_id in {None, run.key.job_id}:
+                one.send(shown)

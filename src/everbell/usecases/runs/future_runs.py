@@ -1,0 +1,103 @@
+"""Requests runs for a time, and finds those whose time hasn't come. See ``domain.runs.later``."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import FieldProblem, LimitError, NotFoundError, ValidationError
+from everbell.domain.job import ExternalAction, Job, NotifyAction, Rights
+from everbell.domain.run import Run
+from everbell.domain.run_input import NO_INPUT, RunInput
+from everbell.domain.runs import later
+from everbell.domain.times import parse_time
+from everbell.ports.store import RunFilter
+from everbell.shapes.times import zone_of
+from everbell.usecases.cluster.formats import require_format
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.idempotency import Plan
+from everbell.usecases.ids import short_id
+from everbell.usecases.runs import runs
+
+AT_HINT = "examples: 2h, 18:00, tomorrow 09:00, 2030-01-31T09:00"
+
+
+def read_time(job: Job, text: str, now_us: int) -> int:
+    """Return a time (us); without a zone, it is in the job's. Raises ValidationError."""
+    try:
+        return parse_time(text, now_us, zone_of(job.definition.timezone))
+    except (ValueError, OverflowError) as error:
+        raise ValidationError.of(FieldProblem("/at", str(error), hint=AT_HINT)) from None
+
+
+async def run_at(
+    services: Services,
+    actor: Actor,
+    job: Job,
+    at_us: int,
+    *,
+    reason: str = "",
+    given: RunInput = NO_INPUT,
+    plan: Plan | None = None,
+) -> Run:
+    """Queue a run for a time; one in the past means now. The same ``plan`` queues only one run.
+
+    Raises what ``runs.trigger`` does, ValidationError, LimitError, and ConflictError while an older
+    node is alive.
+    """
+    actor.require("run")
+    now_us = services.clock.now_us() if plan is None else plan.slot_us
+    unique = short_id(services.entropy) if plan is None else plan.trigger_id
+    if at_us > now_us + later.AHEAD_MAX_US:
+        raise ValidationError.of(FieldProblem("/at", "is more than ten years ahead", hint=AT_HINT))
+    if isinstance(job.definition.action, ExternalAction | NotifyAction):
+        message = "can't be used with alerts, or jobs that run elsewhere"
+        raise ValidationError.of(FieldProblem("/at", message, hint="leave it out"))
+    keys = {it: later.later_key(max(at_us, now_us), job.id, it, unique) for it in Rights}
+    # The first request counts, even if the project is full now, or the actor has other rights.
+    for key in keys.values() if plan is not None and plan.replayed else ():
+        with suppress(NotFoundError):
+            return await services.store.get_run(key)
+    await require_format(services, actor, "a run at a later time", later.FORMAT)
+    most = services.settings.api.max_future_runs
+    where = RunFilter(project_ids=(job.project_id,), future=True, now_us=now_us)
+    if at_us > now_us and await services.store.count_future_runs(where) >= most:
+        raise LimitError(
+            f"the project has reached its limit of {most:,} future runs",
+            hint="cancel some (`everbell run list --future`), or raise api.max_future_runs",
+        )
+    # Anyone with the scope `run` may start any job; only parameters take rights.
+    key = keys[Rights.ANY_USER if given == NO_INPUT else actor.rights]
+    return await runs.trigger(services, job, key, reason=reason, given=given, actor=actor)
+
+
+def notes(job: Job, run: Run, at_us: int) -> list[str]:
+    """Return what the requester of a run for a time may not expect."""
+    found = ["that time has passed, so the run is due now"] if at_us < run.key.slot_us else []
+    if job.definition.needs is not None:
+        found.append("a manual run doesn't wait for the jobs that this one needs")
+    if not job.enabled or job.parked:
+        found.append(
+            f"the run can't start while the job is {'parked' if job.enabled else 'disabled'}"
+        )
+    return found
+
+
+async def count(services: Services, actor: Actor, where: RunFilter) -> int:
+    """Return how many of the actor's future runs match. Raises ForbiddenError."""
+    where = _future(services, actor, where)
+    return await services.store.count_future_runs(where)
+
+
+async def soonest(services: Services, actor: Actor, where: RunFilter, limit: int) -> list[Run]:
+    """Return the actor's next future runs that match. Raises ForbiddenError."""
+    where = _future(services, actor, where)
+    return await services.store.list_runs(where, limit)
+
+
+def _future(services: Services, actor: Actor, where: RunFilter) -> RunFilter:
+    actor.require("read")
+    ids = where.project_ids
+    ids = actor.project_ids if ids is None else tuple(filter(actor.sees, ids))
+    return replace(where, project_ids=ids, future=True, now_us=services.clock.now_us())

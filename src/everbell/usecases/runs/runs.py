@@ -1,0 +1,226 @@
+"""Starts, retries, cancels and lists runs."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import NamedTuple
+
+import msgspec
+
+from everbell.core.pipelines.needed import needs_of
+from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
+from everbell.domain.job import US, Job
+from everbell.domain.pipelines.needs import NEEDS, deciding_run, must_wait
+from everbell.domain.reasons import Reason
+from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey, is_of_slot, retry_key
+from everbell.domain.run_input import NO_INPUT, RunInput, encode_input
+from everbell.domain.runs.later import is_future
+from everbell.ports.observer import Change
+from everbell.ports.store import OutputChunk, RunFilter, Store
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import LOCAL, Actor, Services, missing
+from everbell.usecases.ids import short_id
+from everbell.usecases.jobs.validate import run_problems
+from everbell.usecases.pipelines.slot_graph import downstream_of
+from everbell.usecases.rights import control
+
+TRIES_READ = 1000
+"""How many runs of one slot are read to find the one that stands for it."""
+
+
+async def trigger(
+    services: Services,
+    job: Job,
+    key: RunKey | None = None,
+    *,
+    reason: str = "",
+    given: RunInput = NO_INPUT,
+    actor: Actor = LOCAL,
+    code: str = "",
+) -> Run:
+    """Queue a run of the job now. The same ``key`` starts only one run.
+
+    ``reason`` is a note for people; ``code`` is one of ``domain.reasons``.
+    ``given`` are parameters for this run. Raises ConflictError for a quarantined job, and for
+    parameters ForbiddenError, ValidationError and LimitError.
+    """
+    actor.require("run")
+    if given != NO_INPUT:
+        await control.require(services.store, actor, [job])
+    if problems := run_problems(job.definition, given):
+        raise ValidationError("the run can't be started", problems=problems)
+    key = key or _new_key(services, job)
+    new = NewRun(
+        key=key,
+        project_id=job.project_id,
+        version=job.version,
+        trigger="manual",
+        due_us=key.slot_us,
+        reason=Reason(code, reason).stored,
+        input=encode_input(given),
+    )
+    return await _queue(services, job, new, audited_store(services, actor, "run.start"))
+
+
+async def retry(services: Services, actor: Actor, run_id: str) -> Run:
+    """Start a new run with the slot and the parameters of one that has ended.
+
+    Raises NotFoundError, ConflictError, ForbiddenError.
+    """
+    run, job = await _ended(services, actor, run_id)
+    key = retry_key(run.key, services.clock.now_us(), short_id(services.entropy))
+    return await _retry(services, actor, run, job, key)
+
+
+class Repaired(NamedTuple):
+    """The run of a slot, and the retries that wait for it. ``has_more``: others gave up too."""
+
+    run: Run
+    downstream: list[Run]
+    has_more: bool
+
+
+async def retry_downstream(services: Services, actor: Actor, run_id: str) -> Repaired:
+    """Retry a run and those that gave up waiting for it, directly or through others.
+
+    A slot that has succeeded, or has an unfinished run, isn't retried, so a repeated request starts
+    nothing twice. Raises NotFoundError, ConflictError.
+    """
+    run, job = await _ended(services, actor, run_id)
+    if not is_of_slot(run.key):
+        raise ConflictError(
+            f"no job waits for run {run.id}, because it isn't the run of a slot",
+            hint="retry the scheduled run instead; `everbell run list` shows it",
+        )
+    where = RunFilter(job_id=job.id, from_us=run.key.slot_us, to_us=run.key.slot_us)
+    same = [it for it in await services.store.list_runs(where, TRIES_READ) if is_of_slot(it.key)]
+    first = deciding_run([run, *same])
+    found = await downstream_of(services.store, job, run.key)
+    if first.state in FINAL and first.state != "succeeded":
+        first = await _retry(services, actor, first, job, _repair_key(first))
+    started = [await _retry(services, actor, it, of, _repair_key(it)) for it, of in found.runs]
+    return Repaired(first, started, found.has_more)
+
+
+def _repair_key(run: Run) -> RunKey:
+    """Return the key of the retry that follows a run; simultaneous requests get the same one."""
+    unique = hashlib.blake2b(run.id.encode(), digest_size=2).hexdigest()
+    return retry_key(run.key, run.finished_us or 0, unique)
+
+
+async def _ended(services: Services, actor: Actor, run_id: str) -> tuple[Run, Job]:
+    """Return a run that the actor may retry, and its job."""
+    actor.require("run")
+    run = await find(services, actor, run_id)
+    if run.state not in FINAL:
+        raise ConflictError(
+            f"run {run.id} is {run.state}, not final",
+            hint="cancel it first, or wait for it to finish",
+        )
+    if is_future(run.key, services.clock.now_us()):
+        raise ConflictError(
+            f"run {run.id} was cancelled before its time, so there is nothing to repeat",
+            hint="request another one: `everbell job run NAME --at TIME`",
+        )
+    return run, await services.store.get_job(run.key.job_id)
+
+
+async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunKey) -> Run:
+    await control.require_for_retry(services.store, actor, job, run)
+    new = NewRun(
+        key=key,
+        project_id=job.project_id,
+        version=job.version,
+        # A retry waits while its job is disabled or parked; a manual run doesn't.
+        trigger="retry" if job.enabled and not job.parked else "manual",
+        due_us=services.clock.now_us(),
+        reason=f"retry of {run.id}",
+        parent=run.parent,
+        input=await services.store.read_input(run.key),
+    )
+    new = await with_wait(services.store, job, new)
+    return await _queue(services, job, new, audited_store(services, actor, "run.retry"))
+
+
+async def with_wait(store: Store, job: Job, new: NewRun) -> NewRun:
+    """Return a retry or a backfill that waits, unless the jobs that it needs have ended."""
+    needs = job.definition.needs
+    if needs is None or not must_wait(await needs_of(store, job, new.key)):
+        return new
+    due_us = new.due_us + int(needs.wait_s * US)
+    return msgspec.structs.replace(new, due_us=due_us, reason=Reason(NEEDS, new.reason).stored)
+
+
+def _new_key(services: Services, job: Job) -> RunKey:
+    return RunKey(services.clock.now_us(), job.id, short_id(services.entropy))
+
+
+async def _queue(services: Services, job: Job, new: NewRun, store: Store) -> Run:
+    """Queue a run. Raises ConflictError for a job that can't run."""
+    if job.definition.on_each:
+        raise ConflictError(
+            f"job {job.name!r:.80} runs on each machine",
+            hint=f"name one, as in `{job.name:.80}@web1`; `everbell job list` shows them",
+        )
+    if job.quarantined:
+        raise ConflictError(
+            f"job {job.id} is quarantined: {job.quarantined}",
+            hint="it runs again when a node can read it; upgrade Everbell or tzdata, or edit it",
+        )
+    run = await store.enqueue(new, services.clock.now_us())
+    services.hints.changed(Change())
+    return run
+
+
+async def cancel(services: Services, actor: Actor, run_id: str) -> Run:
+    """Cancel a run. Raises NotFoundError, and ConflictError if it has ended."""
+    actor.require("run")
+    run = await find(services, actor, run_id)
+    if run.state == "cancelled":
+        return run
+    if run.state not in FINAL:
+        store = audited_store(services, actor, "run.cancel")
+        run = await store.request_cancel(run.key, services.clock.now_us())
+        services.hints.changed(Change(cancelled=(run.key,)))
+    if run.state in FINAL and run.state != "cancelled":
+        raise ConflictError(f"run {run.id} has already ended: {run.state}")
+    return run
+
+
+async def get(services: Services, actor: Actor, run_id: str) -> Run:
+    """Return a run by its public id. Raises ForbiddenError, NotFoundError."""
+    actor.require("read")
+    return await find(services, actor, run_id)
+
+
+async def find(services: Services, actor: Actor, run_id: str) -> Run:
+    """Look up a run for a use case that checks its own scope. Raises NotFoundError."""
+    try:
+        run = await services.store.get_run(RunKey.parse(run_id))
+    except NotFoundError:
+        raise missing("run", run_id) from None
+    if not actor.sees(run.project_id):
+        raise missing("run", run_id)
+    return run
+
+
+async def attempts(services: Services, run: Run) -> list[Attempt]:
+    """Return the earlier attempts of a run, first to last."""
+    return await services.store.attempts(run.key)
+
+
+async def list_all(
+    services: Services, actor: Actor, where: RunFilter, limit: int, before: RunKey | None = None
+) -> list[Run]:
+    """Return the actor's runs that match, newest slot first."""
+    actor.require("read")
+    if actor.project_id is not None:
+        where = msgspec.structs.replace(where, project_ids=(actor.project_id,))
+    return await services.store.list_runs(where, limit, before)
+
+
+async def output(
+    services: Services, run: Run, attempt: int, offset: int, limit_bytes: int = 262_144
+) -> list[OutputChunk]:
+    """Return part of an attempt's output, from a byte offset on."""
+    return await services.store.read_output(run.key, attempt, offset, limit_bytes)

@@ -1,0 +1,161 @@
+"""Skips a planned run on request, and can start another one instead."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import (
+    ConflictError,
+    FieldProblem,
+    ScheduleError,
+    StoreConflict,
+    ValidationError,
+)
+from everbell.domain.job import US, Job, compile_schedule
+from everbell.domain.ledger.decision import ReplacementRun, SlotDecision, UndecidedSlots
+from everbell.domain.reasons import BY_HAND, Reason
+from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.schedule import Schedule
+from everbell.ports.observer import Change
+from everbell.ports.store import RunFilter
+from everbell.usecases.audit import audited_store
+from everbell.usecases.context import Actor, Services, VersionMismatch
+from everbell.usecases.jobs import jobs
+
+AHEAD_MAX = 1_000
+"""How many runs of a job can be skipped in advance."""
+LATEST_US = 366 * 86_400 * US
+"""How far ahead a replacement can be planned."""
+
+
+class SkipRequest(NamedTuple):
+    """The slot to skip (None = the next one). ``instead``: run at ``at_us`` (None = now)."""
+
+    slot_us: int | None = None
+    reason: str = ""
+    instead: bool = False
+    at_us: int | None = None
+    expected: int | None = None
+
+
+class Skipped(NamedTuple):
+    """The skipped run, and the run that replaces it, if any."""
+
+    job: Job
+    row: Run
+    run: Run | None
+
+
+async def skip(services: Services, actor: Actor, job: Job, request: SkipRequest) -> Skipped:
+    """Skip a planned run. Skipping the same slot again changes nothing.
+
+    Raises ValidationError for an invalid slot or time, ConflictError if there is nothing to skip or
+    the run has been claimed, and VersionMismatch.
+    """
+    actor.require("write")
+    now_us = services.clock.now_us()
+    if request.at_us is not None and not now_us - US <= request.at_us <= now_us + LATEST_US:
+        message = "is in the past" if request.at_us < now_us else "is more than a year ahead"
+        raise ValidationError.of(FieldProblem("/at", message))
+    for _ in range(jobs.TRIES):
+        if request.expected is not None and job.version != request.expected:
+            raise VersionMismatch(
+                f"job {job.id} is at version {job.version}, not {request.expected}"
+            )
+        try:
+            return await _skip(services, actor, job, request)
+        except StoreConflict:
+            job = await services.store.get_job(job.id)
+    raise ConflictError(f"job {job.id} keeps changing", hint="try again")
+
+
+async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest) -> Skipped:
+    schedule, cursor_us = await services.offload.run(_planned, job)
+    now_us = services.clock.now_us()
+    where = RunFilter(job_id=job.id, from_us=now_us + 1, triggers=("schedule", "catch_up"))
+    rows = {run.key.slot_us: run for run in await services.store.list_runs(where, AHEAD_MAX)}
+    slot_us = await services.offload.run(_wanted, job, schedule, request, rows, now_us)
+    if slot_us in rows:
+        return Skipped(job, rows[slot_us], await _replacement(services, rows[slot_us]))
+    key, instead = RunKey(slot_us, job.id), None
+    if request.instead:
+        at_us = max(request.at_us or 0, now_us)
+        reason = f"instead of {key.id}" + (f": {request.reason}" if request.reason else "")
+        instead = ReplacementRun(at_us=at_us, trigger_id=_trigger_id(slot_us), reason=reason)
+    moved = ""
+    if instead is not None:
+        moved = f"{RunKey(instead.at_us, job.id, instead.trigger_id).id} runs instead"
+    why = Reason(BY_HAND, ": ".join(filter(None, (moved, request.reason)))).stored
+    undecided = UndecidedSlots(
+        cursor_us=cursor_us,
+        marks=(SlotDecision(slot_us=slot_us, state="skipped", reason=why),),
+        instead=instead,
+    )
+    next_us: int | None = cursor_us
+    if slot_us == cursor_us:
+        next_us = await services.offload.run(schedule.next_us, slot_us)
+    store = audited_store(
+        services, actor, "job.run_instead" if request.instead else "job.skip_next", job
+    )
+    stored = await store.change_job(
+        replace(job, next_slot_us=next_us, updated_us=now_us), job.version, now_us, undecided
+    )
+    services.hints.changed(Change(jobs=(job.id,)))
+    run = None
+    if instead is not None:
+        run = await services.store.get_run(RunKey(instead.at_us, job.id, instead.trigger_id))
+    return Skipped(stored, await services.store.get_run(key), run)
+
+
+def _planned(job: Job) -> tuple[Schedule, int]:
+    """Return the schedule and the next slot. Raises ConflictError if there is none."""
+    reason = job.quarantined and f"is quarantined: {job.quarantined}"
+    if not job.enabled:
+        reason = "is disabled"
+    try:
+        schedule = compile_schedule(job.definition, job.uuid, job.created_us)
+    except ScheduleError as error:
+        raise ConflictError(f"job {job.id}: {error.message}", hint=error.hint) from error
+    if reason or schedule is None or job.next_slot_us is None:
+        raise ConflictError(f"job {job.id} {reason or 'has no planned run'}; nothing to skip")
+    return schedule, job.next_slot_us
+
+
+def _wanted(
+    job: Job, schedule: Schedule, request: SkipRequest, rows: dict[int, Run], now_us: int
+) -> int:
+    """Return the slot to skip; one that the caller names may be skipped already."""
+    slot_us = request.slot_us
+    if slot_us is not None and (slot_us <= now_us or schedule.next_us(slot_us - 1) != slot_us):
+        hint = f"GET /jobs/{job.id}/next lists the planned times"
+        raise ValidationError.of(
+            FieldProblem("/slot", "is not a planned time of the job", hint=hint)
+        )
+    if slot_us is None:
+        slot_us = schedule.next_us(now_us)
+        while slot_us is not None and slot_us in rows and rows[slot_us].state == "skipped":
+            slot_us = schedule.next_us(slot_us)
+    if slot_us is None:
+        raise ConflictError(f"job {job.id} has no planned run; nothing to skip")
+    row = rows.get(slot_us)
+    if row is not None and row.skip_note is None:
+        raise ConflictError(
+            f"it is too late to skip this run: {row.id} is {row.state}",
+            hint="" if row.state in FINAL else f"cancel it with `everbell run cancel {row.id}`",
+        )
+    return slot_us
+
+
+def _trigger_id(slot_us: int) -> str:
+    """Return the part of a run's key that names the slot it replaces."""
+    return f"i{slot_us}"
+
+
+async def _replacement(services: Services, skipped: Run) -> Run | None:
+    """Return the run that replaces one that was skipped earlier, if there is one."""
+    key = skipped.key
+    where = RunFilter(job_id=key.job_id, triggers=("manual",), future=False)
+    found = await services.store.list_runs(where, AHEAD_MAX)
+    return next((run for run in found if run.key.trigger_id == _trigger_id(key.slot_us)), None)

@@ -1,0 +1,73 @@
+"""Stops a job's active runs, within a second and on all nodes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+
+from everbell.domain.errors import ConflictError, NotFoundError
+from everbell.domain.job import Job
+from everbell.domain.run import ACTIVE, FINAL, RunKey
+from everbell.domain.runs.run_rules import kill_scope
+from everbell.ports.observer import Change
+from everbell.ports.store import RunFilter
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import runs
+
+TERM_S = 0.5
+"""Seconds that a stopped run gets to exit before it is killed."""
+KILLED_S = 5.0
+"""Seconds to wait for the end of a killed run: its node may be dead."""
+POLL_S = 0.05
+PAGE = 1000
+
+
+async def stop_runs(
+    services: Services, actor: Actor, job: Job, until_us: int | None = None
+) -> list[RunKey]:
+    """End the active runs of a job, on each machine, and return them.
+
+    ``until_us``: only runs that were planned until then. Raises ForbiddenError.
+    """
+    actor.require("run")
+    copies = await jobs.copies(services, job) if job.definition.on_each else ()
+    keys: list[RunKey] = []
+    for one in (job, *copies):
+        where = RunFilter(job_id=one.id, states=ACTIVE, to_us=until_us)
+        before = None
+        while page := await services.store.list_runs(where, PAGE, before):
+            keys += [run.key for run in page]
+            before = page[-1].key
+    for key in keys:
+        with contextlib.suppress(ConflictError, NotFoundError):  # it has ended meanwhile
+            await runs.cancel(services, actor, key.id)
+    if left := await _wait(services, keys, TERM_S):
+        await kill(services, left)
+        await _wait(services, left, KILLED_S)
+    return keys
+
+
+async def kill(services: Services, keys: Sequence[RunKey]) -> None:
+    """End cancelled runs without the usual time to clean up."""
+    store, now_us = services.store, services.clock.now_us()
+    for key in keys:
+        await store.remember(kill_scope(key), "", b"", now_us)
+        with contextlib.suppress(NotFoundError):
+            await store.request_cancel(key, now_us)  # makes its node read what is remembered
+    services.hints.changed(Change(cancelled=tuple(keys), work=False))
+
+
+async def _wait(services: Services, keys: Sequence[RunKey], timeout_s: float) -> list[RunKey]:
+    """Wait until runs have ended; return those that haven't."""
+    clock, store = services.clock, services.store
+    end_s, left = clock.monotonic() + timeout_s, list(keys)
+    while left:
+        with contextlib.suppress(NotFoundError):  # its job was deleted
+            if (await store.get_run(left[-1])).state not in FINAL:
+                if clock.monotonic() > end_s:
+                    break
+                await clock.sleep(POLL_S)
+                continue
+        left.pop()
+    return left

@@ -1,0 +1,1 @@
+"""Schedules: their explanations and coming slots."""

@@ -1,0 +1,111 @@
+"""Explains schedules and lists their next slots."""
+
+from __future__ import annotations
+
+import msgspec
+
+from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
+from everbell.domain.fields import MAX_SCHEDULE, WEEKDAYS
+from everbell.domain.job import Dst, Job, OnDayOff, compile_schedule
+from everbell.domain.jobs.job_rules import at_field, zone_problem
+from everbell.domain.run import Run
+from everbell.domain.schedule import parse_schedule
+from everbell.domain.schedule.explain import Explanation, Slot, explain, mark_slots
+from everbell.ports.store import RunFilter
+from everbell.usecases.context import Services
+
+
+class PreviewRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A schedule with the fields that affect its slots. ``after_us`` None = now."""
+
+    schedule: str
+    timezone: str = "UTC"
+    count: int = 5
+    after_us: int | None = None
+    start_us: int | None = None
+    end_us: int | None = None
+    exclude: tuple[str, ...] = ()
+    dst: Dst = Dst()
+    week_start: str = "monday"
+    on_day_off: OnDayOff | None = None
+
+
+class Preview(msgspec.Struct, frozen=True, kw_only=True):
+    """The time zone of a schedule, and its explanation."""
+
+    timezone: str
+    explained: Explanation
+
+
+def preview(services: Services, request: PreviewRequest) -> Preview:
+    """Explain a schedule as if a job were created with it now.
+
+    Raises ScheduleError, ValidationError (zone, length, week start, bounds).
+    """
+    problem = zone_problem(request.timezone)
+    if len(request.schedule) > MAX_SCHEDULE:
+        problem = FieldProblem("/schedule", f"is {len(request.schedule)} characters long")
+    elif request.week_start.lower() not in WEEKDAYS:
+        problem = FieldProblem(
+            "/week_start", f"is {request.week_start[:40]!r}", hint="a day such as monday"
+        )
+    elif (
+        request.start_us is not None
+        and request.end_us is not None
+        and request.end_us < request.start_us
+    ):
+        problem = FieldProblem("/end_at", "is before start_at", hint="use a later end")
+    if problem is not None:
+        raise ValidationError.of(problem)
+    now_us = services.clock.now_us()
+    try:
+        schedule = parse_schedule(
+            request.schedule,
+            request.timezone,
+            anchor_us=now_us if request.start_us is None else request.start_us,
+            start_us=request.start_us,
+            end_us=request.end_us,
+            dst_gap=request.dst.gap,
+            dst_overlap=request.dst.overlap,
+            week_start=request.week_start.lower(),
+            exclude=request.exclude,
+            on_day_off=request.on_day_off,
+        )
+    except ScheduleError as error:
+        raise at_field(error, "/schedule") from None
+    after_us = now_us if request.after_us is None else request.after_us
+    return Preview(timezone=schedule.tz, explained=explain(schedule, after_us, request.count))
+
+
+async def job_slots(services: Services, job: Job, count: int) -> tuple[str, tuple[Slot, ...]]:
+    """Return a job's time zone and next slots, even if it is disabled.
+
+    They include slots that were skipped in advance, with a note.
+    """
+    now_us = services.clock.now_us()
+    timezone, slots = await services.offload.run(_next_slots, job, now_us, count)
+    if not slots:
+        return timezone, ()
+    where = RunFilter(
+        job_id=job.id,
+        states=("skipped",),
+        triggers=("schedule",),
+        from_us=slots[0].at_us,
+        to_us=slots[-1].at_us,
+    )
+    skipped = {run.key.slot_us: run for run in await services.store.list_runs(where, count)}
+    return timezone, tuple(_with_note(one, skipped.get(one.at_us)) for one in slots)
+
+
+def _next_slots(job: Job, now_us: int, count: int) -> tuple[str, tuple[Slot, ...]]:
+    schedule = compile_schedule(job.definition, job.uuid, job.created_us)
+    if schedule is None:
+        return job.definition.timezone, ()
+    return schedule.tz, mark_slots(schedule, schedule.slots_us(now_us, count))
+
+
+def _with_note(slot: Slot, run: Run | None) -> Slot:
+    if run is None or run.skip_note is None:
+        return slot
+    note = "skipped by hand" + (f": {run.skip_note}" if run.skip_note else "")
+    return msgspec.structs.replace(slot, note=f"{note}; {slot.note}" if slot.note else note)

@@ -1,0 +1,143 @@
+"""Stores jobs together with a made-up history, for ``everbell demo``.
+
+The slots come from the jobs' real schedules, so the ledger adds up. The runs name the node
+``sample``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import zlib
+from collections.abc import Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from everbell.domain.job import US, Job
+from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
+from everbell.domain.records import name_scope
+from everbell.domain.run import Run
+from everbell.ports.clock import Clock
+from everbell.ports.store import Finish, OutputChunk
+from everbell.shapes.job import Draft
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.timeline import schedule_of
+
+NODE = "sample"
+HOUR_US = 3600 * US
+OUTAGES_H = ((9.9, 9.4), (270.0, 268.3))
+"""From how many hours ago until how many no node was up."""
+WITH_OUTPUT = 30
+"""How many of a job's latest runs have output; failed ones always do."""
+
+
+class Sample(NamedTuple):
+    """A job, how old it is, and how its runs went.
+
+    ``failing_h``: from how many hours ago until how many they failed with ``error``, and wrote
+    ``errors``.
+    """
+
+    draft: Draft
+    age_h: float
+    takes_s: float = 0.01
+    output: str = ""
+    failing_h: tuple[float, float] = (0, 0)
+    error: str = "exit code 1"
+    errors: str = ""
+
+
+async def add(services: Services, actor: Actor, samples: Sequence[Sample]) -> None:
+    """Store jobs and their runs until now. Raises as ``jobs.create``."""
+    actor.require("admin")
+    now_us, stored = services.clock.now_us(), list[Job]()
+    for it in samples:
+        then = _Earlier(services.clock, int(it.age_h * HOUR_US) + now_us % (60 * US))
+        stored += await jobs.create(dataclasses.replace(services, clock=then), actor, [it.draft])
+    await services.store.remember(name_scope(NODE), NODE, b"", now_us)
+    pairs = zip(stored, samples, strict=True)
+    await asyncio.gather(*(_add_runs(services, job, it, now_us) for job, it in pairs))
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Earlier:
+    """A clock that is behind."""
+
+    clock: Clock
+    by_us: int
+
+    def now_us(self) -> int:
+        return self.clock.now_us() - self.by_us
+
+    def monotonic(self) -> float:
+        return self.clock.monotonic()
+
+    def is_synchronized(self) -> bool:
+        return self.clock.is_synchronized()
+
+    async def sleep(self, seconds: float) -> None:
+        await self.clock.sleep(seconds)
+
+
+def _is_within(hours: tuple[float, float], at_us: int, now_us: int) -> bool:
+    return hours[1] <= (now_us - at_us) / HOUR_US < hours[0]
+
+
+async def _add_runs(services: Services, job: Job, sample: Sample, now_us: int) -> None:
+    """Decide and finish a job's slots as a node would, a day at a time."""
+    store, schedule = services.store, schedule_of(job)
+    if schedule is None or job.next_slot_us is None:
+        return
+    # Runs that would still be running are left to the real node.
+    until_us = now_us - int(1.2 * sample.takes_s * US)
+    slots = schedule.slots_us(job.next_slot_us - 1, 100_000, until_us)
+    latest_us = slots[-WITH_OUTPUT:][0] if slots else 0
+
+    def part(at_us: int) -> tuple[float, int]:
+        """Return when the outage of a slot ended, in hours ago, or else its day."""
+        ends = [it[1] for it in OUTAGES_H if _is_within(it, at_us, now_us)]
+        return (ends[0], 0) if ends else (0, at_us // (24 * HOUR_US))
+
+    for (back_h, _), group in groupby(slots, part):
+        *earlier, last_us = found = list(group)
+        at_us, marks = found[0], []
+        claims = [Claim(slot, slot, "schedule", None) for slot in found]
+        if back_h:
+            at_us = now_us - int(back_h * HOUR_US)
+            claims = [Claim(last_us, at_us, "catch_up", None)]
+            marks = [SlotDecision(slot, "missed", "misfire") for slot in earlier]
+        cursors = (found[0], schedule.next_us(last_us))
+        decision = Decision(
+            job.id, job.project_id, job.version, *cursors, tuple(claims), tuple(marks)
+        )
+        [decided] = await store.decide(NODE, [decision], at_us)
+        ends = [_ended(run, sample, now_us, latest_us) for run in decided.runs]
+        await store.append_output([chunk for _, chunks in ends for chunk in chunks])
+        await store.finish([finish for finish, _ in ends], now_us)
+
+
+def _ended(run: Run, it: Sample, now_us: int, latest_us: int) -> tuple[Finish, list[OutputChunk]]:
+    """Return the end of a run, and its output. The same slot always gives the same numbers."""
+    chance = zlib.crc32(run.id.encode()) / 2**32
+    has_failed = _is_within(it.failing_h, run.key.slot_us, now_us)
+    started_us = run.due_us + int(800 + chance * 4000)
+    takes_us = int(it.takes_s * US * (0.8 + 0.4 * chance) * (0.35 if has_failed else 1))
+    output = it.output.encode() if has_failed or run.key.slot_us >= latest_us else b""
+    errors = it.errors.encode() if has_failed else b""
+    chunks = [
+        OutputChunk(run.key, 1, offset, stream, started_us + takes_us, data)
+        for offset, stream, data in ((0, "out", output), (len(output), "err", errors))
+        if data
+    ]
+    finish = Finish(
+        run=run,
+        state="failed" if has_failed else "succeeded",
+        started_us=started_us,
+        finished_us=started_us + takes_us,
+        code=int(has_failed),
+        error=it.error if has_failed else "",
+        output_bytes=len(output) + len(errors),
+        failures="count" if has_failed else "reset",
+    )
+    return finish, chunks

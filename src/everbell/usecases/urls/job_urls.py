@@ -1,0 +1,31 @@
+"""Finds the job of a ping URL or a start URL."""
+
+from __future__ import annotations
+
+import hmac
+from typing import Literal
+
+from everbell.domain.errors import NotFoundError
+from everbell.domain.job import Job
+from everbell.domain.urls.job_urls import ping_token, start_token
+from everbell.usecases.context import Services
+
+Purpose = Literal["ping", "start"]
+_TOKENS = {"ping": ping_token, "start": start_token}
+
+
+def url_of(services: Services, job: Job, purpose: Purpose) -> str | None:
+    """Return a URL of the job; None if it has none, or without the key, as in a backup."""
+    token = _TOKENS[purpose](services.secret_key, job) if services.secret_key else None
+    return token and f"{services.settings.server.url}/{purpose}/{token}"
+
+
+async def find_job(services: Services, token: str, purpose: Purpose) -> Job:
+    """Return the job whose URL has this token. Raises NotFoundError."""
+    number = token.partition("-")[0]
+    known = number.isascii() and number.isdigit() and len(number) <= 18
+    for job in await services.store.get_jobs([int(number)] if known else []):
+        expected = _TOKENS[purpose](services.secret_key, job)
+        if expected and hmac.compare_digest(expected.encode(), token.encode()):
+            return job
+    raise NotFoundError(f"no job has this {purpose} URL", hint="`everbell job get NAME` shows it")

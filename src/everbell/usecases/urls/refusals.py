@@ -1,0 +1,42 @@
+"""The last request that a job's start URL has refused. Senders rarely repeat one, or show it."""
+
+from __future__ import annotations
+
+import logging
+
+import msgspec
+
+from everbell.domain.errors import StoreError
+from everbell.domain.fields import DAY_S
+from everbell.domain.job import US, Job
+from everbell.domain.times import time_text
+from everbell.usecases.context import Services
+
+log = logging.getLogger(__name__)
+
+REASON_MAX = 200
+
+
+def _key(job: Job) -> str:
+    return f"refused delivery {job.uuid}"
+
+
+async def note_refusal(services: Services, job: Job, reason: str) -> None:
+    """Log a refusal, and store it in place of the job's previous one."""
+    reason = "".join(it if it.isprintable() else " " for it in reason[:REASON_MAX])
+    log.warning("the start URL of job %s refused a request: %s", job.name, reason)
+    stored = msgspec.json.encode((services.clock.now_us(), reason)).decode()
+    try:
+        await services.store.meta(_key(job), stored, overwrite=True)
+    except StoreError as error:
+        log.warning("could not store the refusal: %s", error)
+
+
+async def last_refusal(services: Services, job: Job) -> str:
+    """Return a sentence about the last refusal; "" if there is none as recent as the history."""
+    if not job.definition.start_by_url or not (stored := await services.store.meta(_key(job))):
+        return ""
+    at_us, reason = msgspec.json.decode(stored, type=tuple[int, str])
+    if services.clock.now_us() - at_us > services.settings.engine.history_days * DAY_S * US:
+        return ""
+    return f"its start URL refused a request at {time_text(at_us)}: {reason}"

@@ -1,0 +1,66 @@
+"""Chains that lead back are found at a cost that grows with the jobs, not with the ways."""
+
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.config.schema import Settings
+from everbell.domain.errors import ValidationError
+from everbell.domain.job import Definition, HttpAction, Then
+from everbell.ports.store import NewJob
+from everbell.shapes.job import Draft
+from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.usecases.context import Services
+from everbell.usecases.pipelines.chains import refuse_cycles
+from support.contracts import making
+from support.memory_store import MemoryStore
+
+NOW_US = 1_770_000_000_000_000
+
+
+def followed_by(number: int, *followers: int) -> Definition:
+    """Return job ``number``."""
+    return Definition(
+        name=f"j{number}",
+        action=HttpAction(url="http://example.com/"),
+        then=tuple(Then(job=f"j{one}", on="success") for one in followers),
+    )
+
+
+class Watched(MemoryStore):
+    """Counts how often each job is looked up."""
+
+    def __init__(self):
+        super().__init__()
+        self.looked_up = Counter()
+
+    async def list_jobs(self, where, page):
+        self.looked_up[where.name] += 1
+        return await super().list_jobs(where, page)
+
+
+async def test_each_job_behind_a_chain_is_looked_up_once():
+    store = Watched()
+    project = await store.add_project(making.project())
+    services = Services(
+        store=store,
+        clock=SystemClock(),
+        entropy=SystemEntropy(),
+        settings=Settings(),
+        secret_key=b"k" * 32,
+    )
+    # From each job 8 ways lead on: more than 10^30 ways from the first to the last.
+    tight = [followed_by(number, *range(number + 1, number + 9)) for number in range(1, 100)]
+    stored = [
+        NewJob(uuid=it.name, project_id=project.id, definition=it, next_slot_us=None, enabled=True)
+        for it in tight
+    ]
+    await store.add_jobs(stored, NOW_US)
+    first = Draft(definition=followed_by(0, 1, 2, 3))
+    await refuse_cycles(services, project.id, [first])
+    assert set(store.looked_up.values()) == {1}
+    back = replace(first.definition, name="j99")
+    with pytest.raises(ValidationError) as caught:
+        await refuse_cycles(services, project.id, [replace(first, definition=back)])
+    assert caught.value.problems[0].message.startswith("forms a cycle: j99 > ")

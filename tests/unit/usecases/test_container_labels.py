@@ -1,0 +1,284 @@
+"""The labels of containers become jobs, and can reach nothing but their own container."""
+
+import dataclasses
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from everbell.compat.container_labels import KEYS, read_labels
+from everbell.core.lookup import all_jobs
+from everbell.core.machines import watch_labels
+from everbell.domain.errors import StoreUnavailable, UserError
+from everbell.domain.job import US, ContainerAction, Expect, compile_schedule
+from everbell.domain.machines.containers import Container, ContainerList
+from everbell.domain.secrets.references import has_references
+from everbell.ports.store import JobFilter
+from everbell.shapes.job import to_draft
+from everbell.usecases.context import LOCAL
+from everbell.usecases.health import doctor
+from everbell.usecases.jobs import jobs
+from everbell.usecases.machines import container_labels
+from support.contracts.making import node
+
+VACUUM = {"everbell.vacuum.schedule": "0 3 * * *", "everbell.vacuum.command": "vacuumdb --all"}
+
+
+@pytest.fixture
+def services(services):
+    return dataclasses.replace(services, checks={"container": lambda _: None})
+
+
+def db(labels, **fields):
+    return Container(**{"name": "shop-db-1", "service": "shop/db"} | fields, labels=labels)
+
+
+def ofelia(kind="job-exec", **keys):
+    keys = {"schedule": "0 1 * * *", "command": "true"} | keys
+    own = {f"ofelia.{kind}.j.{key.replace('_', '-')}": it for key, it in keys.items() if it}
+    return db({"ofelia.enabled": "true"} | own)
+
+
+async def update(services, *containers, host="h", after_s=0, **fields):
+    """Return all jobs by name, and the machine's problems as one text."""
+    await services.clock.sleep(after_s)
+    await container_labels.update(
+        services, host, "ops", ContainerList(containers=containers, **fields)
+    )
+    now_us = services.clock.now_us()
+    await services.store.heartbeat(node(id=host, host=host, labels=("containers=yes",)))
+    found = [it for it in await doctor.check_work(services.store, now_us) if it.what == "labels"]
+    problems = "\n".join(f"{it.found}; {it.hint}" for it in found if it.level != doctor.OK)
+    return {it.name: it async for it in all_jobs(services.store, JobFilter())}, problems
+
+
+async def test_every_key_has_its_field(services):
+    keys = {
+        "schedule": "@daily",
+        "command": "sh -c 'a \"b\"'",
+        "user": "pg",
+        "timezone": "Asia/Tokyo",
+    }
+    keys |= {"timeout": "5m", "retries": "2", "overlap": "queue", "misfire": "skip"}
+    keys |= {"tags": "a, b", "description": "é"}
+    keys |= {
+        "ok-codes": "0, 24",
+        "min-duration": "1m",
+        "expect-text": "a, b\nc\n",
+        "fail-on-text": " 0",
+    }
+    assert set(keys) == set(KEYS)
+    stored, problems = await update(services, db({f"everbell.j.{k}": v for k, v in keys.items()}))
+    it = stored["shop-db-j"].definition
+    assert it.action == ContainerAction(service="shop/db", argv=("sh", "-c", 'a "b"'), user="pg")
+    assert (it.schedule, it.timezone, it.timeout_s, it.retry.max) == (
+        "@daily",
+        "Asia/Tokyo",
+        300,
+        2,
+    )
+    assert (it.overlap, it.misfire.policy, it.tags, it.description) == (
+        "queue",
+        "skip",
+        ("a", "b"),
+        "é",
+    )
+    assert it.expect == Expect(
+        codes=(0, 24), min_duration_s=60, text=("a, b", "c"), no_text=(" 0",)
+    )
+    assert (it.run_on, it.owner, problems) == ("host=h", "containers:h", "")
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "problem"),
+    [
+        ("schedule", "61 * * * *", "everbell.vacuum: schedule"),
+        ("command", "echo 'a", "quote that isn't closed"),
+        ("command", " ", "is empty"),
+        ("command", "echo \0", "NUL"),
+        ("command", "echo ${sec''ret.KEY}", "can't refer to a secret"),
+        ("timeout", "soon", "timeout `soon`"),
+        ("retries", "101", "retry/max"),
+        ("ok-codes", "0 or 1", "not a list of exit codes"),
+        ("expect-text", "", "expect/text"),
+        ("timezone", "Mars", "timezone"),
+        ("run_on", "each", "unknown key `run_on`"),
+        ("\x1b[2J", "", "unknown key ` [2J`"),
+    ],
+)
+async def test_a_bad_label_is_reported_once_and_changes_nothing(
+    services, caplog, key, value, problem
+):
+    before, _ = await update(services, db(VACUUM))
+    bad = db(VACUUM | {f"everbell.vacuum.{key}": value, "everbell.new.schedule": "@daily"})
+    await update(services, bad)
+    after, problems = await update(services, bad, after_s=400)
+    assert after == before | {"shop-db-new": after["shop-db-new"]}
+    assert problem in problems
+    assert len(caplog.records) == 1
+
+
+async def test_a_job_is_disabled_after_five_minutes_and_returns_unless_a_person_disabled_it(
+    services,
+):
+    both = db(VACUUM | {"everbell.mine.schedule": "@daily"})
+    before, _ = await update(services, both)
+    await jobs.set_enabled(services, LOCAL, "shop-db-mine", enabled=False)
+    await update(services)
+    assert (await update(services, after_s=299))[0]["shop-db-vacuum"].enabled
+    gone = (await update(services, after_s=1))[0]["shop-db-vacuum"]
+    assert (gone.enabled, gone.definition.tags) == (False, ("container-gone",))
+    after, _ = await update(services, both)
+    assert {name: (it.id, it.definition) for name, it in after.items()} == {
+        name: (it.id, it.definition) for name, it in before.items()
+    }
+    assert [name for name, it in after.items() if it.enabled] == ["shop-db-vacuum"]
+
+
+@pytest.mark.parametrize(
+    ("containers", "fields", "problem"),
+    [
+        ([], {"problem": "can't reach the engine"}, "can't reach the engine"),
+        ([Container(name=f"c{n}") for n in range(501)], {}, "the limits are 500 containers"),
+        ([db({"everbell.a.description": "x" * 262_144})], {}, "262144 bytes"),
+        ([db(VACUUM | {f"everbell.j{n}.schedule": "@daily" for n in range(50)})], {}, "at most 50"),
+        ([db(VACUUM, has_image=False)], {}, "its image is gone"),
+        ([db(VACUUM), db(VACUUM, name="shop-db", service="")], {}, "other labels also give"),
+        (
+            [db({"everbell.vacuum.schedule": "@daily"}, inherited=("everbell.vacuum.command",))],
+            {},
+            "`command` comes from the image",
+        ),
+    ],
+)
+async def test_a_list_that_cannot_be_trusted_changes_nothing(services, containers, fields, problem):
+    before, _ = await update(services, db(VACUUM))
+    await update(services, *containers, **fields)
+    after, problems = await update(services, *containers, after_s=400, **fields)
+    assert after == before
+    assert problem in problems
+
+
+async def test_a_label_replaces_no_other_job(services):
+    await update(services, db(VACUUM))
+    body = {
+        "name": "shop-db-own",
+        "project": "ops",
+        "action": {"kind": "container", "container": "x"},
+    }
+    await jobs.create(services, LOCAL, [to_draft(body)[0]])
+    before, _ = await update(services, db(VACUUM))
+    after, problems = await update(
+        services, db(VACUUM | {"everbell.own.schedule": "@daily"}), host="b"
+    )
+    assert after == before
+    assert "belongs to containers:h" in problems
+    assert "`shop-db-own` exists already" in problems
+
+
+@pytest.mark.parametrize(
+    ("version", "schedule", "period_s", "user"),
+    [
+        ("0.3", "0 1 * * * *", 3600, "root"),
+        ("0.4", "0 0 1 * * *", 86400, "root"),
+        ("netresearch", "0 0 1 * * *", 86400, "nobody"),
+    ],
+)
+async def test_ofelias_version_decides_the_slots_and_the_user(
+    services, version, schedule, period_s, user
+):
+    stored, problems = await update(services, ofelia())
+    assert (stored, "1 container has Ofelia's labels" in problems) == ({}, True)
+    stored, problems = await update(services, ofelia(), ofelia=version, is_ofelia_running=True)
+    it = stored["shop-db-j"].definition
+    slots = compile_schedule(it, "", 0)
+    assert slots.next_us(slots.next_us(0)) - slots.next_us(0) == period_s * US
+    assert (it.schedule, it.action.user, it.overlap) == (schedule, user, "allow")
+    assert "may run twice" in problems
+
+
+async def test_ofelias_other_keys(services):
+    keys = {"command": '/bin/bash -c "[[ $A == y ]] && go"', "environment": '["A=b=c", "D="]'}
+    keys |= {"no_overlap": "true", "working_dir": "/srv", "slack_webhook": "https://x.test/token"}
+    stored, problems = await update(services, ofelia(schedule="@every 1m", **keys), ofelia="0.3")
+    it = stored["shop-db-j"].definition
+    assert it.action.argv == ("/bin/bash", "-c", "[[ $A == y ]] && go")
+    assert (it.action.env, it.action.cwd, it.overlap) == ({"A": "b=c", "D": ""}, "/srv", "skip")
+    assert ("ignores slack-webhook" in problems, "token" in problems) == (True, False)
+    start = ofelia("job-run", command="", container="shop-db-1")
+    stored, problems = await update(services, start, ofelia="0.3")
+    assert (stored["shop-db-j"].definition.action, problems) == (
+        ContainerAction(service="shop/db"),
+        "",
+    )
+
+
+@pytest.mark.parametrize(
+    "container",
+    [
+        ofelia("job-local"),
+        ofelia("job-service-run"),
+        ofelia("job-run", image="alpine"),
+        ofelia("job-run", container="other"),
+        ofelia(privileged="true"),
+    ],
+)
+async def test_the_rest_of_ofelia_is_reported(services, container):
+    stored, problems = await update(services, container, ofelia="0.4")
+    assert (stored, "is not supported" in problems) == ({}, True)
+
+
+PIECES = ("@daily", "true", "1", " ", "'", '"', "\\", "${", "secret", ".K}", '["A=', '"]', "other")
+OTHER_KEYS = (
+    "container",
+    "service",
+    "environment",
+    "env",
+    "cwd",
+    "then",
+    "project",
+    "owner",
+    "data",
+)
+
+
+@given(
+    st.sampled_from(("everbell.j", "ofelia.job-exec.j", "ofelia.job-run.j")),
+    st.dictionaries(
+        st.sampled_from((*KEYS, *OTHER_KEYS)),
+        st.lists(st.sampled_from(PIECES)).map("".join),
+        max_size=2,
+    ),
+)
+def test_no_label_reaches_beyond_its_container(group, keys):
+    keys = {"schedule": "@daily", "command": "true"} | keys
+    labels = {f"{group}.{key}": it for key, it in keys.items()} | {"ofelia.enabled": "true"}
+    [job], problems = read_labels(ContainerList(containers=(db(labels),), ofelia="0.4"))
+    assert job.body or problems
+    try:
+        draft = to_draft(job.body)[0]
+    except UserError:
+        return
+    it = draft.definition
+    assert (it.action.container, it.action.service, has_references(it)) == ("", "shop/db", False)
+    assert (draft.project, it.then, it.check, it.data, it.owner) == (None, (), None, None, "")
+
+
+async def test_a_list_is_delivered_when_it_changes_after_a_failure_and_each_minute(services):
+    clock, first, times = services.clock, ContainerList(), []
+    begun_s = clock.monotonic()
+
+    async def read():
+        if clock.monotonic() - begun_s > 100:
+            raise EOFError
+        return first if clock.monotonic() - begun_s < 20 else replace(first, ofelia="0.3")
+
+    async def deliver(_):
+        times.append(clock.monotonic() - begun_s)
+        if len(times) == 1:
+            raise StoreUnavailable("down")
+
+    with pytest.raises(EOFError):
+        await watch_labels(clock, read, deliver)
+    assert times == [0, 5, 20, 80]

@@ -1,0 +1,78 @@
+"""Each use case checks its own scope, so that no interface can forget it."""
+
+import inspect
+import pkgutil
+from importlib import import_module
+
+import pytest
+
+import everbell.usecases
+from everbell.domain.errors import ForbiddenError
+from everbell.domain.records import SCOPES
+from everbell.usecases.context import Actor
+
+NEEDS = {
+    "read": """holds.list_all jobs.get jobs.list_all limits.get limits.list_all nodes.survey
+        projects.get projects.list_all runs.get runs.list_all secrets.get secrets.list_all
+        simulate.simulate verify.verify ledger.count ledger.search nodes.names outlook.herd
+        outlook.outlook overview.group_sizes overview.passed overview.running overview.stalled
+        sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
+        totals.totals versions.history crontabs.convert deliveries.covering deliveries.last
+        deliveries.recent limits.open_runs secrets.users holds.pausing job_details.show
+        status.overdue status.status agents.list_all nodes.replication reads.run_input
+        reads.durations reads.needs reads.graph reads.downstream reads.stall reads.referring
+        reads.stalled reads.long_running reads.node_ids reads.new_alert job_health.attention
+        job_health.problems_of reads.graph_at reads.comparison reads.end_of_output reads.last_line
+        reads.reported text_search.jobs_with text_search.runs_with future_runs.count
+        future_runs.soonest version_entries.entries""",
+    "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
+        stopping.stop_runs future_runs.run_at""",
+    "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
+        jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
+        projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
+        batches.perform crontab_paste.perform reads.rename_notes reads.retry_notes many.delete
+        many.tag many.release earlier_actions.erase version_entries.restorable
+        version_entries.without_change version_entries.undo""",
+    "exec": "crontab_paste.prepare",
+    "admin": """audit.list_all credentials.create credentials.get credentials.list_all
+        credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
+        nodes.resume samples.add sessions.list_all sessions.revoke settings.visible doctor.examine
+        agents.add agents.remove people.invite people.get people.list_all people.reset
+        people.set_role people.remove""",
+}
+STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
+    projects.default projects.find projects.named_or_default projects.visible_project_ids
+    quotas.count_bytes runs.find views.jobs formats.require_format formats.refuse_new_parts
+    start_urls.start job_warnings.of_jobs job_warnings.of_plan reads.jobs_by_id
+    renaming.follow_rename control.approve control.as_seen control.controlled control.require
+    control.require_for_retry explain_run.why job_warnings.of_manual_run earlier_actions.replaced
+    earlier_actions.whole_definitions"""
+"""Parts of use cases. They take the actor for its project, after a use case has checked it."""
+CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
+
+
+def with_actor():
+    modules = pkgutil.walk_packages(everbell.usecases.__path__, "everbell.usecases.")
+    return {
+        f"{module.__name__.rpartition('.')[2]}.{name}": function
+        for module in (import_module(one.name) for one in modules)
+        for name, function in inspect.getmembers(module, inspect.iscoroutinefunction)
+        if function.__module__ == module.__name__ and not name.startswith("_")
+        if "actor" in inspect.signature(function).parameters
+    }
+
+
+def test_every_function_with_an_actor_is_listed():
+    assert sorted(with_actor()) == sorted([*dict(CASES), *STEPS.split()])
+
+
+@pytest.mark.parametrize(("name", "scope"), CASES)
+async def test_a_use_case_refuses_an_actor_with_all_other_scopes(services, name, scope):
+    function = with_actor()[name]
+    others = tuple(one for one in SCOPES if one not in {scope, "admin"})
+    parameters = inspect.signature(function).parameters.values()
+    # None for everything else: the check comes before any argument is used.
+    given = {one.name: None for one in parameters if one.default is one.empty}
+    given |= {"services": services, "actor": Actor(name="ops", scopes=others)}
+    with pytest.raises(ForbiddenError, match=f"lacks the scope '{scope}'"):
+        await function(**given)
