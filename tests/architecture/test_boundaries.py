@@ -30,7 +30,8 @@ def test_services_only_export_names_again():
 
 def test_no_modules_import_each_other_in_a_cycle():
     graph = grimp.build_graph("everbell", cache_dir=None)
-    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
+    inner = graph.modules - {"everbell"}  # it names its exports for type checkers only
+    imports = {name: graph.find_modules_directly_imported_by(name) & inner for name in inner}
     assert len(list(TopologicalSorter(imports).static_order())) > 500
 
 

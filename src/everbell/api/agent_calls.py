@@ -31,7 +31,7 @@ from everbell.serving import ENDLESS
 from everbell.serving.auth import address_of, given_credential
 from everbell.serving.bodies import read_body
 from everbell.serving.problems import NotReady
-from everbell.usecases import agents, reads
+from everbell.usecases import agents
 from everbell.usecases.context import Services
 from everbell.usecases.machines import boot, container_labels
 
@@ -51,7 +51,7 @@ async def _identify(call: Call, check: Callable[[Services, str, str], Awaitable[
     key, secret = given_credential(call.request)
     if (desk := call.services.agent_desk) is None:
         raise NotReady("this process runs no node, so it can't serve agents")
-    services, address = reads.for_agents(call.services, desk), address_of(call.request)
+    services, address = agents.own_services(call.services, desk), address_of(call.request)
     async with state.refusals.turn(address, now_s):
         try:
             agent = await check(services, key, secret)

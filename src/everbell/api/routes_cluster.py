@@ -28,10 +28,10 @@ from everbell.shapes.records import (
     ReleaseIn,
 )
 from everbell.shapes.times import TIME_HINT, iso
-from everbell.usecases import audit, holds, reads, views
+from everbell.usecases import audit, holds, views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import as_key, missing
-from everbell.usecases.health import overview
+from everbell.usecases.health import long_runs, overview, stalls
 from everbell.usecases.schedule import outlook
 from everbell.usecases.schedule.preview import PreviewRequest, preview
 
@@ -65,7 +65,7 @@ async def create_hold(call: Call) -> Response:
         end=call.hold_end(given.until, given.then),
         pause_retries=given.pause_retries,
     )
-    notes = await reads.retry_notes(call.services, call.actor, hold)
+    notes = await holds.warnings_of(call.services, call.actor, hold)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer((await views.holds(call.services, [hold]))[0], 201, **extra)
 
@@ -159,8 +159,8 @@ async def show_cluster(call: Call) -> Response:
     """Show how the work is distributed, unusually long runs, and stalled jobs."""
     services = call.services
     survey = await nodes.survey(services, call.actor)
-    long = await views.long_runs(services, await reads.long_running(services, call.actor))
-    stalled = await views.stalls(services, await reads.stalled(services, call.actor))
+    long = await views.long_runs(services, await long_runs.visible(services, call.actor))
+    stalled = await views.stalls(services, await stalls.visible(services, call.actor))
     copies = await nodes.replication(services, call.actor)
     return answer(views.cluster(survey, long, stalled, copies))
 

@@ -41,8 +41,8 @@ from everbell.shapes.earlier_readers import for_reader
 from everbell.shapes.job import Draft, JobIn, JobOut, to_change, to_draft
 from everbell.shapes.ledger import RunNow
 from everbell.shapes.records import HoldOut, JobHoldIn, PageOut, RunOut, SlotOut
-from everbell.usecases import holds, idempotency, reads, views
-from everbell.usecases.jobs import job_details, job_warnings, jobs, text_search
+from everbell.usecases import holds, idempotency, views
+from everbell.usecases.jobs import job_details, job_warnings, jobs, referrers, text_search
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
 from everbell.usecases.schedule.preview import job_slots
@@ -194,7 +194,7 @@ async def list_jobs(call: Call) -> Response:
     if (key := call.typed("refers_to")) is not None:
         owner = call.typed("project") or call.typed("projectId")
         target = await jobs.get(call.services, call.actor, key, owner)
-        named = await reads.referring(call.services, call.actor, target)
+        named = await referrers.of_job(call.services, call.actor, target)
         part = stored.fitting(named[page.offset :][: page.limit], _stored_bytes, PAGE_BYTES)
         return listing(await _detailed(call, part), page, len(named))
     after = call.integer("cursor", 0, 0, 1 << 53)
@@ -382,7 +382,7 @@ async def hold_job(call: Call) -> Response:
         end=end,
         pause_retries=given.pause_retries,
     )
-    notes = await reads.retry_notes(call.services, call.actor, hold)
+    notes = await holds.warnings_of(call.services, call.actor, hold)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer((await views.holds(call.services, [hold]))[0], 201, **extra)
 
@@ -470,7 +470,7 @@ async def _changed(call: Call, *, merge: bool) -> Response:
 
     changed = await jobs.change(call.services, call.actor, job.id, edit, expected)
     is_renamed = changed.name != job.name
-    renamed = await reads.rename_notes(call.services, call.actor, changed) if is_renamed else []
+    renamed = await referrers.rename_notes(call.services, call.actor, changed) if is_renamed else []
     notes = await job_warnings.of_change(call.services, job, changed)
     today = day_of(call.services.clock.now_us())
     removed = removed_exclusion_notes(job.definition, changed.definition, today)

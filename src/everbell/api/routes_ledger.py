@@ -29,7 +29,8 @@ from everbell.shapes.ledger import (
     WhyOut,
 )
 from everbell.shapes.times import TIME_HINT
-from everbell.usecases import reads, views
+from everbell.usecases import views
+from everbell.usecases.health import stalls
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import backfill, explain_run, simulate, verify
 from everbell.usecases.projects import projects
@@ -81,9 +82,9 @@ async def verify_ledger(call: Call) -> Response:
     if verified.cursor is not None:
         stalled = []
     elif job is not None:
-        stalled = [it] if (it := await reads.stall(call.services, call.actor, job)) else []
+        stalled = [it] if (it := await stalls.of_job(call.services, call.actor, job)) else []
     else:
-        stalled = await reads.stalled(call.services, call.actor, request.project_id)
+        stalled = await stalls.visible(call.services, call.actor, request.project_id)
     return answer(views.verified(verified, await views.stalls(call.services, stalled)))
 
 

@@ -19,10 +19,11 @@ from everbell.serving.problems import ParameterError
 from everbell.shapes.overview import LineOut, LinesOut
 from everbell.shapes.records import PageOut, RunOut, RunRetryIn
 from everbell.shapes.times import iso
-from everbell.usecases import reads, views
+from everbell.usecases import views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
 from everbell.usecases.ledger.explain_run import why_run
+from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, output_lines, runs
 
@@ -102,12 +103,12 @@ async def get_run(call: Call) -> Response:
     run = await runs.get(call.services, call.actor, call.key)
     job = await _job(call, run)
     shown = views.run(run, job, await runs.attempts(call.services, run))
-    received = views.run_input(await reads.run_input(call.services, call.actor, run))
+    received = views.run_input(await runs.input_of(call.services, call.actor, run))
     why = shown.why if job is None else await why_run(call.services, run, job)
-    needs = [] if job is None else await reads.needs(call.services, call.actor, job, run)
+    needs = [] if job is None else await slot_graph.run_needs(call.services, call.actor, job, run)
     shown = replace(shown, needs=tuple(map(views.need, needs)))
     if call.flag("downstream") and job is not None:
-        found = await reads.downstream(call.services, call.actor, job, run)
+        found = await slot_graph.run_downstream(call.services, call.actor, job, run)
         behind = [it for it, _ in found.runs]
         shown = replace(
             shown, downstream=await views.downstream(call.services, behind, more=found.has_more)
@@ -239,7 +240,7 @@ async def retry_run(call: Call) -> Response:
 
 
 async def _job(call: Call, run: Run) -> Job | None:
-    found = await reads.jobs_by_id(call.services, call.actor, [run.key.job_id])
+    found = await jobs.by_ids(call.services, call.actor, [run.key.job_id])
     return found[0] if found else None
 
 
@@ -274,7 +275,7 @@ async def _nodes(call: Call) -> tuple[str, ...]:
     wanted = {word.strip() for word in (call.typed("node") or "").split(",")} - {""}
     if not wanted:
         return ()
-    return tuple(sorted(wanted | await reads.node_ids(call.services, call.actor, wanted)))
+    return tuple(sorted(wanted | await nodes.ids_of(call.services, call.actor, wanted)))
 
 
 def _cursor(call: Call) -> RunKey | None:

@@ -10,7 +10,7 @@ from everbell.shapes.changes import field_out
 from everbell.shapes.job import JobOut
 from everbell.shapes.overview import RestoreIn, VersionOut
 from everbell.shapes.times import iso
-from everbell.usecases.history import earlier_actions, version_entries, versions
+from everbell.usecases.history import earlier_actions, versions
 from everbell.usecases.jobs import jobs
 
 _ACTIONS = Param("actions", "Add changes of the action, and authors.", {"type": "boolean"})
@@ -27,9 +27,7 @@ async def list_versions(call: Call) -> Response:
     """List the latest versions of a job, newest first."""
     job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
     actions = bool(call.flag("actions"))
-    found = await version_entries.entries(
-        call.services, call.actor, job, call.limit(), actions=actions
-    )
+    found = await versions.entries(call.services, call.actor, job, call.limit(), actions=actions)
     shown = [
         VersionOut(
             version=it.stored.version,

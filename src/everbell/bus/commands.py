@@ -24,7 +24,6 @@ from everbell.serving.bodies import decode
 from everbell.serving.limits import RateLimiter
 from everbell.serving.problems import answer_error
 from everbell.serving.refusals import Refusals
-from everbell.usecases import reads
 from everbell.usecases.context import LOCAL, Actor, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.rights.credentials import authenticate, check_still_valid
@@ -203,7 +202,7 @@ class Commands:
         now_s = self._services.clock.monotonic()
         async with self._refusals.turn(client.address, now_s):
             try:
-                job = await reads.job_by_uuid(self._services, uuid if UUID.match(uuid) else "")
+                job = await jobs.by_uuid(self._services, uuid if UUID.match(uuid) else "")
             except NotFoundError:
                 self._refusals.failed(client.address, now_s)
                 raise NotFoundError("taskID is not the uuid of a job") from None

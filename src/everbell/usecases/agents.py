@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import hmac
 from collections.abc import Collection, Iterable
 from typing import Literal
@@ -38,7 +39,7 @@ from everbell.ports.observer import Change
 from everbell.ports.store import Page, Store
 from everbell.usecases.audit import audited_store
 from everbell.usecases.cluster.formats import require_format
-from everbell.usecases.context import Actor, Services, missing
+from everbell.usecases.context import Actor, AgentDesk, Services, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
 from everbell.usecases.projects import projects
 
@@ -253,3 +254,8 @@ async def refuse_unsupported(
             message = f"matches only agents, which can't run {unsupported_kind(job)} jobs"
             hint = "use a command or a script, or run it on a node"
             raise ValidationError.of(FieldProblem("/run_on", message, hint=hint))
+
+
+def own_services(services: Services, desk: AgentDesk) -> Services:
+    """Return the services for the requests of agents, which must read what the node has written."""
+    return dataclasses.replace(services, store=desk.store)

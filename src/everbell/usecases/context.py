@@ -9,10 +9,11 @@ from typing import NamedTuple
 
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConflictError, ForbiddenError, NotFoundError
-from everbell.domain.job import Action, Definition, Record, Rights
+from everbell.domain.job import Action, Definition, Job, Record, Rights
 from everbell.domain.projects.project_use import DAY_S, ProjectUse
 from everbell.domain.records import SCOPES, Scope
 from everbell.domain.rights.rights import has_scope, own_rights, rights_of
+from everbell.domain.run import Run
 from everbell.ports.agents import Dispatch
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.identity import IdentityProvider
@@ -187,3 +188,10 @@ def as_key(text: int | str) -> int | str:
     if text.isascii() and text.isdigit() and len(text) <= 18:
         return int(text)
     return text
+
+
+def require_on(actor: Actor, scope: Scope, of: Job | Run) -> None:
+    """Raise ForbiddenError without the scope, NotFoundError for the records of another project."""
+    actor.require(scope)
+    if not actor.sees(of.project_id):
+        raise missing("job" if isinstance(of, Job) else "run", of.id)

@@ -190,3 +190,11 @@ async def _sees(services: Services, actor: Actor, hold: Hold) -> bool:
     except NotFoundError:
         return False
     return actor.sees(job.project_id)
+
+
+async def warnings_of(
+    services: Services, actor: Actor, hold: Hold, *, with_hint: bool = True
+) -> list[str]:
+    """Return a warning if retries start despite a hold that the actor has added."""
+    actor.require("write")
+    return await retry_notes(services.store, hold, with_hint=with_hint)

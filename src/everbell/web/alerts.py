@@ -15,8 +15,7 @@ from everbell.domain.rights.masking import masked_addresses
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job import Draft, as_body, to_draft
-from everbell.usecases import reads
-from everbell.usecases.alerts import deliveries
+from everbell.usecases.alerts import alerts, deliveries
 from everbell.usecases.alerts.deliveries import Delivery
 from everbell.usecases.jobs import jobs
 from everbell.usecases.recent import Pause
@@ -100,9 +99,9 @@ async def show_alert(visit: Visit) -> Response:
 async def _subjects(visit: Visit, messages: list[Run]) -> dict[str, str]:
     """Return the names of the jobs that each message is about, by its id."""
     services, actor = visit.services, visit.actor
-    events = await reads.reported(services, actor, messages)
+    events = await deliveries.reported(services, actor, messages)
     causes = {run.key: RunKey.parse(run.parent).job_id for run in messages}
-    known = await reads.jobs_by_id(services, actor, sorted(set(causes.values())))
+    known = await jobs.by_ids(services, actor, sorted(set(causes.values())))
     by_id, found = {it.id: it.name for it in known}, {}
     for run in messages:
         names = sorted({it.job for it in events[run.key]})
@@ -172,7 +171,7 @@ async def create_alert(visit: Visit) -> Response:
             raise invalid("name", error.message) from None
         return visit.done(f"Created {job.name}", "alerts", job.id)
 
-    action = await reads.new_alert(visit.services, visit.actor)
+    action = await alerts.new_alert(visit.services, visit.actor)
     name, *others = _fields("", action, visit.zone)
     fields = (name, await project_field(visit), *others)
     text = "It reports the first event at once, and those that follow closely in one summary."

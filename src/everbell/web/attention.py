@@ -8,7 +8,8 @@ from typing import NamedTuple
 from everbell.domain.health.health import Problem
 from everbell.domain.job import ExternalAction, Job
 from everbell.domain.ledger.why import reason_text
-from everbell.usecases import reads
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import output_lines
 from everbell.web.rows import TEXT_LENGTH, next_start
 from everbell.web.visit import Visit
 from everbell.web.words import count, sentence
@@ -40,7 +41,7 @@ async def listed(
 ) -> list[Needy]:
     """Return at most ``most`` jobs; first those with planned runs that are ``lost``, by id."""
     found, account = dict[int, Needy](), visit.url("account")
-    for job in await reads.jobs_by_id(visit.services, visit.actor, list(lost)[:most]):
+    for job in await jobs.by_ids(visit.services, visit.actor, list(lost)[:most]):
         cause = f"{count(lost[job.id], 'planned run')} without a record"
         found[job.id] = Needy(job, cause, account, Button("Show the account", account))
     for it in problems:
@@ -66,7 +67,9 @@ async def described(visit: Visit, problem: Problem) -> Needy:
     else:
         cause = sentence(visit.times.within(problem.cause[: 2 * TEXT_LENGTH]))
     link = visit.url("runs", run.id) if run and has_failed else visit.url("jobs", job.id)
-    line = await reads.last_line(visit.services, visit.actor, run) if run and has_failed else ""
+    line = (
+        await output_lines.last_line(visit.services, visit.actor, run) if run and has_failed else ""
+    )
     return Needy(job, cause, link, _button(visit, problem, link), line, problem.since_us)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from everbell.domain.audit import AuditEntry
-from everbell.usecases import reads
+from everbell.usecases.jobs import jobs
 from everbell.web.visit import Visit
 
 _VERBS = {
@@ -45,7 +45,7 @@ async def described(visit: Visit, entries: Sequence[AuditEntry]) -> list[Describ
     """Return entries that the reader may see, with the names of their jobs."""
     ids = {it: it.target.partition("-")[0] for it in entries if it.kind in {"job", "run"}}
     numbers = [int(it) for it in ids.values() if it.isdigit()]
-    stored = await reads.jobs_by_id(visit.services, visit.actor, numbers)
+    stored = await jobs.by_ids(visit.services, visit.actor, numbers)
     names = {str(job.id): job.name for job in stored}
     found = []
     for it in entries:

@@ -11,7 +11,7 @@ from everbell.domain.jobs.changes import FieldChange, difference, field_changes
 from everbell.domain.records import KEPT_ACTIONS
 from everbell.domain.times import duration_text
 from everbell.shapes.changes import field_out
-from everbell.usecases.history import earlier_actions, version_entries, versions
+from everbell.usecases.history import earlier_actions, versions
 from everbell.usecases.rights import control
 from everbell.web.render import page
 from everbell.web.sheets import Sheet, ask, submit
@@ -39,7 +39,7 @@ def _differences(fields: Sequence[FieldChange]) -> list[tuple[str, list[str]]]:
     return found
 
 
-def changed_names(it: version_entries.Entry) -> list[str]:
+def changed_names(it: versions.Entry) -> list[str]:
     """Return the names of what a version changed."""
     return [*map(field_name, it.fields), *(["action or data"] if it.hides_work else [])]
 
@@ -49,7 +49,7 @@ async def show_history(visit: Visit) -> Response:
     """Show the differences between the versions of a job."""
     services, actor, job = visit.services, visit.actor, await visit.job()
     limit = MOST if visit.text("all") else SHOWN
-    found = await version_entries.entries(services, actor, job, limit)
+    found = await versions.entries(services, actor, job, limit)
     return await page(
         visit,
         "history.html",
@@ -76,10 +76,8 @@ async def restore_version(visit: Visit) -> Response:
         return visit.done(f"Restored version {version}", "jobs", job.id)
 
     async def changes(*, with_action: bool) -> tuple[FieldChange, ...]:
-        earlier = await version_entries.restorable(
-            services, actor, job, version, with_action=with_action
-        )
-        new = version_entries.restored(job.definition, earlier, with_action=with_action)
+        earlier = await versions.restorable(services, actor, job, version, with_action=with_action)
+        new = versions.restored(job.definition, earlier, with_action=with_action)
         return field_changes(job.definition, new)
 
     if done := await submit(visit, restore, ()):
@@ -108,12 +106,12 @@ async def undo_version(visit: Visit) -> Response:
     job, version = await visit.job(), visit.number("version") or 0
 
     async def undo() -> Response:
-        await version_entries.undo(services, actor, job, version, visit.number("seen"))
+        await versions.undo(services, actor, job, version, visit.number("seen"))
         return visit.done(f"Undid the change of version {version}", "jobs", job.id)
 
     if done := await submit(visit, undo, ()):
         return done
-    new = await version_entries.without_change(services, actor, job, version)
+    new = await versions.without_change(services, actor, job, version)
     return await page(
         visit,
         "restore.html",

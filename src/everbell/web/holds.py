@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from everbell.domain.job import US
 from everbell.domain.records import ReleaseChoice
-from everbell.usecases import holds, reads
+from everbell.usecases import holds
 from everbell.usecases.context import missing
 from everbell.usecases.health import overview
 from everbell.usecases.jobs import batches, jobs
@@ -49,7 +49,7 @@ async def hold_jobs(visit: Visit) -> Response:
             made = await holds.add(
                 services, actor, scope, target, reason=why, end=end, pause_retries=waits
             )
-            notes = await reads.retry_notes(services, actor, made, with_hint=False)
+            notes = await holds.warnings_of(services, actor, made, with_hint=False)
             return visit.done(
                 ". ".join(("The hold is on", *notes)), *(("jobs", keys[0]) if found else ())
             )

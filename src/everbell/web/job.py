@@ -16,16 +16,17 @@ from everbell.domain.job import Job
 from everbell.domain.rights.masking import masked
 from everbell.domain.run import is_of_slot
 from everbell.ports.store import JobFilter, Page, RunFilter
-from everbell.usecases import holds, reads, views
+from everbell.usecases import holds, views
 from everbell.usecases.alerts import deliveries
 from everbell.usecases.cluster import nodes
 from everbell.usecases.health import job_health
-from everbell.usecases.history.version_entries import entries as _history_of
+from everbell.usecases.history.versions import entries as _history_of
 from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.ledger import explain_run, timeline
 from everbell.usecases.ledger.timeline import Stretch
+from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.rights import control
-from everbell.usecases.runs import future_runs
+from everbell.usecases.runs import future_runs, output_lines
 from everbell.usecases.schedule import preview
 from everbell.usecases.urls import refusals
 from everbell.web import attention, settings_words, strips
@@ -76,7 +77,7 @@ async def show_job(visit: Visit) -> Response:
         visit,
         "job.html",
         graph_us=graph_us,
-        graph=graph_us and draw(await reads.graph_at(services, actor, job, graph_us)),
+        graph=graph_us and draw(await slot_graph.graph_at(services, actor, job, graph_us)),
         job=job,
         shown=shown,
         is_controlled=bool(await control.controlled(services, actor, [job])),
@@ -85,7 +86,7 @@ async def show_job(visit: Visit) -> Response:
         problems=[await attention.described(visit, it) for it in problems],
         runs=settings_words.what_it_runs(shown_definition.action),
         last=last and run_row(last, job),
-        output=last and await reads.end_of_output(services, actor, last, OUTPUT_LINES),
+        output=last and await output_lines.end_of_output(services, actor, last, OUTPUT_LINES),
         marks=[
             (
                 PAST - len(past) + number,

@@ -11,8 +11,8 @@ from everbell.domain.job import ExternalAction, Job
 from everbell.domain.run_input import RunInput
 from everbell.ports.store import RunFilter
 from everbell.shapes.job import Draft, to_change
-from everbell.usecases import reads, views
-from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases import views
+from everbell.usecases.jobs import job_warnings, jobs, referrers
 from everbell.usecases.ledger import backfill
 from everbell.usecases.runs import future_runs, runs, skipping
 from everbell.web.job_fields import pairs_of
@@ -225,7 +225,9 @@ async def delete_job(visit: Visit) -> Response:
     text = "Its runs and their output are deleted too. To keep them, disable the job instead."
     if future := await future_runs.count(visit.services, visit.actor, RunFilter(job_id=job.id)):
         text += f" This cancels {count(future, 'future run')}."
-    if others := [f"`{it.name}`" for it in await reads.referring(visit.services, visit.actor, job)]:
+    if others := [
+        f"`{it.name}`" for it in await referrers.of_job(visit.services, visit.actor, job)
+    ]:
         text += f" These jobs and alerts refer to it: {', '.join(others[:NAMED])}."
     return await ask(visit, _sheet(visit, job, (f"Delete {job.name}?", text, "Delete")), delete)
 

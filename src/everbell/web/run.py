@@ -13,10 +13,12 @@ from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import US, Job
 from everbell.domain.run import FINAL, Attempt, Run
 from everbell.ports.store import RunFilter
-from everbell.usecases import holds, reads, views
+from everbell.usecases import holds, views
 from everbell.usecases.cluster import nodes
+from everbell.usecases.health import long_runs
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import explain_run
+from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.runs import output_lines, runs
 from everbell.web import log
 from everbell.web.graph import draw
@@ -60,10 +62,10 @@ async def show_run(visit: Visit) -> Response:
     job = await jobs.get(services, actor, run.key.job_id)
     earlier, durations, held, why, received = await asyncio.gather(
         runs.attempts(services, run),
-        reads.durations(services, actor, run),
+        long_runs.usual_durations(services, actor, run),
         holds.list_all(services, actor),
         explain_run.why_run(services, run, job),
-        reads.run_input(services, actor, run),
+        runs.input_of(services, actor, run),
     )
     is_between = bool(earlier) and run.started_us is None  # the next attempt hasn't begun
     attempt = min(visit.number("attempt") or run.attempt - is_between, run.attempt)
@@ -80,8 +82,8 @@ async def show_run(visit: Visit) -> Response:
         job=job,
         it=run_row(run, job, length=None),
         why=visit.times.within(why),
-        last_line=await reads.last_line(services, actor, run),
-        comparison=await reads.comparison(services, actor, run),
+        last_line=await output_lines.last_line(services, actor, run),
+        comparison=await explain_run.comparison(services, actor, run),
         is_final=run.state in FINAL,
         is_followed=run.state not in FINAL and before is None and not visit.text("attempt"),
         usual_s=usual_s(durations),
@@ -94,7 +96,7 @@ async def show_run(visit: Visit) -> Response:
         origin=_ORIGINS[run.trigger],
         parameters=given and msgspec.json.encode(given).decode()[:PARAMETERS_LENGTH],
         followers=await _followers(visit, run, job),
-        graph=draw(await reads.graph(services, actor, job, run)),
+        graph=draw(await slot_graph.run_graph(services, actor, job, run)),
         near=await row(visit, job, held),
     )
 
@@ -111,7 +113,7 @@ async def _followers(visit: Visit, run: Run, job: Job) -> list[tuple[Run, Job]]:
         }
         where = RunFilter(parent=run.id, triggers=("chain",), **times)  # type: ignore[arg-type]
         started = await runs.list_all(services, visit.actor, where, FOLLOWERS)
-        owners = await reads.jobs_by_id(services, visit.actor, [it.key.job_id for it in started])
+        owners = await jobs.by_ids(services, visit.actor, [it.key.job_id for it in started])
         found = [(it, owner) for owner in owners for it in started if it.key.job_id == owner.id]
     return found
 
@@ -182,7 +184,7 @@ async def repair_run(visit: Visit) -> Response:
         more = "; more have given up, so retry it again" if done.has_more else ""
         return visit.done(said + more, "runs", done.run.id)
 
-    found = await reads.downstream(services, actor, job, run)
+    found = await slot_graph.run_downstream(services, actor, job, run)
     names = list(dict.fromkeys(f"{other.name:.80}" for _, other in found.runs))
     listed = ", ".join(names[:NAMED_JOBS]) + (" and others" if len(names) > NAMED_JOBS else "")
     text = (

@@ -8,7 +8,6 @@ from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.ledger.marks import STATES
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
-from everbell.usecases import reads
 from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
 from everbell.usecases.ledger import ledger
@@ -43,7 +42,7 @@ async def list_runs(visit: Visit) -> Response:
         visit.errors["job"] = error.message.capitalize()
     except UserError as error:
         visit.refuse(error)
-    owners = await reads.jobs_by_id(services, actor, [run.key.job_id for run in found.runs])
+    owners = await jobs.by_ids(services, actor, [run.key.job_id for run in found.runs])
     by_id = {job.id: job for job in owners}
     return await page(
         visit,

@@ -11,8 +11,8 @@ from everbell.domain.errors import LimitError, NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.records import ReleaseChoice
 from everbell.ports.store import RunFilter
-from everbell.usecases import holds, reads
-from everbell.usecases.jobs import jobs, many
+from everbell.usecases import holds
+from everbell.usecases.jobs import batches, jobs, referrers
 from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS
@@ -69,9 +69,9 @@ async def delete_jobs(visit: Visit) -> Response:
     services, actor, found = visit.services, visit.actor, await _selected(visit)
 
     async def delete() -> Response:
-        return _done(visit, "deleted", await many.delete(services, actor, found))
+        return _done(visit, "deleted", await batches.delete(services, actor, found))
 
-    others = {it.id: it for job in found for it in await reads.referring(services, actor, job)}
+    others = {it.id: it for job in found for it in await referrers.of_job(services, actor, job)}
     text = f"This deletes {_names(found)}, with all runs and their output."
     if future := await future_runs.count(
         services, actor, RunFilter(job_ids=tuple(it.id for it in found))
@@ -93,7 +93,7 @@ async def tag_jobs(visit: Visit) -> Response:
         added, removed = [it for it in typed if it], visit.texts("remove")
         if not (added or removed):
             raise invalid("tags", "is missing")
-        results = await many.tag(visit.services, visit.actor, found, added, removed)
+        results = await batches.tag(visit.services, visit.actor, found, added, removed)
         return _done(visit, "changed", results)
 
     fields = [Field("tags", "Add tags", hint="Separate them with commas.")]
@@ -114,7 +114,7 @@ async def release_jobs(visit: Visit) -> Response:
 
     async def release() -> Response:
         choice = visit.choice("missed", _MISSED)
-        return _done(visit, "released", await many.release(services, actor, found, choice))
+        return _done(visit, "released", await batches.release(services, actor, found, choice))
 
     label = "What should happen to the runs that were planned meanwhile?"
     field = Field("missed", label, "radio", options=dict(_MISSED.items()))

@@ -19,20 +19,21 @@ NEEDS = {
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
         totals.totals versions.history crontabs.convert deliveries.covering deliveries.last
         deliveries.recent limits.open_runs secrets.users holds.pausing job_details.show
-        status.overdue status.status agents.list_all nodes.replication reads.run_input
-        reads.durations reads.needs reads.graph reads.downstream reads.stall reads.referring
-        reads.stalled reads.long_running reads.node_ids reads.new_alert job_health.attention
-        job_health.problems_of reads.graph_at reads.comparison reads.end_of_output reads.last_line
-        reads.reported text_search.jobs_with text_search.runs_with future_runs.count
-        future_runs.soonest version_entries.entries""",
+        status.overdue status.status agents.list_all nodes.replication runs.input_of
+        long_runs.usual_durations slot_graph.run_needs slot_graph.run_graph
+        slot_graph.run_downstream stalls.of_job referrers.of_job stalls.visible long_runs.visible
+        nodes.ids_of alerts.new_alert job_health.attention job_health.problems_of
+        slot_graph.graph_at explain_run.comparison output_lines.end_of_output output_lines.last_line
+        deliveries.reported text_search.jobs_with text_search.runs_with future_runs.count
+        future_runs.soonest versions.entries""",
     "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
         stopping.stop_runs future_runs.run_at""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
-        batches.perform crontab_paste.perform reads.rename_notes reads.retry_notes many.delete
-        many.tag many.release earlier_actions.erase version_entries.restorable
-        version_entries.without_change version_entries.undo""",
+        batches.perform crontab_paste.perform referrers.rename_notes holds.warnings_of
+        batches.delete batches.tag batches.release earlier_actions.erase versions.restorable
+        versions.without_change versions.undo""",
     "exec": "crontab_paste.prepare",
     "admin": """audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
@@ -43,9 +44,9 @@ NEEDS = {
 STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
     projects.default projects.find projects.named_or_default projects.visible_project_ids
     quotas.count_bytes runs.find views.jobs formats.require_format formats.refuse_new_parts
-    start_urls.start job_warnings.of_jobs job_warnings.of_plan reads.jobs_by_id
-    renaming.follow_rename control.approve control.as_seen control.controlled control.require
-    control.require_for_retry explain_run.why job_warnings.of_manual_run earlier_actions.replaced
+    start_urls.start job_warnings.of_jobs job_warnings.of_plan jobs.by_ids renames.follow_rename
+    control.approve control.as_seen control.controlled control.require control.require_for_retry
+    explain_run.why job_warnings.of_manual_run earlier_actions.replaced
     earlier_actions.whole_definitions"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]

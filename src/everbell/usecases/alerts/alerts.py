@@ -19,14 +19,15 @@ from everbell.domain.alerts.alerts import (
     reported_scope,
     reports,
 )
+from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
-from everbell.domain.job import US, AlertOn, Definition, Job, NotifyAction
+from everbell.domain.job import NEW_ALERT_ON, US, AlertOn, Definition, Job, NotifyAction
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey, is_later
 from everbell.domain.runs.run_rules import may_plan
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.shapes.job import Draft
 from everbell.usecases.alerts import health_alerts
-from everbell.usecases.context import MACHINES, Services
+from everbell.usecases.context import MACHINES, Actor, Services
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import last_error
@@ -237,3 +238,11 @@ async def _skipped(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run
         for run, earlier in zip(found, before, strict=True)
         if not any(map(is_crowded_out, earlier))
     ]
+
+
+async def new_alert(services: Services, actor: Actor) -> NotifyAction:
+    """Return what a form for an alert starts with: only events that all nodes know."""
+    actor.require("read")
+    if older_nodes(await services.store.list_nodes(), services.clock.now_us()):
+        return NotifyAction(to=())
+    return NotifyAction(to=(), on=NEW_ALERT_ON)

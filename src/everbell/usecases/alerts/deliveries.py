@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from everbell.core.alerts.alerts import read_alerts
-from everbell.domain.alerts.alerts import reports
+from everbell.domain.alerts.alerts import (
+    FIRST,
+    AlertEvent,
+    decode_event,
+    first_of,
+    reports,
+    scope_of,
+)
 from everbell.domain.job import Job
 from everbell.domain.ledger.marks import STATES
-from everbell.domain.run import FINAL, Run
+from everbell.domain.run import FINAL, Run, RunKey
 from everbell.ports.store import RunFilter
-from everbell.usecases.context import Actor, Services
+from everbell.usecases.context import Actor, Services, require_on
 from everbell.usecases.ledger.explain_run import last_error
 
 SEARCHED = 10
@@ -50,3 +58,22 @@ async def last(services: Services, actor: Actor, alert: Job) -> Delivery | None:
     """Return the newest message that was sent or has failed; None = there is none."""
     found = await recent(services, actor, alert, SEARCHED)
     return next((it for it in found if it.error or it.run.state == "succeeded"), None)
+
+
+async def reported(
+    services: Services, actor: Actor, messages: Sequence[Run]
+) -> dict[RunKey, list[AlertEvent]]:
+    """Return the events that the messages of an alert report, as far as they are remembered."""
+    actor.require("read")
+    periods: dict[str, list[AlertEvent]] = {}
+    for run in messages:
+        require_on(actor, "read", run)
+    for scope, _, value in await services.store.recall({scope_of(it.key) for it in messages}):
+        periods.setdefault(scope, []).append(decode_event(value))
+    at_once = {it.key.slot_us: it.parent for it in messages if it.key.trigger_id == FIRST}
+    found = {}
+    for run in messages:
+        events = periods.get(scope_of(run.key), [])
+        first = first_of(events, at_once.get(run.key.slot_us, ""))
+        found[run.key] = [it for it in events if (it == first) == (run.key.trigger_id == FIRST)]
+    return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -257,3 +257,11 @@ async def _member(services: Services, name: str) -> NodeStatus:
 def _rank(node: Node) -> tuple[bool, bool, int]:
     """Order the nodes of one name: the current one is last."""
     return (node.state not in _GONE, node.is_up, node.heartbeat_us)
+
+
+async def ids_of(services: Services, actor: Actor, names: Collection[str]) -> set[str]:
+    """Return the ids of all nodes that ever had one of these names or hosts."""
+    actor.require("read")
+    return {
+        it.id for it in await services.store.list_nodes() if it.name in names or it.host in names
+    }

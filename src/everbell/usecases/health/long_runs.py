@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from everbell.core.health.durations import of_successes
 from everbell.domain.health import long_run
 from everbell.domain.health.long_run import SHORTEST_S, LongRun, is_long, usual_s
 from everbell.domain.job import US, ExternalAction
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import RunFilter, Store
+from everbell.usecases.context import Actor, Services, require_on
 
 PAGE = 200
 PAGES = 5
@@ -79,3 +82,16 @@ async def _blocked(store: Store, run: Run) -> int:
     )
     rows = await store.list_runs(where, MAX_BLOCKED)
     return sum(one.count for one in rows if one.reason in _WAITS)
+
+
+async def usual_durations(services: Services, actor: Actor, run: Run) -> list[float]:
+    """Return how long the last successful runs of a run's job took, in seconds."""
+    require_on(actor, "read", run)
+    return await recent_durations(services.store, run)
+
+
+async def visible(services: Services, actor: Actor) -> Sequence[LongRun]:
+    """Return the actor's runs that take much longer than usual."""
+    actor.require("read")
+    now_us = services.clock.now_us()
+    return await long_runs(services.store, now_us, project_ids=actor.project_ids)

@@ -6,6 +6,7 @@ from everbell.core.health.health import JUDGED, Examiner
 from everbell.domain.health.health import Problem
 from everbell.domain.job import Job
 from everbell.ports.store import Store
+from everbell.usecases.context import Actor, Services, require_on
 
 SHOWN = 100
 """How many stalled jobs a list has by default."""
@@ -44,3 +45,16 @@ async def stalls_after(
 async def stall_of(store: Store, job: Job, now_us: int) -> Problem | None:
     """Return the stall of one job; None = it isn't stalled. Raises StoreError."""
     return next((it for it in await Examiner(store, now_us).problems(job) if it.is_stall), None)
+
+
+async def of_job(services: Services, actor: Actor, job: Job) -> Problem | None:
+    """Return the stall of a job; None = it isn't stalled."""
+    require_on(actor, "read", job)
+    return await stall_of(services.store, job, services.clock.now_us())
+
+
+async def visible(services: Services, actor: Actor, project_id: int | None = None) -> list[Problem]:
+    """Return the stalls in the actor's projects, or in one of them."""
+    actor.require("read")
+    ids = actor.project_ids or (None if project_id is None else (project_id,))
+    return await stalls(services.store, services.clock.now_us(), project_ids=ids)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Literal, NamedTuple, get_args
 
-from everbell.domain.errors import LimitError, UserError
+from everbell.domain.errors import ConflictError, LimitError, UserError
 from everbell.domain.job import Job
-from everbell.domain.records import Hold
+from everbell.domain.records import Hold, ReleaseChoice
 from everbell.domain.run import Run
+from everbell.shapes.job import Draft, as_body, to_draft
 from everbell.usecases import holds
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
@@ -67,3 +68,59 @@ async def perform(
         except UserError as error:
             results.append(Result(key, job, error=error))
     return results
+
+
+async def _each(
+    actor: Actor, found: Sequence[Job], do: Callable[[Job], Awaitable[object]]
+) -> list[Result]:
+    actor.require("write")
+    results = []
+    for job in found:
+        try:
+            await do(job)
+            results.append(Result(job.id, job))
+        except UserError as error:
+            results.append(Result(job.id, job, error=error))
+    return results
+
+
+async def delete(services: Services, actor: Actor, found: Sequence[Job]) -> list[Result]:
+    """Delete jobs with their runs. Raises ForbiddenError, StoreError."""
+    return await _each(actor, found, lambda job: jobs.delete(services, actor, job.id))
+
+
+async def tag(
+    services: Services,
+    actor: Actor,
+    found: Sequence[Job],
+    added: Sequence[str],
+    removed: Sequence[str],
+) -> list[Result]:
+    """Add and remove tags; the jobs keep their others. Raises ForbiddenError, StoreError."""
+
+    def edit(job: Job) -> Draft:
+        kept = [it for it in job.definition.tags if it not in removed]
+        return to_draft(as_body(job) | {"tags": list(dict.fromkeys((*kept, *added)))})[0]
+
+    return await _each(actor, found, lambda job: jobs.change(services, actor, job.id, edit))
+
+
+async def release(
+    services: Services, actor: Actor, found: Sequence[Job], choice: ReleaseChoice
+) -> list[Result]:
+    """Release the jobs' own holds. Raises ForbiddenError, StoreError.
+
+    A hold of a project or of everything stays, because it pauses other jobs too.
+    """
+    actor.require("write")
+    held = await holds.list_all(services, actor)
+
+    async def release_one(job: Job) -> None:
+        covering = [it for it in held if it.covers(job)]
+        own = [it for it in covering if it.scope == "job" and it.target_id == job.id]
+        for hold in own:
+            await holds.release(services, actor, hold.id, choice)
+        if len(own) < len(covering):
+            raise ConflictError("it is still paused by a hold that covers other jobs too")
+
+    return await _each(actor, [it for it in found if holds.held_by(it, held)], release_one)

@@ -45,7 +45,7 @@ from everbell.usecases.cluster.formats import refuse_new_parts
 from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch, as_key, missing
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
-from everbell.usecases.jobs.renaming import follow_rename
+from everbell.usecases.jobs.renames import follow_rename
 from everbell.usecases.jobs.validate import job_problems
 from everbell.usecases.pipelines.chains import refuse_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
@@ -544,3 +544,13 @@ async def _swap(
         await quotas.count_bytes(services, request.actor, [stored.definition])
         return stored
     raise ConflictError(f"job {job.id} keeps changing", hint="try again")
+
+
+async def by_ids(services: Services, actor: Actor, ids: Sequence[int]) -> list[Job]:
+    """Return those of the jobs that exist in the actor's projects, to show runs or changes."""
+    return [job for job in await services.store.get_jobs(ids) if actor.sees(job.project_id)]
+
+
+async def by_uuid(services: Services, uuid: str) -> Job:
+    """Return a job to a caller whose only credential is its uuid. Raises NotFoundError."""
+    return await services.store.get_job(uuid)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from everbell.core.lookup import all_jobs, find_job
 from everbell.domain.job import Definition, Job, NotifyAction, Rights, needed_names
 from everbell.ports.store import JobFilter, Store
+from everbell.usecases.context import Actor, Services, require_on
 
 CHECKED_MAX = 1000
 """Maximum references that one search for broken ones looks up."""
@@ -96,3 +97,16 @@ def with_new_name(job: Job, old: str, new: str) -> Job:
         rights[new] = min(rights.pop(old), rights.get(new, Rights.ANY_USER))
     changed = replace(definition, then=then, then_rights=rights, action=action, needs=needs)
     return replace(job, definition=changed)
+
+
+async def of_job(services: Services, actor: Actor, job: Job) -> list[Job]:
+    """Return the jobs and alerts that refer to a job."""
+    require_on(actor, "read", job)
+    return await referrers(services.store, job)
+
+
+async def rename_notes(services: Services, actor: Actor, job: Job) -> list[str]:
+    """Return a sentence for each job that refers to one that the actor has renamed."""
+    require_on(actor, "write", job)
+    found = await referrers(services.store, job)
+    return [rename_note(one) for one in found[:NOTES_MAX]]

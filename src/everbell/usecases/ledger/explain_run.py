@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from shlex import quote
 
+from everbell.core.health import failures
 from everbell.core.health.failures import Comparison, compare, last_line, with_line
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
@@ -35,7 +36,7 @@ from everbell.domain.schedule.days_off import moved_note, no_slot_note
 from everbell.domain.times import duration_text, time_text
 from everbell.ports.store import RunFilter, Store
 from everbell.usecases.cluster import nodes
-from everbell.usecases.context import LOCAL, Actor, Services
+from everbell.usecases.context import LOCAL, Actor, Services, require_on
 from everbell.usecases.machines.machines import without_machine
 from everbell.usecases.pipelines.slot_graph import repair_hint, waits_text
 from everbell.usecases.rights.control import stopped_links
@@ -436,3 +437,9 @@ def _policies(it: Definition) -> str:
     window = "" if it.misfire.policy == "skip" else f" within {duration_text(it.misfire.window_s)}"
     most = f" (at most {it.max_running})" if it.max_running > 1 else ""
     return f"{schedule}, overlap {it.overlap}{most}, misfire {it.misfire.policy}{window}"
+
+
+async def comparison(services: Services, actor: Actor, run: Run) -> failures.Comparison | None:
+    """Compare a run with the last success; None = it didn't start and fail."""
+    require_on(actor, "read", run)
+    return await failures.compare(services.store, run, shows_machines=actor.project_id is None)

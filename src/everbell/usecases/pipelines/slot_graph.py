@@ -21,6 +21,7 @@ from everbell.domain.pipelines.needs import (
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey, is_of_slot
 from everbell.ports.store import RunFilter, Store
 from everbell.shapes.times import zone_of
+from everbell.usecases.context import Actor, Services, require_on
 
 STEPS_MAX = 60
 """Maximum steps of a graph."""
@@ -176,3 +177,27 @@ def _local_time(zone: tzinfo, now_us: int, at_us: int) -> str:
 async def repair_hint(store: Store, job: Job, run: Run) -> str:
     """Return the command that lets a run continue that waits or gave up; "" = there is none."""
     return (await repair_of(store, job, run)).hint
+
+
+async def run_needs(services: Services, actor: Actor, job: Job, run: Run) -> list[Need]:
+    """Return what a run needs."""
+    require_on(actor, "read", job)
+    return await needs_of(services.store, job, run.key)
+
+
+async def run_graph(services: Services, actor: Actor, job: Job, run: Run) -> Graph:
+    """Return the slots that a run needs, and those that wait for it."""
+    require_on(actor, "read", job)
+    return await graph_of(services.store, job, run.key)
+
+
+async def graph_at(services: Services, actor: Actor, job: Job, slot_us: int) -> Graph:
+    """Return the graph of a job's slot, which may have no run yet."""
+    require_on(actor, "read", job)
+    return await graph_of(services.store, job, RunKey(slot_us, job.id))
+
+
+async def run_downstream(services: Services, actor: Actor, job: Job, run: Run) -> Downstream:
+    """Return the runs that gave up waiting for a run."""
+    require_on(actor, "read", job)
+    return await downstream_of(services.store, job, run.key)

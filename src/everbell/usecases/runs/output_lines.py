@@ -5,16 +5,22 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
+from everbell.core.attempts.output import end_of_text, readable
+from everbell.core.health import failures
 from everbell.domain.attempts.terminal import last_drawn
 from everbell.domain.run import Run
 from everbell.ports.store import OutputChunk
-from everbell.usecases.context import Services
+from everbell.usecases.context import Actor, Services, require_on
 from everbell.usecases.runs.runs import output
 
 LINE_BYTES = 4000
 """How much of one line is kept."""
 _END_BYTES = 300
 """How much of the end of a longer line is kept too: an error may follow a long row of dots."""
+
+
+END_BYTES = 4096
+"""How much of a run's output ``end_of_output`` reads."""
 
 
 class Line(NamedTuple):
@@ -118,3 +124,17 @@ async def excerpt(
     while length > most[1] and len(lines) > 1:
         length, skipped = length - len(lines.pop(0).data), skipped + 1
     return Excerpt(lines, skipped + 1, total, size, splitter.open.offset if splitter.open else size)
+
+
+async def last_line(services: Services, actor: Actor, run: Run) -> str:
+    """Return the last line of a failed run's error output; "" = there is none."""
+    require_on(actor, "read", run)
+    return await failures.last_line(services.store, run)
+
+
+async def end_of_output(services: Services, actor: Actor, run: Run, lines: int) -> str:
+    """Return the last lines of a run's output, as a terminal shows them."""
+    require_on(actor, "read", run)
+    chunks = await services.store.read_output(run.key, run.attempt, -END_BYTES, END_BYTES)
+    text = readable(end_of_text(chunks, END_BYTES)).rstrip()
+    return "\n".join(text.split("\n")[-lines:])

@@ -13,12 +13,12 @@ from everbell.domain.job import US, Job
 from everbell.domain.pipelines.needs import NEEDS, deciding_run, must_wait
 from everbell.domain.reasons import Reason
 from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey, is_of_slot, retry_key
-from everbell.domain.run_input import NO_INPUT, RunInput, encode_input
+from everbell.domain.run_input import NO_INPUT, RunInput, decode_input, encode_input
 from everbell.domain.runs.later import is_future
 from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
 from everbell.usecases.audit import audited_store
-from everbell.usecases.context import LOCAL, Actor, Services, missing
+from everbell.usecases.context import LOCAL, Actor, Services, missing, require_on
 from everbell.usecases.ids import short_id
 from everbell.usecases.jobs.validate import run_problems
 from everbell.usecases.pipelines.slot_graph import downstream_of
@@ -224,3 +224,9 @@ async def output(
 ) -> list[OutputChunk]:
     """Return part of an attempt's output, from a byte offset on."""
     return await services.store.read_output(run.key, attempt, offset, limit_bytes)
+
+
+async def input_of(services: Services, actor: Actor, run: Run) -> RunInput:
+    """Return the parameters of a run."""
+    require_on(actor, "read", run)
+    return decode_input(await services.store.read_input(run.key))

@@ -7,7 +7,7 @@ from itertools import groupby
 from everbell.domain.records import KEPT_ACTIONS
 from everbell.usecases import secrets
 from everbell.usecases.context import LOCAL
-from everbell.usecases.history import version_entries
+from everbell.usecases.history import versions
 
 PASSWORD = "pasted-hunter2"
 SCRIPT = {"kind": "script", "text": f"set -e\ncd /srv\npg_dump --password {PASSWORD}\ngzip d\n"}
@@ -113,9 +113,9 @@ async def test_earlier_actions_are_encrypted_follow_a_new_key_and_can_be_erased(
 
     rekeyed = replace(world.services, secret_key=b"n" * 32)
     job = await world.store.get_job(1)
-    assert not (await version_entries.entries(rekeyed, LOCAL, job, 1))[0].is_whole
+    assert not (await versions.entries(rekeyed, LOCAL, job, 1))[0].is_whole
     await secrets.change_key(world.store, [b"n" * 32, b"k" * 32], rekeyed.entropy)
-    assert PASSWORD in (await version_entries.entries(rekeyed, LOCAL, job, 1))[0].fields[0].before
+    assert PASSWORD in (await versions.entries(rekeyed, LOCAL, job, 1))[0].fields[0].before
     await secrets.change_key(world.store, [b"k" * 32, b"n" * 32], rekeyed.entropy)
 
     assert PASSWORD in (await admin.open("jobs/1/history")).text
