@@ -113,7 +113,9 @@ def records():
 
     found = {}
     for name, schema in msgspec.json.schema(Definition)["$defs"].items():
-        fields = {key: it for key, it in schema.get("properties", {}).items() if key != "kind"}
+        if "properties" not in schema:  # an enumeration
+            continue
+        fields = {key: it for key, it in schema["properties"].items() if key != "kind"}
         found[name] = [*fields], {key: choices(it) for key, it in fields.items() if choices(it)}
     return found
 

@@ -87,8 +87,21 @@ def test_the_clients(release, server, tmp_path):
     assert printed == "page 1\npage 2\npage 3\nsucceeded\nmanual try\n"
 
 
-@pytest.mark.parametrize("release", [it for it in RELEASES if it.format], ids=str)
-def test_an_agent_gets_only_the_runs_that_it_understands(release, server, tmp_path):
+def test_an_agent_of_the_newest_release_gets_all_that_it_understands(server, tmp_path):
+    agent = AgentProcess(server, tmp_path / "web")
+    job = {"run_on": f"host={agent.name}", "leftovers": "stop", "expect": {"text": ["done"]}}
+    try:
+        agent.start(release=RELEASES[-1])
+        server.make("/jobs", {"name": "rules", "action": TRUE, **job})
+        server.make("/jobs/rules/runs", {})
+        until(lambda: server.runs("&job=rules&state=failed"), 20, "the agent applies the rules")
+    finally:
+        agent.close()
+        server.call("DELETE", "/jobs/rules")
+
+
+def test_an_agent_gets_only_the_runs_that_it_understands(server, tmp_path):
+    release = RELEASES[2]
     agent = AgentProcess(server, tmp_path / f"web-{release}")
     bound = {"run_on": f"host={agent.name}", "action": {**TRUE, "umask": "027"}}
 

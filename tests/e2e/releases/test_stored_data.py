@@ -218,9 +218,11 @@ DEFINED = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("database", ["postgres"])
-def test_a_node_of_the_newest_release_runs_beside_this_one(database, url, tmp_path, nodes):
-    old = ReleasedNode(RELEASES[-1], tmp_path / "cluster", url)
+@pytest.mark.parametrize(
+    ("release", "database"), [(it, "postgres") for it in RELEASES[2:]], ids=str
+)
+def test_a_node_of_a_release_runs_beside_this_one(release, database, url, tmp_path, nodes):
+    old = ReleasedNode(release, tmp_path / "cluster", url)
     new = old.sibling()
     nodes += [old, new]
     # The catch-up keeps a slot from being missed because the machine is busy.
@@ -246,16 +248,18 @@ def test_a_node_of_the_newest_release_runs_beside_this_one(database, url, tmp_pa
             assert editor.call("PATCH", f"/jobs/{name}", {"description": f"{number}"})[0] == 200
     known = {"kind": "command", "argv": ["echo", "${secret.!A}"], "umask": "027"}
     later = {"name": "later", "action": TRUE, "leftovers": "stop"}
-    status, refusal = new.call("POST", "/jobs", later)
-    assert (status, "runs an older version" in refusal["detail"]) == (409, True)
+    is_known = release.format >= 2
+    status, answer = new.call("POST", "/jobs", later)
+    is_refused = "runs an older version" in answer.get("detail", "")
+    assert (status, is_refused) == ((201, False) if is_known else (409, True))
     judged = {"name": "judged", "action": TRUE, "expect": {"codes": [0, 24]}}
-    assert new.call("POST", "/jobs", judged)[0] == 409
+    assert new.call("POST", "/jobs", judged)[0] == status
     (tmp_path / "sync.timer").write_text("[Timer]\nOnCalendar=2100-01-01\n")
     (tmp_path / "sync.service").write_text("[Service]\nExecStart=true\nSuccessExitStatus=24\n")
     new.cli("import", "systemd", str(tmp_path / "sync.timer"), "--as-node")
-    assert "expect" not in get(new, "/jobs/sync")
+    assert ("expect" in get(new, "/jobs/sync")) == is_known
     new.cli("alert", "create", "ops", "--to", "http://127.0.0.1:9/", "--job", "sync")
-    assert "short" not in get(new, "/jobs/ops")["action"]["on"]
+    assert ("short" in get(new, "/jobs/ops")["action"]["on"]) == is_known
     new.make("/jobs", {"name": "known", "action": known, "schedule": "every day at 02:00"})
 
     # Each node alone runs every job.
@@ -265,7 +269,7 @@ def test_a_node_of_the_newest_release_runs_beside_this_one(database, url, tmp_pa
         until(partial(runs_all, other), 20, f"node {other} runs every job")
         new.make(f"/nodes/{drained}/resume", {})
     assert old.stop() == 0
-    new.make("/jobs", later)
+    new.make("/jobs", later | {"name": "last"})
     assert [job["name"] for job in get(new, "/jobs") if job["quarantined"]] == []
     assert new.runs("&state=missed,skipped,failed,lost") == []
     assert get(new, "/verify")["unexplained"] == 0

@@ -45,6 +45,11 @@ _FIELDS: tuple[dict[type[Record], str], ...] = (
         job.ScriptAction: "umask keep_background",
         job.Needs: "jobs wait_s",
     },
+    {
+        Definition: "leftovers on_day_off then_rights expect",
+        job.ContainerAction: "container service argv cwd env user",
+        job.Expect: "codes min_duration_s text no_text",
+    },
 )
 """The records and fields that each released format added."""
 
@@ -63,6 +68,11 @@ _VALUES: tuple[dict[tuple[type[Record], str], str], ...] = (
         (job.Then, "on"): "success failure always",
     },
     {},
+    {
+        (Definition, "leftovers"): "wait stop stop_group",
+        (Definition, "on_day_off"): "next previous",
+        (job.NotifyAction, "on"): "short",
+    },
 )
 """The choices that each released format added, for fields that have choices."""
 
@@ -201,6 +211,17 @@ def _new_fields(record: Record, fields: Iterable[Field], path: str, known: int) 
                 yield f"the kind `{tag}`"
             else:
                 yield from _new_fields(item, inner, f"{name}.", known)
+
+
+def knows_choice(known: int, kind: type[Record], name: str, value: str) -> bool:
+    """Return whether the format ``known`` has a choice of a field."""
+    [field] = (it for it in fields_of(kind) if it.name == name)
+    return field.choices.get(value, FORMAT) <= known
+
+
+def oldest_format(nodes: Iterable[Node], now_us: int) -> int:
+    """Return the format that every live node can read."""
+    return min((node.format for node in older_nodes(nodes, now_us)), default=FORMAT)
 
 
 def older_nodes(nodes: Iterable[Node], now_us: int, needed: int = FORMAT) -> list[Node]:

@@ -19,7 +19,7 @@ from everbell.domain.alerts.alerts import (
     reported_scope,
     reports,
 )
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import knows_choice, oldest_format
 from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
 from everbell.domain.job import NEW_ALERT_ON, US, AlertOn, Definition, Job, NotifyAction
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey, is_later
@@ -243,6 +243,6 @@ async def _skipped(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run
 async def new_alert(services: Services, actor: Actor) -> NotifyAction:
     """Return what a form for an alert starts with: only events that all nodes know."""
     actor.require("read")
-    if older_nodes(await services.store.list_nodes(), services.clock.now_us()):
-        return NotifyAction(to=())
-    return NotifyAction(to=(), on=NEW_ALERT_ON)
+    known = oldest_format(await services.store.list_nodes(), services.clock.now_us())
+    events = (it for it in NEW_ALERT_ON if knows_choice(known, NotifyAction, "on", it))
+    return NotifyAction(to=(), on=tuple(events))

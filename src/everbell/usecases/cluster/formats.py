@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from everbell.domain.cluster.formats import FORMAT, new_parts, older_nodes
+from everbell.domain.cluster.formats import FORMAT, new_parts, older_nodes, oldest_format
 from everbell.domain.errors import OLDER_NODE, ConflictError, FieldProblem
 from everbell.domain.job import Definition
 from everbell.usecases.context import Actor, Services
@@ -37,10 +37,9 @@ async def refuse_new_parts(
 
     ``changes`` are the wanted definitions, each with the stored one, or None for a new job.
     """
-    older = older_nodes(await services.store.list_nodes(), services.clock.now_us())
-    if not older:
+    known = oldest_format(await services.store.list_nodes(), services.clock.now_us())
+    if known == FORMAT:
         return
-    known = min(node.format for node in older)
     for wanted, stored in changes:
         used = () if stored is None else set(new_parts(stored, known))
         if part := next((it for it in new_parts(wanted, known) if it not in used), ""):
