@@ -2,7 +2,9 @@
 
 import ast
 import re
+from contextlib import suppress
 from graphlib import TopologicalSorter
+from importlib import import_module
 from pathlib import Path
 
 import grimp
@@ -68,5 +70,68 @@ def test_the_dashboard_the_api_and_the_bus_never_name_the_store():
         for it in ast.walk(tree)
         if (isinstance(it, ast.Attribute) and it.attr == "store")
         or (isinstance(it, ast.alias) and it.name.endswith("Store"))
+    ]
+    assert found == []
+
+
+def may_select_future_runs(call, path):
+    """A future run is manual, and queued or cancelled. The filter may rule that out."""
+    names = vars(import_module(".".join(("everbell", *path.with_suffix("").parts))))
+    for keyword in call.keywords:
+        if ast.unparse(keyword) == "to_us=now_us":
+            return False
+        if needed := {"states": {"queued", "cancelled"}, "triggers": {"manual"}}.get(keyword.arg):
+            with suppress(NameError):
+                if needed.isdisjoint(eval(ast.unparse(keyword.value), names)):
+                    return False
+    return True
+
+
+def test_each_query_of_runs_decides_about_future_runs():
+    """`future` would be a required argument, if released programs didn't build filters too."""
+    undecided = [
+        f"{path}:{it.lineno}"
+        for path, tree in modules("")
+        for it in ast.walk(tree)
+        if isinstance(it, ast.Call) and getattr(it.func, "id", "") == "RunFilter"
+        if all(keyword.arg != "future" for keyword in it.keywords)
+        if may_select_future_runs(it, path)
+    ]
+    assert undecided == []
+
+
+def test_only_one_module_looks_inside_the_trigger_id_of_a_run():
+    """Others may store it, pass it on, and compare all of it."""
+    inside = re.compile(r"trigger_id(\.\w+\(|\[)|(match|search)\([\w.]*trigger_id|trigger_id.*LIKE")
+    found = {
+        path.relative_to(SOURCE).as_posix()
+        for path in SOURCE.rglob("*.py")
+        if inside.search(path.read_text(encoding="utf-8"))
+    }
+    assert found == {"domain/runs/keys.py"}
+
+
+def asks_only_for_the_kind(call, function):
+    """Whether this is `isinstance(action, ...Action)`, and nothing else is done with the action."""
+    if getattr(call.func, "id", "") != "isinstance":
+        return False
+    subject, types = (ast.unparse(getattr(it, "target", it)) for it in call.args)
+    if not re.search(r"(Notify|External|Http)Action", types):
+        return False
+    uses = (f"{subject}.", f"return {subject}", f"assert {ast.unparse(call)}")
+    return not any(it in ast.unparse(function) for it in uses)
+
+
+def test_questions_about_a_kind_of_action_go_to_the_table_of_kinds():
+    """A test of the type is for reading the fields of that type."""
+    found = [
+        f"{path}:{it.lineno}"
+        for path, tree in modules("api", "core", "domain", "engine", "usecases", "web")
+        if path.as_posix()
+        not in {"domain/job.py", "domain/records.py"}  # records come before rules
+        for function in ast.walk(tree)
+        if isinstance(function, FUNCTIONS)
+        for it in ast.walk(function)
+        if isinstance(it, ast.Call) and asks_only_for_the_kind(it, function)
     ]
     assert found == []

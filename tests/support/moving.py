@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import Job, Rights
 from everbell.domain.records import EarlierAction, Limit, Secret
-from everbell.domain.runs.later import later_key
+from everbell.domain.runs.keys import later_key
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter, Store, Verdict
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget
 from everbell.stores.sqlite import SqliteStore

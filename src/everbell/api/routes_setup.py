@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.api.call import PROJECT, Call, Endpoint, answer
-from everbell.domain.job import NotifyAction
+from everbell.domain.jobs.kinds import kind_of
 from everbell.shapes.overview import AlertOut, CrontabIn, CrontabOut, RemarkOut, SettingOut
 from everbell.usecases import views
 from everbell.usecases.alerts import deliveries
@@ -61,7 +61,7 @@ async def list_alerts(call: Call) -> Response:
     """
     services, actor = call.services, call.actor
     job = await jobs.get(services, actor, call.key, call.typed("project"))
-    is_alert = isinstance(job.definition.action, NotifyAction)
+    is_alert = kind_of(job.definition.action).sends_messages
     shown = []
     for alert in [job] if is_alert else await deliveries.covering(services, actor, job):
         last = await deliveries.last(services, actor, alert)

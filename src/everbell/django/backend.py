@@ -328,7 +328,7 @@ async def _find(opened: Services, due_us: int, trigger_id: str) -> Run | None:
     """Return the run; the id of its job isn't known here."""
     from everbell.ports.store import RunFilter
 
-    where, last = RunFilter(from_us=due_us, to_us=due_us), None
+    where, last = RunFilter(from_us=due_us, to_us=due_us, future=None), None
     while page := await opened.store.list_runs(where, PAGE, last):
         for run in page:
             if run.key.trigger_id == trigger_id:

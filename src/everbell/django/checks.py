@@ -34,7 +34,7 @@ def check_jobs(**_: Any) -> list[checks.CheckMessage]:
 
 def _settings() -> Iterator[checks.CheckMessage]:
     from everbell.django import conf
-    from everbell.domain.alerts.alerts import MAIL
+    from everbell.domain.jobs.action_rules import MAIL
 
     try:
         conf.load()

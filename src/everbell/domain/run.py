@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Literal, get_args
 
 import msgspec
@@ -43,10 +42,6 @@ FINAL: frozenset[str] = frozenset(get_args(State)).difference(UNFINISHED)
 ACTIVE = tuple(state for state, allowed in TRANSITIONS.items() if "queued" in allowed)
 """States in which a node has the run, and so can return it to the queue."""
 
-_OF_SLOT = re.compile(r"|backfill[0-9]+|r[0-9a-f]+")
-
-LATER = "at-"
-"""How the ``trigger_id`` of a run that was requested for a time begins (``runs.later``)."""
 
 UNDECIDED_MAX = 1_000_000
 """Maximum undecided slots that one change of a job can mark."""
@@ -80,36 +75,6 @@ class RunKey(msgspec.Struct, frozen=True, order=True, gc=False):
             message = f"no run {text[:80]!r}"
             raise NotFoundError(message, hint="a run id looks like 17-1763712000000000")
         return cls(int(slot), int(job), trigger)
-
-
-def retry_key(of: RunKey, now_us: int, unique: str) -> RunKey:
-    """Return the key of a manual retry: the same slot, sorted after the slot's earlier runs.
-
-    The key ends with ``m`` if the first run was manual or chained, and so isn't that of a slot,
-    and with ``t`` if it was requested for a time.
-    """
-    origin = "" if is_of_slot(of) else "t" if comes_from_later(of) else "m"
-    return RunKey(of.slot_us, of.job_id, f"r{now_us:x}{unique[:4]}{origin}")
-
-
-def is_of_slot(key: RunKey) -> bool:
-    """Return whether a run does the work of a slot: as planned, or as a retry or backfill of it."""
-    return _OF_SLOT.fullmatch(key.trigger_id) is not None
-
-
-def is_later(key: RunKey) -> bool:
-    """Return whether a run was requested for a time."""
-    return key.trigger_id.startswith(LATER)
-
-
-def comes_from_later(key: RunKey) -> bool:
-    """Return whether a run was requested for a time, or retries such a run."""
-    return is_later(key) or (is_retry(key) and key.trigger_id.endswith("t"))
-
-
-def is_retry(key: RunKey) -> bool:
-    """Return whether a key is from ``retry_key``."""
-    return key.trigger_id.startswith("r")
 
 
 class Run(Record, frozen=True, gc=False):

@@ -4,25 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable
 from functools import partial
 
 from msgspec.structs import replace
 
-from everbell.core.attempts.expecting import call_expecting
 from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
-    after_check,
-    check_request,
     outcome_of_error,
     result_of,
     settle_attempt,
 )
 from everbell.core.attempts.preparation import Preparation, reads_database
+from everbell.core.attempts.sequence import Worker, perform
 from everbell.core.secrets.redaction import RedactedSink
 from everbell.domain.attempts.settle import Defaults
 from everbell.domain.errors import Bug
-from everbell.domain.job import Action, Expect, Job
+from everbell.domain.job import Job
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
 from everbell.domain.secrets.secrets import derive_webhook_secret
@@ -117,26 +114,17 @@ class AttemptRunner:
         if self._tracer is not None:
             attempt.trace = self._tracer.begin(attempt.run, job, project, attempt.started_us)
             work = replace(work, traceparent=attempt.trace.traceparent)
-        # 4. The check decides whether there is anything to do.
-        if check is not None:
-            if (ended := await self._check(attempt, work, check)) is not None:
-                return ended
-            if runs_once and not await self._store_start(attempt):
-                return None
-        # 5. The action itself, judged by what the job expects.
-        if attempt.cancel.is_set():
-            return Outcome(state="cancelled")
-        return await self._act(attempt, work, job.definition.expect)
-
-    def _act(
-        self, attempt: Attempt, work: AttemptRequest, expect: Expect | None
-    ) -> Awaitable[Outcome]:
-        if expect is None:
-            return self._call(attempt, work, attempt.sink)
-        call, hidden = partial(self._call, attempt), attempt.redaction
-        return call_expecting(
-            call, work, attempt.sink, expect=expect, redaction=hidden, clock=self._clock
+        # 4. Its check and its action.
+        worker = Worker(
+            call=partial(self._call, attempt),
+            sink=attempt.sink,
+            redaction=attempt.redaction,
+            clock=self._clock,
+            cancel=attempt.cancel,
+            may_continue=partial(self.may_continue, attempt),
+            store_start=partial(self._store_start, attempt) if runs_once else None,
         )
+        return await perform(worker, work, check, job.definition.expect)
 
     async def _store_start(self, attempt: Attempt) -> bool:
         """Mark the run as running in the database; return False if it must not start."""
@@ -144,13 +132,6 @@ class AttemptRunner:
             return False
         await self.may_continue(attempt)
         return not attempt.is_dropped
-
-    async def _check(self, attempt: Attempt, work: AttemptRequest, check: Action) -> Outcome | None:
-        """Run the job's check. Return the outcome of the run, or None if its action follows."""
-        checked = await self._call(attempt, check_request(work, check), attempt.sink)
-        if not await self.may_continue(attempt):
-            return Outcome(state="cancelled")
-        return after_check(check, checked, attempt.sink)
 
     def _has_lease(self, attempt: Attempt) -> bool:
         return attempt.stop_reason != "fenced" and self._events.may_start()

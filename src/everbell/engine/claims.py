@@ -19,7 +19,8 @@ from everbell.domain.job import Job
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic
-from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, is_later
+from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey
+from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.run_rules import cancel_reason, kill_scope, may_start
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.finisher import Finisher

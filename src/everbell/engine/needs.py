@@ -16,7 +16,8 @@ from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.planner import QUEUE_MAX
 from everbell.domain.pipelines.needs import NEEDS, is_waiting, must_wait, obstacle
-from everbell.domain.run import RunKey, is_of_slot
+from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import is_of_slot
 from everbell.engine.catalog import Catalog
 from everbell.engine.service import Service
 from everbell.engine.waits import follow_changes

@@ -23,7 +23,8 @@ from everbell.config.schema import Settings
 from everbell.core.defaults import job_defaults
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import StoreUnknownOutcome
-from everbell.domain.job import US, ExternalAction, Job
+from everbell.domain.job import US, Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.pauses import BLOCKED_S, pause_s
 from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
@@ -467,7 +468,7 @@ class RunLoop(Service):
                 self._events.on_unverified()
                 return
             else:
-                if isinstance(job.definition.action, ExternalAction):
+                if kind_of(job.definition.action).runs_elsewhere:
                     self.inflight.free_worker(attempt)
                 outcome = await self.attempts.perform(attempt, job, project)
             if attempt.is_dropped and attempt.started_us is None:

@@ -13,7 +13,8 @@ from everbell.core.health.durations import ShortRuns
 from everbell.core.health.health import Examiner, keep_in_view
 from everbell.core.pipelines.chains import followers
 from everbell.domain.alerts.alerts import AlertEvent, has_event, output_event, reports
-from everbell.domain.job import AlertOn, Job, NotifyAction
+from everbell.domain.job import AlertOn, Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Decision, SlotDecision
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import NewRun, Run, RunKey, Settlement, State
@@ -70,7 +71,7 @@ class Successors(Service):
         """Return the runs to queue when ``run``, with its start, ends. Raises StoreUnavailable."""
         store, state = self._store, settlement.state
         then = await followers(store, run, job, state, now_us)
-        if isinstance(job.definition.action, NotifyAction):
+        if kind_of(job.definition.action).sends_messages:
             return then
         if state in FAILED and settlement.failures == "keep":
             await keep_in_view(store, job.id, now_us)  # the job's own count doesn't show it

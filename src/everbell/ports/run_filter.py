@@ -11,8 +11,8 @@ class RunFilter(Record, frozen=True):
 
     Slots are inclusive bounds. ``late``: see ``ledger.marks.is_late``. ``parent``: the id of the
     run that they follow. ``without_alerts``: no messages to people. ``future``: False leaves out
-    the runs for which ``runs.later.is_future`` holds at ``now_us``; True selects those of them
-    that are queued.
+    the runs for which ``runs.keys.is_future`` holds at ``now_us``; True selects those of them
+    that are queued; None includes them. A test ensures that each of our own filters chooses.
     """
 
     project_ids: tuple[int, ...] | None = None

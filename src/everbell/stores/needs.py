@@ -15,7 +15,7 @@ from everbell.ports.needs import MovedWait, WaitingRun
 from everbell.stores import rows
 from everbell.stores.reasons import has_code
 
-_OF_SLOT = "(trigger_id = '' OR substr(trigger_id, 1, 1) = 'r' OR cause = 'backfill')"
+_OF_SLOT = f"(trigger_id = '' OR {rows.IS_RETRY} OR cause = 'backfill')"
 HAS_WAITED = f"({has_code(NEEDS)} AND {_OF_SLOT})"
 WAITS = f"attempt = 1 AND {HAS_WAITED}"
 FIELD = """'"needs":{"jobs":['"""

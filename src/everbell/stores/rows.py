@@ -18,7 +18,8 @@ from everbell.domain.database.stored import CURRENT, decode, outline
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.ledger.marks import LATE_US, RunCount
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
-from everbell.domain.run import ACTIVE, FINAL, LATER, UNFINISHED, Attempt, Run, RunKey
+from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
+from everbell.domain.runs.keys import INSTEAD, LATER, RETRY
 from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
 
 MAX_ID = 2**63 - 1
@@ -109,8 +110,12 @@ _COVERS = f"{IN_SCOPE} AND (scope = 'job' OR NOT {NOTIFIES})"
 HELD = f"(SELECT count(*) FROM holds WHERE scope <> 'all' AND {_COVERS})"
 MAY_START = f"held = 0 AND (NOT EXISTS (SELECT 1 FROM holds WHERE scope = 'all') OR {NOTIFIES})"
 """Whether holds let a job's queued runs start: only its own hold stops messages to people."""
-IS_LATER = f"substr(trigger_id, 1, {len(LATER)}) = '{LATER}'"
-"""Whether a run was requested for a time. Every index of runs on SQLite has this column."""
+IS_RETRY, _IS_REPLACEMENT, IS_LATER = (
+    f"substr(trigger_id, 1, {len(it)}) = '{it}'" for it in (RETRY, INSTEAD, LATER)
+)
+"""Where a run comes from (``runs.keys``). Every index of runs on SQLite has this column."""
+IS_FOR_NOW = f"(trigger_id <> '' AND NOT {_IS_REPLACEMENT} AND NOT {IS_LATER})"
+"""Whether a run was requested to start at once."""
 NOT_FUTURE = f"(slot_us <= {{}} OR NOT {IS_LATER})"
 FUTURE = f"state = 'queued' AND slot_us > {{}} AND {IS_LATER}"
 IGNORES_STOP = f"(attempt > 1 OR (cause = 'manual' AND NOT {IS_LATER}))"

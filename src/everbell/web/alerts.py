@@ -11,6 +11,7 @@ from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.fields import MASK
 from everbell.domain.job import Job, NotifyAction
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.rights.masking import masked_addresses
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import JobFilter, Page
@@ -62,7 +63,7 @@ async def _row(visit: Visit, job: Job) -> Row:
 
 async def _rows(visit: Visit, where: JobFilter, part: Page) -> tuple[list[Row], int]:
     found, total = await jobs.list_all(visit.services, visit.actor, where, part)
-    alerts = [job for job in found if isinstance(job.definition.action, NotifyAction)]
+    alerts = [job for job in found if kind_of(job.definition.action).sends_messages]
     return await asyncio.gather(*(_row(visit, job) for job in alerts)), total
 
 

@@ -6,7 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from everbell.domain.health.health import Problem
-from everbell.domain.job import ExternalAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import reason_text
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import output_lines
@@ -88,6 +89,6 @@ def _button(visit: Visit, problem: Problem, link: str) -> Button:
         return Button("Open the job", link)
     if problem.code == "gave_up":
         return Button("Show the steps", link)
-    if may_run and not (job.quarantined or isinstance(job.definition.action, ExternalAction)):
+    if may_run and not (job.quarantined or kind_of(job.definition.action).runs_elsewhere):
         return Button("Run again", visit.url("runs", run.id, "retry"), "post")
     return Button("Open the run", link)

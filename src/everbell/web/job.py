@@ -14,7 +14,7 @@ from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.rights.masking import masked
-from everbell.domain.run import is_of_slot
+from everbell.domain.runs.keys import is_of_slot
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases import holds, views
 from everbell.usecases.alerts import deliveries
@@ -103,8 +103,12 @@ async def show_job(visit: Visit) -> Response:
         slots=(await preview.job_slots(services, job, 5))[1] if has_slots else (),
         settings=settings_words.of(shown_definition, job_defaults(services.settings)),
         changes=[(it, changed_names(it)) for it in changes],
-        future=await future_runs.soonest(services, actor, RunFilter(job_id=job.id), FUTURE),
-        future_count=await future_runs.count(services, actor, RunFilter(job_id=job.id)),
+        future=await future_runs.soonest(
+            services, actor, RunFilter(job_id=job.id, future=True), FUTURE
+        ),
+        future_count=await future_runs.count(
+            services, actor, RunFilter(job_id=job.id, future=True)
+        ),
         refusal=await refusals.last_refusal(services, job),
         warnings=await job_warnings.of_jobs(services, actor, [job]),
         alerts=await deliveries.covering(services, actor, job),

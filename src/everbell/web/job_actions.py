@@ -223,7 +223,9 @@ async def delete_job(visit: Visit) -> Response:
         return visit.done(f"Deleted {job.name}", "jobs")
 
     text = "Its runs and their output are deleted too. To keep them, disable the job instead."
-    if future := await future_runs.count(visit.services, visit.actor, RunFilter(job_id=job.id)):
+    if future := await future_runs.count(
+        visit.services, visit.actor, RunFilter(job_id=job.id, future=True)
+    ):
         text += f" This cancels {count(future, 'future run')}."
     if others := [
         f"`{it.name}`" for it in await referrers.of_job(visit.services, visit.actor, job)

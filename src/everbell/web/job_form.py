@@ -13,8 +13,8 @@ from starlette.responses import HTMLResponse, Response
 
 from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NameTaken, SecretRefused, UserError
-from everbell.domain.job import CommandAction, Definition, Job, NotifyAction
-from everbell.domain.jobs.kinds import KINDS
+from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.jobs.kinds import KINDS, kind_of
 from everbell.domain.rights.masking import unmasked
 from everbell.domain.secrets.references import REFERENCE_IN_TEXT
 from everbell.domain.times import duration_text, parse_duration
@@ -106,7 +106,7 @@ async def _duplicate(visit: Visit) -> Job | None:
         return None
     job = await _as_seen(visit, visit.text("from"))
     it = job.definition
-    if job.copy_of or isinstance(it.action, NotifyAction):
+    if job.copy_of or kind_of(it.action).sends_messages:
         raise UserError("an alert, or the copy of a job for one machine, can't be duplicated")
     own = replace(it, name=f"{it.name}-copy", owner="", start_by_url=False, start_url_number=1)
     return replace(job, definition=replace(own, schedule=it.override or it.schedule, override=None))
@@ -161,7 +161,7 @@ async def create_job(visit: Visit) -> Response:
 async def edit_job(visit: Visit) -> Response:
     """Change the fields that were edited, unless another request has changed the same ones."""
     job = await _as_seen(visit, visit.key)
-    if isinstance(job.definition.action, NotifyAction):
+    if kind_of(job.definition.action).sends_messages:
         return visit.go(visit.url("alerts", job.id, "edit"))
     if visit.is_post and visit.text("do") != "preview":
         if visit.text("seen"):  # a form from an older node has only the version

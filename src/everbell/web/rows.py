@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from everbell.domain.job import US, ExternalAction, Job
+from everbell.domain.job import US, Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.marks import WRONG, Mark, lateness_us, mark_of
 from everbell.domain.ledger.why import delay_text, reason_text
 from everbell.domain.records import Hold
-from everbell.domain.run import Run, is_later
+from everbell.domain.run import Run
+from everbell.domain.runs.keys import is_later
 from everbell.usecases.holds import held_by
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.web.strips import WORDS
@@ -79,7 +81,7 @@ def run_row(run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH) -> R
     """Return what happened to a run, and why."""
     mark, why = mark_of(run), reason_text(run)
     words = [_STATES.get(run.state, WORDS[mark])]
-    if mark == "running" and job is not None and isinstance(job.definition.action, ExternalAction):
+    if mark == "running" and job is not None and kind_of(job.definition.action).runs_elsewhere:
         words = ["waiting for a ping"]
     elif run.state == "claimed" and run.started_us is None:
         words = ["about to start" if run.attempt == 1 else "waiting"]

@@ -19,12 +19,12 @@ from everbell.web.visit import Route, Visit
 
 SHOWN = 50
 GROUPS: dict[str, tuple[str, str, RunFilter]] = {
-    "all": ("All", "", RunFilter()),
+    "all": ("All", "", RunFilter(future=None)),
     "ran": ("Succeeded", "r", RunFilter(states=STATES["ran"])),
     "failed": ("Failed", "f", RunFilter(states=STATES["failed"])),
     "missed": ("Missed", "m", RunFilter(states=STATES["missed"])),
-    "skipped": ("Skipped", "s", RunFilter(states=STATES["skipped"])),
-    "open": ("Open", "n", RunFilter(states=STATES["running"] + STATES["waiting"])),
+    "skipped": ("Skipped", "s", RunFilter(states=STATES["skipped"], future=None)),
+    "open": ("Open", "n", RunFilter(states=STATES["running"] + STATES["waiting"], future=None)),
     "late": ("Late", "l", RunFilter(states=STATES["ran"], late=True)),
     "caught-up": ("Caught up", "c", RunFilter(states=STATES["ran"], triggers=("catch_up",))),
     "future": ("Future", "", RunFilter(future=True)),
@@ -52,7 +52,7 @@ async def list_runs(visit: Visit) -> Response:
         before=found.before,
         lines=found.lines,
         group=group,
-        future=await future_runs.count(services, actor, RunFilter()),
+        future=await future_runs.count(services, actor, RunFilter(future=True)),
         groups=GROUPS,
     )
 

@@ -74,7 +74,7 @@ async def delete_jobs(visit: Visit) -> Response:
     others = {it.id: it for job in found for it in await referrers.of_job(services, actor, job)}
     text = f"This deletes {_names(found)}, with all runs and their output."
     if future := await future_runs.count(
-        services, actor, RunFilter(job_ids=tuple(it.id for it in found))
+        services, actor, RunFilter(job_ids=tuple(it.id for it in found), future=True)
     ):
         text += f" It cancels {count(future, 'future run')}."
     if staying := [others[key] for key in sorted(others.keys() - {it.id for it in found})]:

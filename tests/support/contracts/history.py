@@ -11,7 +11,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Rights
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import RunKey
-from everbell.domain.runs.later import later_key
+from everbell.domain.runs.keys import later_key
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter, Store
 from support.contracts.making import (
     NOW,

@@ -13,7 +13,7 @@ from everbell.domain.job import Job, NotifyAction
 from everbell.domain.ledger.marks import RunCount, is_late
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
-from everbell.domain.runs.later import is_future
+from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.run_rules import may_plan
 from everbell.ports.store import OutputChunk, RunFilter
 from support.memory_store.cluster import MemoryCluster

@@ -3,8 +3,9 @@ from __future__ import annotations
 import pytest
 
 from everbell.domain.job import CommandAction, Definition, Then
-from everbell.domain.pipelines.chain import LINKS_MAX, follower_key, followers, links
+from everbell.domain.pipelines.chain import LINKS_MAX, follower_key, followers
 from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import links
 
 ON_SUCCESS = Then(job="report")
 ON_FAILURE = Then(job="page", on="failure")

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from everbell.core.attempts.expecting import TextSearch
+from everbell.core.attempts.sequence import TextSearch
 from everbell.domain.attempts.expect import judge
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import CommandAction, Expect

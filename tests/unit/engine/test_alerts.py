@@ -11,16 +11,10 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import close_period, enqueue, messages, read_alerts
-from everbell.domain.alerts.alerts import (
-    AlertEvent,
-    alert_problems,
-    decode_event,
-    output_event,
-    reports,
-    scope_of,
-)
+from everbell.domain.alerts.alerts import AlertEvent, decode_event, output_event, reports, scope_of
 from everbell.domain.errors import LimitError, StoreUnavailable
 from everbell.domain.job import Definition, NotifyAction, OnFailure
+from everbell.domain.jobs.action_rules import alert_problems
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job import Draft
 from everbell.usecases.alerts.alerts import (

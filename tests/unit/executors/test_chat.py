@@ -13,7 +13,7 @@ import msgspec
 import pytest
 import requests
 
-from everbell.domain.alerts.alerts import CHAT
+from everbell.domain.jobs.action_rules import CHAT
 from everbell.executors.notify.chat import ChatMessage, Incident, address_of, main, send
 
 # The library loads the modules of all services, and some use old names of Python.

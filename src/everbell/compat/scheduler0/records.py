@@ -99,7 +99,7 @@ def _execution(request: ClientRequest, it: Run) -> Record:
 
 async def _runs(request: ClientRequest, **where: Any) -> list[Run]:
     states = where.pop("states", None) or tuple(itertools.chain(*_STATES.values()))
-    return await request.list_runs(RunFilter(states=states, **where), MAX_RUNS)
+    return await request.list_runs(RunFilter(states=states, future=None, **where), MAX_RUNS)
 
 
 def _time(name: str, text: str) -> int | None:

@@ -1,4 +1,4 @@
-"""What errors, checks and outcomes mean for an attempt, on nodes and on agents."""
+"""What errors and outcomes mean for an attempt, on nodes and on agents."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ import logging
 
 from msgspec.structs import replace
 
-from everbell.domain.attempts.settle import CHECK_TIMEOUT_S, Defaults, read_check, settle
+from everbell.domain.attempts.settle import Defaults, settle
 from everbell.domain.errors import RefusedError, UserError
-from everbell.domain.job import Action, ExternalAction, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import CUT_OFF
 from everbell.domain.pipelines.needs import NEEDS, reason_after_wait
 from everbell.domain.run import NewRun, Outcome, Run, Settlement
-from everbell.ports.executor import AttemptRequest, OutputSink
+from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import Finish
 
 log = logging.getLogger(__name__)
@@ -37,23 +38,6 @@ def outcome_of_error(error: Exception, work: AttemptRequest) -> Outcome:
     return Outcome(state="failed", error=f"executor failed: {type(error).__name__}: {error}")
 
 
-def check_request(work: AttemptRequest, check: Action) -> AttemptRequest:
-    """Return the request that runs a job's check."""
-    return replace(work, action=check, timeout_s=min(work.timeout_s, CHECK_TIMEOUT_S))
-
-
-def after_check(check: Action, checked: Outcome, sink: OutputSink) -> Outcome | None:
-    """Return the outcome of a run after its check, or None if its action follows."""
-    found = read_check(check, checked)
-    if found == "nothing":
-        reason = checked.reason or "nothing_to_do"  # a function may return its own reason
-        return Outcome(state="skipped", reason=reason, code=checked.code)
-    if found == "unsure":
-        answer = checked.error or f"it returned {checked.code}"
-        sink.write("err", f"the check failed, so the job runs: {answer}\n".encode())
-    return None
-
-
 def settle_attempt(
     run: Run,
     outcome: Outcome,
@@ -72,7 +56,7 @@ def settle_attempt(
     if job is None:
         return Settlement(state=outcome.state)
     if stopped == "node_stopped" and outcome.state == "cancelled":
-        only_waits = isinstance(job.definition.action, ExternalAction)
+        only_waits = kind_of(job.definition.action).runs_elsewhere
         if only_waits or (may_repeat and job.definition.delivery == "at_least_once"):
             return Settlement(state="cancelled", next_due_us=now_us)
         outcome = Outcome(state="failed", error=CUT_OFF, retryable=False)

@@ -13,12 +13,13 @@ from everbell.core.secrets.redaction import Redaction
 from everbell.core.secrets.secrets import Filled, SecretReader
 from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import Action, Job, Leftovers, NotifyAction, Rights
+from everbell.domain.job import Action, Job, Leftovers, Rights
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.needs import refusal
 from everbell.domain.records import Project
-from everbell.domain.run import PLANNED, Outcome, Run, is_later
+from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.run_input import NOTHING, Parent, RunInput, input_problems, with_input
-from everbell.domain.runs.later import allowed_rights
+from everbell.domain.runs.keys import allowed_rights, is_later
 from everbell.ports.store import Store
 
 
@@ -48,7 +49,7 @@ def reads_database(run: Run, job: Job, *, has_secrets: bool) -> bool:
         has_secrets
         or definition.needs is not None
         or run.trigger not in PLANNED
-        or isinstance(definition.action, NotifyAction)
+        or kind_of(definition.action).sends_messages
     )
 
 
@@ -85,7 +86,7 @@ class Preparation:
         # 2. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
         #    who can run a job can't necessarily read its secrets.
         filled = Filled(definition)
-        if has_secrets or isinstance(definition.action, NotifyAction):
+        if has_secrets or kind_of(definition.action).sends_messages:
             try:
                 filled = await self._secrets.fill(definition, project)
             except RefusedError as error:

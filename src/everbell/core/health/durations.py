@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from everbell.domain.health.long_run import HISTORY, SHORTEST_S, is_short
-from everbell.domain.job import US, ExternalAction, Job
+from everbell.domain.job import US, Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import PLANNED, Run
 from everbell.ports.store import RunFilter, Store
 
@@ -42,7 +43,7 @@ class ShortRuns:
             self._quick, self._forget_us = set(), now_us + QUICK_US
         if job.id in self._quick or run.started_us is None:
             return False
-        if isinstance(job.definition.action, ExternalAction) and run.trigger not in PLANNED:
+        if kind_of(job.definition.action).runs_elsewhere and run.trigger not in PLANNED:
             return False  # an unexpected ping is a run that ends as soon as it begins
         before = await of_successes(self._store, run)
         if before and before[0] < SHORTEST_S:

@@ -12,11 +12,12 @@ from everbell.core.lookup import find_job
 from everbell.core.rights import Chains
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job, Then
-from everbell.domain.pipelines.chain import LINKS_MAX, follower_key, links
+from everbell.domain.pipelines.chain import LINKS_MAX, follower_key
 from everbell.domain.pipelines.chain import followers as wanted
 from everbell.domain.rights.rights import stopped_link_text
 from everbell.domain.run import Run, RunKey, State
 from everbell.domain.run_input import Parent, Received, decode_input
+from everbell.domain.runs.keys import links
 from everbell.ports.store import NewRun, Store
 
 log = logging.getLogger(__name__)

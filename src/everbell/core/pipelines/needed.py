@@ -21,7 +21,8 @@ from everbell.domain.pipelines.needs import (
     replaced_until_us,
     state_of,
 )
-from everbell.domain.run import Run, RunKey, is_of_slot
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import is_of_slot
 from everbell.ports.store import Store
 
 DETAIL_MAX = 300

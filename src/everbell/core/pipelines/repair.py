@@ -9,7 +9,8 @@ from typing import NamedTuple
 from everbell.core.pipelines.needed import needing, needs_of, read_needs
 from everbell.domain.job import Job
 from everbell.domain.pipelines.needs import Need, deciding_run, has_given_up, has_waited
-from everbell.domain.run import FINAL, Run, RunKey, is_of_slot
+from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.times import iso
 from everbell.ports.store import RunFilter, Store
 

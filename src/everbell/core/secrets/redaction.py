@@ -11,7 +11,7 @@ from urllib.parse import quote, unquote
 import msgspec
 from yarl import URL
 
-from everbell.domain.alerts.alerts import CHAT
+from everbell.domain.jobs.action_rules import CHAT
 from everbell.domain.run import Outcome
 from everbell.domain.secrets.references import IN_PATH
 from everbell.ports.executor import CaptureSink, OutputSink

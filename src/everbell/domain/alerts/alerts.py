@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from datetime import UTC, datetime, time, timedelta
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
 
-from everbell.domain.errors import FieldProblem
-from everbell.domain.job import US, AlertOn, ExternalAction, Job, NotifyAction, Record
+from everbell.domain.job import US, AlertOn, Job, NotifyAction, Record
+from everbell.domain.jobs.action_rules import QUIET
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.marks import planned_us
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.remembered import Topic, topic
-from everbell.domain.run import FINAL, PLANNED, Run, RunKey, State, is_later
+from everbell.domain.run import FINAL, PLANNED, Run, RunKey, State
+from everbell.domain.runs.keys import is_later
 
 FIRST, REST = "1-first", "1-rest"
 """The trigger ids of an alert's messages in one period: its first event, and all others."""
@@ -31,23 +32,10 @@ URGENT_US = 10 * US
 """The length of an extra period, which reports first failures while a long period is running."""
 LATE_US = 300 * US
 """A planned run that starts later than this after its time is late."""
-MAIL = re.compile(r"(?!.*=\?)[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9.-]{1,190}")
-"""Without ``=?``: in a header, that begins an encoded word, which can hide other headers."""
-WEB = re.compile(r"https?://.+|\$\{secret\.[^}]+\}")
-CHAT = re.compile(
-    r"(?![a-z]+://.*://)(?:(slack|tgram|discord|pagerduty|pover)://[^\s?#]+|ntfy://[A-Za-z0-9_-]+"
-    r"|pagerduty://[^\s?#]+\?region=(us|eu)"
-    r"|workflows://[a-z0-9.-]+\.(logic\.azure\.com|api\.powerplatform\.com)(:443)?/[^\s?#@]+)"
-)
-"""Addresses of chat and on-call services. Only those whose host the address can't choose: a user of
-one project must not reach internal servers, also not with a second address in the same text."""
-MAX_TARGETS = 20
 OUTPUT_TAG = "mail-output"
 """Jobs with this tag mail their output, as cron does. People set and remove it, not the code."""
 MAILTO_PREFIX = "cron-mailto-"
 """The beginning of the name of an alert, and of its tag, for the MAILTO of a crontab."""
-_CLOCK = r"([01]?\d|2[0-3]):([0-5]\d)"
-_QUIET = re.compile(f"{_CLOCK}-{_CLOCK}")
 
 
 class AlertEvent(Record, frozen=True):
@@ -80,7 +68,7 @@ class Period(NamedTuple):
 
 def is_alert(job: Job) -> bool:
     """Return whether a job reports events of other jobs."""
-    return isinstance(job.definition.action, NotifyAction) and job.definition.schedule is None
+    return kind_of(job.definition.action).sends_messages and job.definition.schedule is None
 
 
 def reports(alert: Job, job: Job) -> bool:
@@ -88,7 +76,7 @@ def reports(alert: Job, job: Job) -> bool:
     action = alert.definition.action
     if alert.project_id != job.project_id:
         return False
-    if not isinstance(action, NotifyAction) or isinstance(job.definition.action, NotifyAction):
+    if not isinstance(action, NotifyAction) or kind_of(job.definition.action).sends_messages:
         return False
     if not action.jobs and not action.tags:
         return True
@@ -126,7 +114,7 @@ def is_late(run: Run, job: Job, now_us: int) -> bool:
     """
     if not (run.trigger in PLANNED or is_later(run.key)) or run.attempt > 1:
         return False
-    if isinstance(job.definition.action, ExternalAction):
+    if kind_of(job.definition.action).runs_elsewhere:
         return False
     if run.started_us is None and run.state in FINAL:
         return False
@@ -157,7 +145,7 @@ def summary_due_us(action: NotifyAction, timezone: str, period: Period) -> int:
 
 def quiet_at(quiet: str, timezone: str, at_us: int) -> Period | None:
     """Return the quiet hours that contain a time."""
-    found = _QUIET.fullmatch(quiet)
+    found = QUIET.fullmatch(quiet)
     if found is None:
         return None
     hours = [int(number) for number in found.groups()]
@@ -205,30 +193,3 @@ def encode_event(event: AlertEvent) -> bytes:
 def decode_event(value: bytes) -> AlertEvent:
     """Return a stored event."""
     return msgspec.msgpack.decode(value, type=AlertEvent)
-
-
-def alert_problems(action: NotifyAction) -> Iterator[FieldProblem]:
-    """Yield every problem of an action, except for web addresses, which the executor checks."""
-    if not 1 <= len(action.to) <= MAX_TARGETS:
-        hint = f"1 to {MAX_TARGETS}: ops@example.com, https://example.com/hook"
-        yield FieldProblem("/action/to", f"has {len(action.to)} addresses", hint=hint)
-    for index, target in enumerate(action.to[:MAX_TARGETS]):
-        if not any(kind.fullmatch(target) for kind in (MAIL, WEB, CHAT)):
-            hint = "write ops@example.com, https://example.com/hook or slack://..."
-            message = f"is {target[:80]!r}"
-            if target.startswith(("ntfy://", "ntfys://")):
-                message += ", but a self-hosted ntfy is not supported"
-                hint = "use a topic of ntfy.sh, or its https:// URL to get signed JSON"
-            yield FieldProblem(f"/action/to/{index}", message, hint=hint)
-    for name in ("jobs", "tags"):
-        if "" in getattr(action, name):
-            yield FieldProblem(f"/action/{name}", "has an empty name", hint="leave it out for all")
-    if not action.on:
-        yield FieldProblem("/action/on", "is empty", hint="such as failure, recovered")
-    for name, most in (("after", 1000), ("per_hour", 3600)):
-        if not 1 <= (value := getattr(action, name)) <= most:
-            yield FieldProblem(f"/action/{name}", f"is {value}", hint=f"from 1 to {most}")
-    found = _QUIET.fullmatch(action.quiet)
-    if action.quiet and (found is None or found.groups()[:2] == found.groups()[2:]):
-        hint = "such as 22:00-07:00"
-        yield FieldProblem("/action/quiet", f"is {action.quiet[:40]!r}", hint=hint)

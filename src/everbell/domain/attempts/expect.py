@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from msgspec.structs import fields, replace
 
 from everbell.domain.errors import FieldProblem
-from everbell.domain.job import Action, Definition, Expect, ExternalAction, HttpAction
+from everbell.domain.job import Action, Definition, Expect, ExternalAction
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.reasons import EXPECT
 from everbell.domain.run import Outcome
@@ -38,7 +38,7 @@ def judge(
     if not broken:
         return outcome
     if outcome.code is not None:
-        name = "status" if isinstance(action, HttpAction) else "exit code"
+        name = "status" if kind_of(action).has_status else "exit code"
         broken = f"{name} {outcome.code}, but {broken}"
     return replace(outcome, state="failed", error=broken, reason=EXPECT, retryable=False)
 
@@ -95,7 +95,7 @@ def expect_problems(job: Definition) -> Iterator[FieldProblem]:
     for field in fields(Expect):
         rule = field.name.removesuffix("_s")
         if getattr(expect, field.name) is not None and rule not in kind.expects:
-            is_http = isinstance(job.action, HttpAction)
+            is_http = kind_of(job.action).has_status
             hint = "list the good statuses in the action's `success`" if is_http else "remove it"
             message = f"can't be used with the action {kind.name}, which has no exit code"
             yield FieldProblem(f"/expect/{rule}", message, hint=hint)

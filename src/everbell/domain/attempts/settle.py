@@ -11,7 +11,6 @@ from everbell.domain.job import (
     Action,
     Definition,
     ExternalAction,
-    HttpAction,
     Record,
     Retry,
 )
@@ -73,7 +72,7 @@ def read_check(action: Action, outcome: Outcome) -> Literal["work", "nothing", "
     """
     if outcome.state == "skipped":
         return "nothing"
-    if isinstance(action, HttpAction):
+    if kind_of(action).has_status:
         if outcome.code == HTTP_NO_CONTENT:
             return "nothing"
         return "work" if outcome.state == "succeeded" else "unsure"
@@ -141,7 +140,7 @@ def recover(
     if definition.delivery == "at_most_once":
         return "lost" if run.state == "running" else "queued", "node_died"
     is_early = run.state == "claimed" and run.due_us > now_us
-    if is_early or isinstance(definition.action, ExternalAction):
+    if is_early or kind_of(definition.action).runs_elsewhere:
         return "queued", "node_died"  # it only waits, so it can't have crashed the node
     if run.crashes + 1 > defaults.max_crashes:
         return "lost", "crash_limit"

@@ -14,12 +14,14 @@ from typing import Literal
 from msgspec.structs import replace
 
 from everbell.domain.health.long_run import WITHOUT_HISTORY_S, is_long
-from everbell.domain.job import US, ExternalAction, Job, Record
+from everbell.domain.job import US, Job, Record
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import blocked_text, reason_text
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.reasons import NEEDS
-from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey, is_later
+from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey
+from everbell.domain.runs.keys import is_later
 from everbell.domain.times import time_text
 
 OVERDUE_US = 600 * US
@@ -203,7 +205,7 @@ def _durations_s(results: Iterable[Run]) -> list[float]:
 def _stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
     """Yield each kind of work that is overdue."""
     job = facts.job
-    if isinstance(job.definition.action, ExternalAction):
+    if kind_of(job.definition.action).runs_elsewhere:
         return  # its runs wait for a report, and fail without one
     found = [*_silent(facts)]
     if not facts.is_paused:

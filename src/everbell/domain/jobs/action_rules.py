@@ -19,6 +19,7 @@ from everbell.domain.job import (
     ContainerAction,
     ExternalAction,
     HttpAction,
+    NotifyAction,
     PythonAction,
     QueueAction,
     ScriptAction,
@@ -60,6 +61,21 @@ _ESCAPE = re.compile(r"%([0-9A-Fa-f]{2})")
 _ESCAPED_ESCAPE = re.compile(r"%25([0-9A-Fa-f]{2})")
 _URL_HINT = "write it like https://example.com/path"
 _NO_NUL = "remove it"
+
+
+MAIL = re.compile(r"(?!.*=\?)[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9.-]{1,190}")
+"""Without ``=?``: in a header, that begins an encoded word, which can hide other headers."""
+WEB = re.compile(r"https?://.+|\$\{secret\.[^}]+\}")
+CHAT = re.compile(
+    r"(?![a-z]+://.*://)(?:(slack|tgram|discord|pagerduty|pover)://[^\s?#]+|ntfy://[A-Za-z0-9_-]+"
+    r"|pagerduty://[^\s?#]+\?region=(us|eu)"
+    r"|workflows://[a-z0-9.-]+\.(logic\.azure\.com|api\.powerplatform\.com)(:443)?/[^\s?#@]+)"
+)
+"""Addresses of chat and on-call services. Only those whose host the address can't choose: a user of
+one project must not reach internal servers, also not with a second address in the same text."""
+MAX_TARGETS = 20
+_CLOCK = r"([01]?\d|2[0-3]):([0-5]\d)"
+QUIET = re.compile(f"{_CLOCK}-{_CLOCK}")
 
 
 def queue_problems(action: QueueAction) -> Iterator[FieldProblem]:
@@ -311,3 +327,30 @@ def _process(action: CommandAction | ScriptAction | ContainerAction) -> Iterator
         elif len(value.encode("utf-8", "surrogatepass")) >= MAX_ARG_BYTES:
             hint = "put it into `data`, or into a file"
             yield FieldProblem(pointer, "has a value longer than 128 KiB", hint=hint)
+
+
+def alert_problems(action: NotifyAction) -> Iterator[FieldProblem]:
+    """Yield every problem of an action, except for web addresses, which the executor checks."""
+    if not 1 <= len(action.to) <= MAX_TARGETS:
+        hint = f"1 to {MAX_TARGETS}: ops@example.com, https://example.com/hook"
+        yield FieldProblem("/action/to", f"has {len(action.to)} addresses", hint=hint)
+    for index, target in enumerate(action.to[:MAX_TARGETS]):
+        if not any(kind.fullmatch(target) for kind in (MAIL, WEB, CHAT)):
+            hint = "write ops@example.com, https://example.com/hook or slack://..."
+            message = f"is {target[:80]!r}"
+            if target.startswith(("ntfy://", "ntfys://")):
+                message += ", but a self-hosted ntfy is not supported"
+                hint = "use a topic of ntfy.sh, or its https:// URL to get signed JSON"
+            yield FieldProblem(f"/action/to/{index}", message, hint=hint)
+    for name in ("jobs", "tags"):
+        if "" in getattr(action, name):
+            yield FieldProblem(f"/action/{name}", "has an empty name", hint="leave it out for all")
+    if not action.on:
+        yield FieldProblem("/action/on", "is empty", hint="such as failure, recovered")
+    for name, most in (("after", 1000), ("per_hour", 3600)):
+        if not 1 <= (value := getattr(action, name)) <= most:
+            yield FieldProblem(f"/action/{name}", f"is {value}", hint=f"from 1 to {most}")
+    found = QUIET.fullmatch(action.quiet)
+    if action.quiet and (found is None or found.groups()[:2] == found.groups()[2:]):
+        hint = "such as 22:00-07:00"
+        yield FieldProblem("/action/quiet", f"is {action.quiet[:40]!r}", hint=hint)

@@ -10,8 +10,8 @@ import msgspec
 from everbell.domain.attempts.expect import expect_problems
 from everbell.domain.errors import FieldProblem, ScheduleError
 from everbell.domain.fields import MAX_NAME, MAX_SCHEDULE, WEEKDAYS
-from everbell.domain.job import Action, Definition, ExternalAction, compile_schedule
-from everbell.domain.jobs.kinds import action_problems
+from everbell.domain.job import Action, Definition, compile_schedule
+from everbell.domain.jobs.kinds import action_problems, kind_of
 from everbell.domain.schedule import ExclusionError, Schedule, parse_schedule
 
 
@@ -78,7 +78,7 @@ def _timing(job: Definition) -> Iterator[FieldProblem]:
 
 
 def _policies(job: Definition) -> Iterator[FieldProblem]:
-    if job.check is not None and isinstance(job.action, ExternalAction):
+    if job.check is not None and kind_of(job.action).runs_elsewhere:
         hint = "the other machine decides whether there is anything to do"
         yield FieldProblem("/check", "can't be used with an external action", hint=hint)
     if job.start_by_url and not job.may_have_start_url:
@@ -105,7 +105,7 @@ def _needs(job: Definition) -> Iterator[FieldProblem]:
     if job.schedule is None and job.override is None:
         hint = "give the job a schedule, such as that of a job that it needs"
         yield FieldProblem("/needs", "requires a schedule", hint=hint)
-    if isinstance(job.action, ExternalAction):
+    if kind_of(job.action).runs_elsewhere:
         hint = "the other machine decides when the job starts"
         yield FieldProblem("/needs", "can't be used with an external action", hint=hint)
     for index, name in enumerate(job.needs.jobs):

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from typing import Any, Literal, NamedTuple
 
 from everbell.domain import job
-from everbell.domain.alerts.alerts import alert_problems
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.job import Action, Definition, Retry, Rights
 from everbell.domain.jobs import action_rules as rules
@@ -19,6 +18,9 @@ class ActionKind(NamedTuple):
     ``rights``: ``EXEC`` if it runs code or feeds other programs; ``ANY_USER`` if that is as root.
     ``needs_worker``: it takes a process or a thread, instead of only waiting for a response.
     ``runs_on_agents``: it needs nothing from the database or the node's settings.
+    ``runs_elsewhere``: Everbell doesn't start the work, and only waits for its pings.
+    ``sends_messages``: it reports to people, as an alert does, and is never reported itself.
+    ``has_status``: its code is an HTTP status, and its output begins with the status line.
     ``run_on``: the machines of a job that names none.
     ``can_check``: it returns a result, so it can be a job's check.
     ``searched``: fields that say what it runs; every reader sees them, and can search them.
@@ -34,6 +36,9 @@ class ActionKind(NamedTuple):
     rights: Rights
     needs_worker: bool
     runs_on_agents: bool
+    runs_elsewhere: bool
+    sends_messages: bool
+    has_status: bool
     run_on: str
     can_check: bool
     searched: tuple[str, ...]
@@ -65,6 +70,9 @@ KINDS = (
         rights=Rights.ORDINARY,
         needs_worker=False,
         runs_on_agents=False,
+        runs_elsewhere=False,
+        sends_messages=False,
+        has_status=True,
         run_on="",
         can_check=True,
         searched=("url",),
@@ -81,6 +89,9 @@ KINDS = (
         rights=Rights.EXEC,
         needs_worker=True,
         runs_on_agents=True,
+        runs_elsewhere=False,
+        sends_messages=False,
+        has_status=False,
         run_on="",
         can_check=True,
         searched=("argv",),
@@ -97,6 +108,9 @@ KINDS = (
         rights=Rights.EXEC,
         needs_worker=True,
         runs_on_agents=True,
+        runs_elsewhere=False,
+        sends_messages=False,
+        has_status=False,
         run_on="",
         can_check=True,
         searched=("text", "args"),
@@ -114,6 +128,9 @@ KINDS = (
         rights=Rights.ANY_USER,  # the engine's socket gives root access to the machine
         needs_worker=True,
         runs_on_agents=True,
+        runs_elsewhere=False,
+        sends_messages=False,
+        has_status=False,
         run_on=CONTAINERS,
         can_check=True,
         searched=("container", "service", "argv"),
@@ -130,6 +147,9 @@ KINDS = (
         rights=Rights.EXEC,
         needs_worker=True,
         runs_on_agents=False,
+        runs_elsewhere=False,
+        sends_messages=False,
+        has_status=False,
         run_on="",
         can_check=True,
         searched=("function",),
@@ -146,6 +166,9 @@ KINDS = (
         rights=Rights.EXEC,
         needs_worker=False,
         runs_on_agents=False,
+        runs_elsewhere=False,
+        sends_messages=False,
+        has_status=False,
         run_on="",
         can_check=False,
         searched=(),
@@ -162,6 +185,9 @@ KINDS = (
         rights=Rights.ORDINARY,
         needs_worker=False,
         runs_on_agents=False,
+        runs_elsewhere=True,
+        sends_messages=False,
+        has_status=False,
         run_on="",
         can_check=False,
         searched=(),
@@ -178,6 +204,9 @@ KINDS = (
         rights=Rights.ORDINARY,
         needs_worker=False,
         runs_on_agents=False,
+        runs_elsewhere=False,
+        sends_messages=True,
+        has_status=False,
         run_on="",
         can_check=False,
         searched=(),
@@ -189,7 +218,7 @@ KINDS = (
         # For 16 hours: a mail server may be down for a night.
         retry=Retry(max=100, delay_s=10.0, multiplier=2.0, cap_s=600.0),
         expects=(),
-        problems=alert_problems,
+        problems=rules.alert_problems,
     ),
 )
 _BY_RECORD = {kind.record: kind for kind in KINDS}

@@ -15,7 +15,8 @@ from typing import NamedTuple
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Job, JobVersion, Record, compile_schedule
 from everbell.domain.records import Node
-from everbell.domain.run import UNDECIDED_MAX, Run, is_later
+from everbell.domain.run import UNDECIDED_MAX, Run
+from everbell.domain.runs.keys import is_later, is_replacement
 
 AHEAD_US = US
 """A correct clock never decides a slot this long (microseconds) before its time."""
@@ -85,11 +86,11 @@ def waits_for_wrong_time(run: Run, ended_us: int, now_us: int) -> bool:
     Only the store of the tests calls this. The real stores repeat it in SQL, and the contract tests
     compare them.
     """
-    name, after_us = run.key.trigger_id, now_us + AHEAD_US
+    key, after_us = run.key, now_us + AHEAD_US
     if run.state not in {"queued", "claimed"} or run.due_us <= after_us:
         return False
-    requested = bool(name) and not name.startswith("i") and not is_later(run.key)
-    return requested or (run.attempt > 1 and max(run.key.slot_us, ended_us) > after_us)
+    requested = bool(key.trigger_id) and not is_replacement(key) and not is_later(key)
+    return requested or (run.attempt > 1 and max(key.slot_us, ended_us) > after_us)
 
 
 def lease_is_ahead(node: Node, now_us: int) -> bool:

@@ -12,7 +12,8 @@ from everbell.domain.ledger.marks import planned_us
 from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, NO_CONTACT, START_URL
 from everbell.domain.records import Hold, Node
-from everbell.domain.run import PLANNED, UNFINISHED, Run, is_later
+from everbell.domain.run import PLANNED, UNFINISHED, Run
+from everbell.domain.runs.keys import is_later
 from everbell.domain.times import duration_text, time_text
 
 NO_NODE = "no node is up"

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-import re
 
 from everbell.domain.job import Definition, Then
 from everbell.domain.run import RunKey, State
+from everbell.domain.runs.keys import link_key
 
 LINKS_MAX = 50
 """Maximum length of a chain; a longer one ends here."""
@@ -17,18 +17,11 @@ _KINDS: dict[str, frozenset[str]] = {
     "failure": FAILED,
     "always": FAILED | {"succeeded", "cancelled"},
 }
-_LINK = re.compile(r"(?:then)?(\d+)-")  # with "then" in earlier versions
 
 
 def followers(definition: Definition, state: State) -> tuple[Then, ...]:
     """Return the jobs that follow a run which ended in ``state``; none follow a skipped run."""
     return tuple(one for one in definition.then if state in _KINDS[one.on])
-
-
-def links(key: RunKey) -> int:
-    """Return how many runs precede this one in its chain."""
-    found = _LINK.match(key.trigger_id)
-    return int(found[1]) if found else 0
 
 
 def follower_key(parent: RunKey, then: Then, job_id: int) -> RunKey:
@@ -38,4 +31,4 @@ def follower_key(parent: RunKey, then: Then, job_id: int) -> RunKey:
     """
     text = f"{parent.id}/{then.job}/{then.on}"
     digest = hashlib.blake2b(text.encode(), digest_size=4).hexdigest()
-    return RunKey(parent.slot_us, job_id, f"{links(parent) + 1}-{digest}")
+    return link_key(parent, job_id, digest)

@@ -13,7 +13,8 @@ from typing import Literal
 from everbell.domain.job import US, Definition, Needs, Record
 from everbell.domain.reasons import NEEDS as NEEDS  # noqa: PLC0414 - offered here too
 from everbell.domain.reasons import NEEDS_MET as NEEDS_MET  # noqa: PLC0414 - offered here too
-from everbell.domain.run import FINAL, PLANNED, Outcome, Run, is_of_slot
+from everbell.domain.run import FINAL, PLANNED, Outcome, Run
+from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.times import time_text
 
 WAIT_SHARE = 0.9

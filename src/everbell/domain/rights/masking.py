@@ -7,12 +7,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from everbell.domain.alerts.alerts import MAIL
 from everbell.domain.fields import MASK
 from everbell.domain.job import (
     Action,
     Definition,
 )
+from everbell.domain.jobs.action_rules import MAIL
 from everbell.domain.jobs.kinds import kind_of
 
 

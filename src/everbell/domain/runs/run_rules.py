@@ -9,7 +9,8 @@ from typing import Literal, NamedTuple
 
 from everbell.domain.job import Job
 from everbell.domain.remembered import Topic, topic
-from everbell.domain.run import Run, RunKey, is_later
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import is_later
 
 # A claim belongs to its node: no other process can know whether the run has started. Changing,
 # disabling or holding a job leaves its claims alone, and cancelling only asks the node to end one.

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from everbell.domain.job import Definition, ExternalAction, Job
+from everbell.domain.jobs.kinds import kind_of
 
 
 def ping_token(secret_key: bytes, job: Job) -> str | None:
@@ -37,7 +38,7 @@ def _token(secret_key: bytes, purpose: str, job: Job, number: int) -> str:
 
 def kind_of_url(definition: Definition) -> str:
     """Return ``ping`` or ``start``; "" if the job has no URL. No job has both."""
-    if isinstance(definition.action, ExternalAction):
+    if kind_of(definition.action).runs_elsewhere:
         return "ping"
     return "start" if definition.start_by_url else ""
 
@@ -49,7 +50,7 @@ def _number(definition: Definition) -> int:
 
 def _at_least(definition: Definition, number: int) -> Definition:
     number = max(number, _number(definition))
-    if isinstance(definition.action, ExternalAction):
+    if kind_of(definition.action).runs_elsewhere:
         return replace(definition, action=replace(definition.action, url_number=number))
     return replace(definition, start_url_number=number)
 

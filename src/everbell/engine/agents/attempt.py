@@ -10,14 +10,12 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from everbell.core.attempts.expecting import call_expecting
 from everbell.core.attempts.outcomes import (
     OVERRUN_GRACE_S,
-    after_check,
-    check_request,
     outcome_of_error,
     refused,
 )
+from everbell.core.attempts.sequence import Worker, perform
 from everbell.core.secrets.redaction import RedactedSink, Redaction
 from everbell.domain.job import Action, Expect
 from everbell.domain.reasons import EXPECT
@@ -175,17 +173,10 @@ class AgentAttempt:
         except msgspec.ValidationError as error:
             return refused(f"this agent can't read the job ({error}); upgrade Everbell on it")
         LOG_SUBJECT.set(work.run)
-        if check is not None:
-            checked = await self._call(check_request(work, check), sink)
-            if not self.is_stopped and (ended := after_check(check, checked, sink)):
-                return ended
-        if self.is_stopped:
-            return Outcome(state="cancelled")
-        if expect is None:
-            return await self._call(work, sink)
-        return await call_expecting(
-            self._call, work, sink, expect=expect, redaction=redaction, clock=self._clock
-        )
+        worker = Worker(self._call, sink, redaction, self._clock, self._cancel)
+        outcome = await perform(worker, work, check, expect)
+        assert outcome is not None, "the server has stored the start already"
+        return outcome
 
     def _request(self, order: Order) -> AttemptRequest:
         run = Run(

@@ -16,7 +16,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from everbell.domain.alerts.alerts import CHAT
+from everbell.domain.jobs.action_rules import CHAT
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import Deadline
 from everbell.executors.notify.message import Level, Message

@@ -17,13 +17,10 @@ from msgspec import json
 from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
-from everbell.domain.alerts.alerts import (
-    CHAT,
-    MAIL,
-    REST,
-)
+from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import RefusedError, StoreError, ValidationError
 from everbell.domain.job import US, Action, HttpAction, NotifyAction
+from everbell.domain.jobs.action_rules import CHAT, MAIL
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import Outcome, Run
 from everbell.executors.deadline import Deadline

@@ -94,7 +94,7 @@ class AlertReader:
         own = self._work.run
         if own.key.trigger_id not in MESSAGES:
             return []
-        where = RunFilter(job_id=own.key.job_id, states=UNFINISHED)
+        where = RunFilter(job_id=own.key.job_id, states=UNFINISHED, future=None)
         found = [*await self._store.list_runs(where, UNSENT_MAX), own]
         runs = {run.key: run for run in found if run.key.trigger_id in MESSAGES}
         periods: dict[Topic, list[AlertEvent]] = {scope_of(key): [] for key in runs}

@@ -68,7 +68,7 @@ _RAN_EARLY = (
 )
 _REQUESTED = (
     "UPDATE runs SET due_us = $2 WHERE state IN ('queued', 'claimed') AND due_us > $1"
-    f" AND ((trigger_id <> '' AND trigger_id NOT LIKE 'i%' AND NOT {rows.IS_LATER})"
+    f" AND ({rows.IS_FOR_NOW}"
     " OR (attempt > 1 AND (slot_us > $1"
     " OR EXISTS (SELECT 1 FROM attempts a WHERE a.slot_us = runs.slot_us"
     " AND a.job_id = runs.job_id AND a.trigger_id = runs.trigger_id AND a.finished_us > $1))))"

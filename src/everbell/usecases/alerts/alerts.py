@@ -22,7 +22,8 @@ from everbell.domain.alerts.alerts import (
 from everbell.domain.cluster.formats import knows_choice, oldest_format
 from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
 from everbell.domain.job import NEW_ALERT_ON, US, AlertOn, Definition, Job, NotifyAction
-from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey, is_later
+from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
+from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.run_rules import may_plan
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.shapes.job import Draft
@@ -129,7 +130,7 @@ async def unsent(store: Store) -> list[tuple[str, str]]:
     """Return the alerts with messages that are being retried: name, and the oldest one's error."""
     found = []
     for alert in await read_alerts(store, None):
-        where = RunFilter(job_id=alert.id, states=UNFINISHED)
+        where = RunFilter(job_id=alert.id, states=UNFINISHED, future=None)
         retried = [run for run in await store.list_runs(where, CHECKED) if run.attempt > 1]
         if retried and (error := await last_error(store, retried[-1])):
             found.append((alert.name, error))

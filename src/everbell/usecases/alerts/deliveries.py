@@ -41,7 +41,7 @@ async def covering(services: Services, actor: Actor, job: Job) -> list[Job]:
 async def recent(services: Services, actor: Actor, alert: Job, limit: int) -> list[Delivery]:
     """Return the messages among an alert's newest ``limit`` runs, newest first."""
     actor.require("read")
-    where = RunFilter(project_ids=actor.project_ids, job_id=alert.id)
+    where = RunFilter(project_ids=actor.project_ids, job_id=alert.id, future=None)
     found, now_us = [], services.clock.now_us()
     for run in await services.store.list_runs(where, limit):
         is_retried = run.state not in FINAL and run.attempt > 1

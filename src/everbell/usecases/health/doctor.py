@@ -11,8 +11,9 @@ from typing import NamedTuple
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import latest_sessions
 from everbell.domain.health.long_run import long_run_text
-from everbell.domain.job import US, NotifyAction
+from everbell.domain.job import US
 from everbell.domain.jobs.holidays import day_of, running_out
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.machines import has_containers
 from everbell.domain.records import Node
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
@@ -208,7 +209,7 @@ async def _chains(store: Store, rules: Sequence[str]) -> list[Finding]:
     found = [Finding(WARN, "rights", it) for it in await control.stopped_links(store, chained)]
     for job in await control.unchecked_jobs(store, rules, chained):
         text = f"`{job.name}` feeds a command, with text that a user with fewer rights"
-        if isinstance(job.definition.action, NotifyAction):
+        if kind_of(job.definition.action).sends_messages:
             text += " can put into its messages"
             hint = "start the command after the job itself: `--then COMMAND:failure`"
         else:

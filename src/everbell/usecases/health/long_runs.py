@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from everbell.core.health.durations import of_successes
 from everbell.domain.health import long_run
 from everbell.domain.health.long_run import SHORTEST_S, LongRun, is_long, usual_s
-from everbell.domain.job import US, ExternalAction
+from everbell.domain.job import US
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import RunFilter, Store
 from everbell.usecases.context import Actor, Services, require_on
@@ -60,7 +61,7 @@ async def _active(
             break
         before = page[-1].key
     jobs = await store.get_jobs(sorted({run.key.job_id for run in runs})) if runs else []
-    elsewhere = {job.id for job in jobs if isinstance(job.definition.action, ExternalAction)}
+    elsewhere = {job.id for job in jobs if kind_of(job.definition.action).runs_elsewhere}
     runs = [run for run in runs if run.key.job_id not in elsewhere]
     return sorted(runs, key=lambda run: run.started_us or 0)[:JUDGED]
 

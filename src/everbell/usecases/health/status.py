@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
-from everbell.domain.run import State, is_later
+from everbell.domain.run import State
+from everbell.domain.runs.keys import is_later
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job import JobOut
 from everbell.shapes.overview import StatusOut
@@ -48,7 +49,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         holds=tuple(await views.holds(services, held)),
         running=tuple(await views.runs(services, running)),
         waiting=await _waiting(services, ids),
-        future_runs=await future_runs.count(services, actor, RunFilter()),
+        future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
         long_runs=await views.long_runs(services, await long_runs(store, now_us, project_ids=ids)),
         stalled=await views.stalls(services, attention.stalls),
         failing=await jobs(attention.where),

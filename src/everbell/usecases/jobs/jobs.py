@@ -23,7 +23,7 @@ from everbell.domain.errors import (
     ValidationError,
     invalid_fields_text,
 )
-from everbell.domain.job import Definition, Job, NotifyAction, settle_override
+from everbell.domain.job import Definition, Job, settle_override
 from everbell.domain.jobs.edits import (
     cursor_after,
     first_slot,
@@ -33,6 +33,7 @@ from everbell.domain.jobs.edits import (
     with_stored_parts,
 )
 from everbell.domain.jobs.job_rules import schedule_field, schedule_problem
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.records import Project
 from everbell.domain.urls.job_urls import after_versions
@@ -255,7 +256,7 @@ async def change(
         return msgspec.structs.replace(changed, next_slot_us=cursor_after(job, changed, first))
 
     await check(job)
-    is_counted = isinstance(job.definition.action, NotifyAction)
+    is_counted = kind_of(job.definition.action).sends_messages
     new = [] if is_counted else [(job.project_id, draft.definition)]
     async with quotas.room_for_alerts(services, new):
         changed = await _swap(services, _Request(actor, "job.change", expected), job, apply, check)

@@ -12,7 +12,8 @@ from everbell.domain.errors import (
 from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.job import US, Job, Record, compile_schedule
 from everbell.domain.reasons import Reason
-from everbell.domain.run import FINAL, PLANNED, Run, RunKey, is_retry
+from everbell.domain.run import FINAL, PLANNED, Run, RunKey
+from everbell.domain.runs.keys import backfill_id, is_retry
 from everbell.domain.schedule import Schedule
 from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
@@ -156,7 +157,7 @@ async def _rows(
     services: Services, job: Job, request: BackfillRequest
 ) -> dict[int, dict[str, Run]]:
     """Return the runs of each slot by trigger id: planned ones, backfills and retries."""
-    where = RunFilter(job_id=job.id, from_us=request.from_us, to_us=request.to_us)
+    where = RunFilter(job_id=job.id, from_us=request.from_us, to_us=request.to_us, future=None)
     found: dict[int, dict[str, Run]] = {}
     before: RunKey | None = None
     while True:
@@ -171,14 +172,14 @@ async def _rows(
 
 def _before(found: dict[str, Run]) -> str:
     tried = _next_try(found) - 1
-    last = found.get(f"{NAME}{tried}") or found.get("")
+    last = found.get(backfill_id(tried)) or found.get("")
     if last is None:
         return "no run"
     return f"{last.state} ({last.reason})" if last.reason else last.state
 
 
 def _next_try(found: dict[str, Run]) -> int:
-    return next(k for k in range(1, TRIES_MAX + 1) if f"{NAME}{k}" not in found or k == TRIES_MAX)
+    return next(k for k in range(1, TRIES_MAX + 1) if backfill_id(k) not in found or k == TRIES_MAX)
 
 
 async def _queue(
@@ -187,7 +188,7 @@ async def _queue(
     number, reason = about
     now_us = services.clock.now_us()
     new = NewRun(
-        key=RunKey(slot.slot_us, job.id, f"{NAME}{number}"),
+        key=RunKey(slot.slot_us, job.id, backfill_id(number)),
         project_id=job.project_id,
         version=job.version,
         trigger="backfill",

@@ -29,7 +29,8 @@ from everbell.domain.ledger.why import (
     summarize,
 )
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
-from everbell.domain.run import ACTIVE, Run, is_later, is_retry
+from everbell.domain.run import ACTIVE, Run
+from everbell.domain.runs.keys import is_later, is_retry
 from everbell.domain.runs.run_rules import ignores_stop
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.days_off import moved_note, no_slot_note
@@ -305,6 +306,7 @@ class _Explainer:
             from_us=from_us,
             to_us=to_us,
             triggers=("manual", "retry", "chain", "backfill"),
+            future=None,
         )
         return await self._first(where)
 
@@ -350,7 +352,9 @@ class _Explainer:
 
     async def _active(self, at_us: int) -> list[Run]:
         """Return the runs of the job that were active at an instant."""
-        found = await self._store.list_runs(RunFilter(job_id=self._job.id, to_us=at_us), BESIDE_MAX)
+        found = await self._store.list_runs(
+            RunFilter(job_id=self._job.id, to_us=at_us, future=None), BESIDE_MAX
+        )
         return [
             run
             for run in found
@@ -393,7 +397,9 @@ class _Explainer:
         return outcome, [f"before that, run {first.id} {was.text}"]
 
     async def _retry_of(self, run: Run) -> Run | None:
-        where = RunFilter(job_id=self._job.id, from_us=run.key.slot_us, to_us=run.key.slot_us)
+        where = RunFilter(
+            job_id=self._job.id, from_us=run.key.slot_us, to_us=run.key.slot_us, future=None
+        )
         found = await self._store.list_runs(where, 1)
         return next((it for it in found if it.key != run.key and is_retry(it.key)), None)
 

@@ -109,7 +109,7 @@ async def recorded(
     """Return a job's slots with a row between two times, merged by step. Raises ForbiddenError."""
     actor.require("read")
     from_us, to_us = times
-    where = RunFilter(job_id=job.id, from_us=from_us, to_us=to_us)
+    where = RunFilter(job_id=job.id, from_us=from_us, to_us=to_us, future=None)
     counts = await ledger.count(services, actor, where, step_us, pause)
     found = [_stretch(job, it) for it in counts]
     where = RunFilter(

@@ -169,7 +169,7 @@ async def _few_runs(services: Services, jobs: Sequence[Job]) -> dict[int, list[R
     found: dict[int, list[Run]] = {job.id: [] for job in jobs}
     if len(jobs) < FEW_FROM:
         return {}
-    runs = await services.store.list_runs(RunFilter(job_ids=tuple(found)), PAGE_ROWS)
+    runs = await services.store.list_runs(RunFilter(job_ids=tuple(found), future=None), PAGE_ROWS)
     for run in runs:
         found[run.key.job_id].append(run)
     return found if len(runs) < PAGE_ROWS else {}
@@ -288,7 +288,7 @@ class _JobCheck:
 
     async def _runs(self, after_us: int, until_us: int) -> list[Run]:
         """Return the planned and the unfinished runs of a time range, oldest first."""
-        where = RunFilter(job_id=self._job.id, from_us=after_us + 1, to_us=until_us)
+        where = RunFilter(job_id=self._job.id, from_us=after_us + 1, to_us=until_us, future=None)
         found: list[Run] = []
         before: RunKey | None = None
         while True:

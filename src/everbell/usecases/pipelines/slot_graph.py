@@ -18,7 +18,8 @@ from everbell.domain.pipelines.needs import (
     must_wait,
     replaced_until_us,
 )
-from everbell.domain.run import FINAL, PLANNED, Run, RunKey, is_of_slot
+from everbell.domain.run import FINAL, PLANNED, Run, RunKey
+from everbell.domain.runs.keys import is_of_slot
 from everbell.ports.store import RunFilter, Store
 from everbell.shapes.times import zone_of
 from everbell.usecases.context import Actor, Services, require_on

@@ -9,7 +9,8 @@ from contextlib import asynccontextmanager
 
 from everbell.domain.database.stored import encode
 from everbell.domain.errors import LimitError, too_many_jobs
-from everbell.domain.job import Definition, NotifyAction
+from everbell.domain.job import Definition
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.times import duration_text
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.usecases.context import Actor, Services
@@ -60,7 +61,7 @@ async def room_for_alerts(
 
     Raises LimitError if a project would have too many.
     """
-    adding = Counter(owner for owner, one in new if isinstance(one.action, NotifyAction))
+    adding = Counter(owner for owner, one in new if kind_of(one.action).sends_messages)
     services.new_alerts.update(adding)
     try:
         for project_id in adding:

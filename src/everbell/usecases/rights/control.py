@@ -17,8 +17,9 @@ from everbell.core.lookup import all_jobs
 from everbell.core.rights import Chains, Edit
 from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.errors import ConflictError, ForbiddenError
-from everbell.domain.job import Definition, Job, NotifyAction, Rights
+from everbell.domain.job import Definition, Job, Rights
 from everbell.domain.jobs.job_rules import UUID
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.records import Scope
 from everbell.domain.rights.access import ROLES, parse_rule
 from everbell.domain.rights.masking import masked_definition
@@ -30,7 +31,8 @@ from everbell.domain.rights.rights import (
     rights_of,
     stopped_link_text,
 )
-from everbell.domain.run import UNFINISHED, Run, comes_from_later, is_later
+from everbell.domain.run import UNFINISHED, Run
+from everbell.domain.runs.keys import comes_from_later, is_later
 from everbell.domain.urls.job_urls import kind_of_url, with_new_url
 from everbell.domain.urls.pings import scope_of
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
@@ -166,7 +168,7 @@ async def _approve(
 
 
 def _is_alert(definition: Definition) -> bool:
-    return isinstance(definition.action, NotifyAction)
+    return kind_of(definition.action).sends_messages
 
 
 def _may_change_rights(edit: Edit) -> bool:

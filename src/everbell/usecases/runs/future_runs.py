@@ -1,4 +1,4 @@
-"""Requests runs for a time, and finds those whose time hasn't come. See ``domain.runs.later``."""
+"""Requests runs for a time, and finds those whose time hasn't come. See ``domain.runs.keys``."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem, LimitError, NotFoundError, ValidationError
-from everbell.domain.job import ExternalAction, Job, NotifyAction, Rights
+from everbell.domain.job import US, Job, Rights
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Run
 from everbell.domain.run_input import NO_INPUT, RunInput
-from everbell.domain.runs import later
+from everbell.domain.runs.keys import later_key
 from everbell.domain.times import parse_time
 from everbell.ports.store import RunFilter
 from everbell.shapes.times import zone_of
@@ -21,6 +22,12 @@ from everbell.usecases.ids import short_id
 from everbell.usecases.runs import runs
 
 AT_HINT = "examples: 2h, 18:00, tomorrow 09:00, 2030-01-31T09:00"
+
+
+AHEAD_MAX_US = 3653 * 86_400 * US
+"""Ten years."""
+FORMAT = 2
+"""The first format whose nodes let such a run wait while its job is disabled, and check rights."""
 
 
 def read_time(job: Job, text: str, now_us: int) -> int:
@@ -49,17 +56,18 @@ async def run_at(
     actor.require("run")
     now_us = services.clock.now_us() if plan is None else plan.slot_us
     unique = short_id(services.entropy) if plan is None else plan.trigger_id
-    if at_us > now_us + later.AHEAD_MAX_US:
+    if at_us > now_us + AHEAD_MAX_US:
         raise ValidationError.of(FieldProblem("/at", "is more than ten years ahead", hint=AT_HINT))
-    if isinstance(job.definition.action, ExternalAction | NotifyAction):
+    kind = kind_of(job.definition.action)
+    if kind.runs_elsewhere or kind.sends_messages:
         message = "can't be used with alerts, or jobs that run elsewhere"
         raise ValidationError.of(FieldProblem("/at", message, hint="leave it out"))
-    keys = {it: later.later_key(max(at_us, now_us), job.id, it, unique) for it in Rights}
+    keys = {it: later_key(max(at_us, now_us), job.id, it, unique) for it in Rights}
     # The first request counts, even if the project is full now, or the actor has other rights.
     for key in keys.values() if plan is not None and plan.replayed else ():
         with suppress(NotFoundError):
             return await services.store.get_run(key)
-    await require_format(services, actor, "a run at a later time", later.FORMAT)
+    await require_format(services, actor, "a run at a later time", FORMAT)
     most = services.settings.api.max_future_runs
     where = RunFilter(project_ids=(job.project_id,), future=True, now_us=now_us)
     if at_us > now_us and await services.store.count_future_runs(where) >= most:

@@ -12,9 +12,9 @@ from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.pipelines.needs import NEEDS, deciding_run, must_wait
 from everbell.domain.reasons import Reason
-from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey, is_of_slot, retry_key
+from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey
 from everbell.domain.run_input import NO_INPUT, RunInput, decode_input, encode_input
-from everbell.domain.runs.later import is_future
+from everbell.domain.runs.keys import is_future, is_of_slot, retry_key
 from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
 from everbell.usecases.audit import audited_store
@@ -92,7 +92,7 @@ async def retry_downstream(services: Services, actor: Actor, run_id: str) -> Rep
             f"no job waits for run {run.id}, because it isn't the run of a slot",
             hint="retry the scheduled run instead; `everbell run list` shows it",
         )
-    where = RunFilter(job_id=job.id, from_us=run.key.slot_us, to_us=run.key.slot_us)
+    where = RunFilter(job_id=job.id, from_us=run.key.slot_us, to_us=run.key.slot_us, future=None)
     same = [it for it in await services.store.list_runs(where, TRIES_READ) if is_of_slot(it.key)]
     first = deciding_run([run, *same])
     found = await downstream_of(services.store, job, run.key)

@@ -17,6 +17,7 @@ from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.ledger.decision import ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.reasons import BY_HAND, Reason
 from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.runs.keys import replacement_id
 from everbell.domain.schedule import Schedule
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter
@@ -83,7 +84,7 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
     if request.instead:
         at_us = max(request.at_us or 0, now_us)
         reason = f"instead of {key.id}" + (f": {request.reason}" if request.reason else "")
-        instead = ReplacementRun(at_us=at_us, trigger_id=_trigger_id(slot_us), reason=reason)
+        instead = ReplacementRun(at_us=at_us, trigger_id=replacement_id(slot_us), reason=reason)
     moved = ""
     if instead is not None:
         moved = f"{RunKey(instead.at_us, job.id, instead.trigger_id).id} runs instead"
@@ -148,14 +149,9 @@ def _wanted(
     return slot_us
 
 
-def _trigger_id(slot_us: int) -> str:
-    """Return the part of a run's key that names the slot it replaces."""
-    return f"i{slot_us}"
-
-
 async def _replacement(services: Services, skipped: Run) -> Run | None:
     """Return the run that replaces one that was skipped earlier, if there is one."""
     key = skipped.key
     where = RunFilter(job_id=key.job_id, triggers=("manual",), future=False)
     found = await services.store.list_runs(where, AHEAD_MAX)
-    return next((run for run in found if run.key.trigger_id == _trigger_id(key.slot_us)), None)
+    return next((run for run in found if run.key.trigger_id == replacement_id(key.slot_us)), None)

@@ -67,7 +67,8 @@ async def receive(
 
 async def _latest(services: Services, job: Job) -> tuple[list[ReportedRun], ReportedRun | None]:
     """Return the latest runs of the job, newest first, and the next planned one."""
-    found = await services.store.list_runs(RunFilter(job_id=job.id), LATEST)
+    where = RunFilter(job_id=job.id, future=False, now_us=services.clock.now_us())
+    found = await services.store.list_runs(where, LATEST)
     next_us = job.next_slot_us if may_plan(job, held=False) else None
     upcoming = None if next_us is None else RunKey(next_us, job.id)
     keys = [run.key for run in found] + ([] if upcoming is None else [upcoming])

@@ -1,0 +1,133 @@
+"""The steps of an attempt, on nodes and on agents: its check, its action, and ``expect``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.core.secrets.redaction import RedactedWriter, Redaction
+from everbell.domain.attempts.expect import judge
+from everbell.domain.attempts.settle import CHECK_TIMEOUT_S, read_check
+from everbell.domain.job import Action, Expect
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.run import Outcome
+from everbell.ports.clock import Clock
+from everbell.ports.executor import AttemptRequest, OutputSink
+
+NO_START = b"everbell: min_duration was not checked, because the job didn't report its start\n"
+
+
+class Worker(NamedTuple):
+    """How a node or an agent performs one attempt. ``call`` runs an action with its executor.
+
+    A node also has two steps after a check. ``may_continue`` waits for its lease; False = the run
+    was stopped meanwhile. ``store_start`` comes before the action; False = it must not start.
+    """
+
+    call: Callable[[AttemptRequest, OutputSink], Awaitable[Outcome]]
+    sink: OutputSink
+    redaction: Redaction | None
+    clock: Clock
+    cancel: asyncio.Event
+    may_continue: Callable[[], Awaitable[bool]] | None = None
+    store_start: Callable[[], Awaitable[bool]] | None = None
+
+
+async def perform(
+    worker: Worker, work: AttemptRequest, check: Action | None, expect: Expect | None
+) -> Outcome | None:
+    """Return the outcome of an attempt; None = ``store_start`` has refused it.
+
+    Without a check, nothing waits between this call and the executor.
+    """
+    # 1. The check decides whether there is anything to do.
+    if check is not None:
+        request = replace(work, action=check, timeout_s=min(work.timeout_s, CHECK_TIMEOUT_S))
+        checked = await worker.call(request, worker.sink)
+        if worker.cancel.is_set() or (worker.may_continue and not await worker.may_continue()):
+            return Outcome(state="cancelled")
+        if (ended := _after_check(check, checked, worker.sink)) is not None:
+            return ended
+        if worker.store_start and not await worker.store_start():
+            return None
+    # 2. The action itself, judged by what the job expects.
+    if worker.cancel.is_set():
+        return Outcome(state="cancelled")
+    if expect is None:
+        return await worker.call(work, worker.sink)
+    return await _call_expecting(worker, work, expect)
+
+
+class TextSearch:
+    """An ``OutputSink`` that finds texts in each stream. It only keeps the end of the last write.
+
+    ``skips_line``: the first line of ``out`` doesn't count.
+    """
+
+    def __init__(self, texts: Iterable[str], *, skips_line: bool = False) -> None:
+        self._missing = {text: text.encode() for text in texts}
+        self._overlap = max(map(len, self._missing.values()), default=0)
+        self._ends: dict[str, bytes] = {}
+        self._skips_line = skips_line
+        self.found: set[str] = set()
+
+    def write(self, stream: str, data: bytes) -> None:
+        """See OutputSink."""
+        if not self._missing:
+            return
+        if self._skips_line and stream == "out":
+            _, line_end, data = data.partition(b"\n")
+            self._skips_line = not line_end
+        data = self._ends.get(stream, b"") + data
+        self._ends[stream] = data[-self._overlap :]
+        for text in [text for text, encoded in self._missing.items() if encoded in data]:
+            del self._missing[text]
+            self.found.add(text)
+
+
+class _Both:
+    def __init__(self, first: OutputSink, second: OutputSink) -> None:
+        self._first, self._second = first, second
+
+    def write(self, stream: str, data: bytes) -> None:
+        self._first.write(stream, data)
+        self._second.write(stream, data)
+
+
+def _after_check(check: Action, checked: Outcome, sink: OutputSink) -> Outcome | None:
+    """Return the outcome of a run after its check, or None if its action follows."""
+    found = read_check(check, checked)
+    if found == "nothing":
+        reason = checked.reason or "nothing_to_do"  # a function may return its own reason
+        return Outcome(state="skipped", reason=reason, code=checked.code)
+    if found == "unsure":
+        answer = checked.error or f"it returned {checked.code}"
+        sink.write("err", f"the check failed, so the job runs: {answer}\n".encode())
+    return None
+
+
+async def _call_expecting(worker: Worker, work: AttemptRequest, expect: Expect) -> Outcome:
+    """Run a job's action, and return its outcome under the rules.
+
+    Secrets are hidden before the search, so that no rule can reveal a part of one.
+    """
+    kind, redaction = kind_of(work.action), worker.redaction
+    texts = (*(expect.text or ()), *(expect.no_text or ()))
+    # Everbell writes the status in front of a response: `OK` must not be found in `HTTP 200 OK`.
+    search = TextSearch(texts, skips_line=kind.has_status)
+    hiding = RedactedWriter(search, redaction) if texts and redaction is not None else None
+    started_s = worker.clock.monotonic()
+    both = _Both(worker.sink, hiding or search)
+    outcome = await worker.call(replace(work, is_searched=bool(texts)), both)
+    took_s: float | None = worker.clock.monotonic() - started_s
+    if hiding is not None:
+        hiding.flush()
+    if kind.runs_elsewhere:  # the executor has only waited
+        took_s = outcome.took_s
+    outcome = judge(expect, work.action, outcome, took_s, search.found)
+    if took_s is None and expect.min_duration_s is not None and outcome.state == "succeeded":
+        worker.sink.write("err", NO_START)
+    return outcome

@@ -1,0 +1,99 @@
+"""Writes and reads the ``trigger_id`` in the key of a run, which says where it comes from. Pure.
+
+``trigger_id``           | the run
+------------------------ | ---
+empty                    | a planned slot
+``backfillN``            | the Nth backfill of a slot
+``rTIMEXXXX``            | a manual retry; ends with ``m`` or ``t``, see ``retry_key``
+``iSLOT``                | runs instead of a skipped slot
+``at-RXXXXXXXX``         | was requested for a time, by a caller with the rights R
+``N-XXXXXXXX``           | the Nth follower in a chain; earlier versions put ``then`` in front
+``1-first``, ``1-rest``  | a message of an alert, which counts as a first follower
+anything else            | a manual run, or one at a boot
+
+A run that was requested for a time has that time as its slot. Until then it is a *future run*: it
+isn't waiting, and isn't the latest run of its job, even if it was cancelled.
+"""
+
+from __future__ import annotations
+
+import re
+
+from everbell.domain.job import Rights
+from everbell.domain.run import RunKey
+
+BACKFILL, RETRY, INSTEAD, LATER = "backfill", "r", "i", "at-"
+"""How trigger ids begin. ``stores.rows`` builds its conditions from these."""
+_OF_SLOT = re.compile(f"|{BACKFILL}[0-9]+|{RETRY}[0-9a-f]+")
+_LINK = re.compile(r"(?:then)?(\d+)-")
+
+
+def backfill_id(number: int) -> str:
+    """Return the trigger id of a slot's backfill; the first has the number 1."""
+    return f"{BACKFILL}{number}"
+
+
+def is_of_slot(key: RunKey) -> bool:
+    """Return whether a run does the work of a slot: as planned, or as a retry or backfill of it."""
+    return _OF_SLOT.fullmatch(key.trigger_id) is not None
+
+
+def retry_key(of: RunKey, now_us: int, unique: str) -> RunKey:
+    """Return the key of a manual retry: the same slot, sorted after the slot's earlier runs.
+
+    The key ends with ``m`` if the first run was manual or chained, and so isn't that of a slot,
+    and with ``t`` if it was requested for a time.
+    """
+    origin = "" if is_of_slot(of) else "t" if comes_from_later(of) else "m"
+    return RunKey(of.slot_us, of.job_id, f"{RETRY}{now_us:x}{unique[:4]}{origin}")
+
+
+def is_retry(key: RunKey) -> bool:
+    """Return whether a key is from ``retry_key``."""
+    return key.trigger_id.startswith(RETRY)
+
+
+def replacement_id(slot_us: int) -> str:
+    """Return the trigger id of the run that replaces a slot."""
+    return f"{INSTEAD}{slot_us}"
+
+
+def is_replacement(key: RunKey) -> bool:
+    """Return whether a run replaces a slot that a person has skipped."""
+    return key.trigger_id.startswith(INSTEAD)
+
+
+def later_key(at_us: int, job_id: int, rights: Rights, unique: str) -> RunKey:
+    """Return the key of a run at a time, which starts only if its job takes at most ``rights``."""
+    return RunKey(at_us, job_id, f"{LATER}{rights:d}{unique}")
+
+
+def is_later(key: RunKey) -> bool:
+    """Return whether a run was requested for a time."""
+    return key.trigger_id.startswith(LATER)
+
+
+def comes_from_later(key: RunKey) -> bool:
+    """Return whether a run was requested for a time, or retries such a run."""
+    return is_later(key) or (is_retry(key) and key.trigger_id.endswith("t"))
+
+
+def is_future(key: RunKey, now_us: int) -> bool:
+    """Return whether a run was requested for a time that hasn't come yet."""
+    return key.slot_us > now_us and is_later(key)
+
+
+def allowed_rights(key: RunKey) -> Rights:
+    """Return the most rights that the job of a run may take when the run starts."""
+    return Rights(int(key.trigger_id[len(LATER)])) if is_later(key) else Rights.ANY_USER
+
+
+def link_key(parent: RunKey, job_id: int, unique: str) -> RunKey:
+    """Return the key of a run that follows ``parent`` in a chain."""
+    return RunKey(parent.slot_us, job_id, f"{links(parent) + 1}-{unique}")
+
+
+def links(key: RunKey) -> int:
+    """Return how many runs precede this one in its chain."""
+    found = _LINK.match(key.trigger_id)
+    return int(found[1]) if found else 0
