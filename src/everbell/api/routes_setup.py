@@ -25,22 +25,16 @@ from everbell.usecases.server import settings
 async def preview_crontab(call: Call) -> Response:
     """Convert the text of a crontab to jobs, without storing them."""
     given = await call.body(CrontabIn)
-    it = await crontabs.convert(
-        call.services,
-        call.actor,
-        given.text,
-        timezone=given.timezone,
-        system=given.system,
-        project=given.project,
-    )
+    paste = crontabs.Paste(given.text, given.timezone, given.system, given.project)
+    it = await crontabs.preview(call.services, call.actor, paste)
     owner = {} if given.project is None else {"project": given.project}
-    pairs = zip(it.crontab.entries, it.bodies, strict=True)
+    lines = [*((one.line, one) for one in it.crontab.findings), *((0, one) for one in it.remarks)]
     shown = CrontabOut(
-        jobs=tuple(body | owner for entry, body in pairs if entry.line not in it.existing),
-        existing=tuple(job.name for job in it.existing.values()),
+        jobs=tuple(body | owner for body in it.bodies),
+        existing=tuple(it.existing),
         remarks=tuple(
-            RemarkOut(line=one.line, level=one.level, message=one.message, hint=one.hint)
-            for one in it.crontab.findings
+            RemarkOut(line=line, level=one.level, message=one.message, hint=one.hint)
+            for line, one in lines
         ),
     )
     return answer(shown)

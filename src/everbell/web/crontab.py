@@ -14,9 +14,9 @@ from everbell.domain.errors import UserError
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.shapes.forms import public_name
 from everbell.usecases.context import Services
-from everbell.usecases.importing import crontab_paste
+from everbell.usecases.importing import crontabs
 from everbell.usecases.importing.crontab_jobs import SameCrontab
-from everbell.usecases.importing.crontab_paste import Imported, Paste
+from everbell.usecases.importing.crontabs import Imported, Paste
 from everbell.usecases.schedule import preview
 from everbell.web.lists import project_field, project_of
 from everbell.web.render import page
@@ -34,8 +34,8 @@ async def paste_crontab(visit: Visit) -> Response:
     shown: dict[str, Any] = {"read": None}
     if visit.is_post:
         try:
-            read = await crontab_paste.prepare(services, actor, _paste(visit))
-            plan = await crontab_paste.perform(services, actor, read, dry_run=True)
+            read = await crontabs.prepare(services, actor, _paste(visit))
+            plan = await crontabs.perform(services, actor, read, dry_run=True)
             changes = {
                 step.name: [".".join(map(public_name, it.path[:2])) for it in step.fields]
                 for step in plan.planned.steps
@@ -47,7 +47,7 @@ async def paste_crontab(visit: Visit) -> Response:
             if visit.text("do") == "create":
                 if visit.text("seen") != seen:
                     raise UserError("the jobs differ from those that were shown; check them again")
-                done = await crontab_paste.perform(services, actor, read, dry_run=False)
+                done = await crontabs.perform(services, actor, read, dry_run=False)
                 return _done(visit, plan, done)
         except SameCrontab as error:
             visit.refuse(invalid("take_over", error.message), lambda _: "take_over")

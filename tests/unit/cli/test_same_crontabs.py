@@ -1,7 +1,8 @@
-"""A pasted crontab gives the jobs, errors and warnings of `import crontab -`.
+"""A pasted crontab gives the jobs, errors and warnings of `import crontab -`. So does the API.
 
 The differences: the page leaves out lines that can't be read or that other jobs run already, and
 says so before it stores anything. It has no account of its own, and no options for policies.
+The API only returns new jobs, and changes none.
 """
 
 import io
@@ -14,7 +15,8 @@ from pathlib import Path
 import pytest
 
 from everbell.shapes.job import as_body
-from everbell.usecases.context import Actor
+from everbell.usecases.context import LOCAL, Actor
+from everbell.usecases.importing import crontabs
 from support.interfaces import Interfaces, plain, warnings_in
 from support.visitor import Visitor
 
@@ -62,7 +64,7 @@ def settings():
 def ways(ready, monkeypatch, settings):
     Path("everbell.toml").write_text(settings)
     monkeypatch.setenv("TZ", "America/Lima")
-    with Interfaces(ready, ("command", "page")) as it:
+    with Interfaces(ready, ("command", "page", "api")) as it:
         it.person.cookies["everbell_zone"] = "America/New_York"
         yield it
 
@@ -119,6 +121,54 @@ def test_jobs_and_warnings_are_the_same(ways, imported, name, has_mail, is_alone
         "warning: MAILTO has no effect for ops@example.com: can't send mail to ops@example.com: no"
         " mail server\n  hint: set notifications.smtp.host" in ways.cli.err
     )
+
+
+def previewed(ways, text, **fields):
+    body = {"text": text, "timezone": "America/Lima", "project": "api", **fields}
+    return ways.api("POST", "/crontabs/preview", body).data
+
+
+@pytest.mark.parametrize(
+    ("name", "has_mail", "is_alone"),
+    [("messy", True, True), ("messy", False, False), ("system", True, True), ("zone", True, True)],
+)
+def test_the_api_returns_the_same_jobs_and_warnings(ways, imported, name, has_mail, is_alone):
+    [text], options, typed = CASES[name]
+    ways.start_node(is_alone=is_alone)
+    if has_mail:
+        Path("sendmail").touch(0o755)
+    assert imported(text, options) == 0, ways.cli.err
+    fields = {key: it == "yes" or it for key, it in typed.items()}
+    found = previewed(ways, text, **fields)
+    assert ways.api("POST", "/jobs", found["jobs"]).status == 201
+    assert stored(ways, "api") == stored(ways, "command")
+    said = re.findall(r"(?m)^warning: (?:stdin:\d+: )?(.*?)(?:; --.*)?$", ways.cli.err)
+    warned = [it["message"] for it in found["remarks"] if it["level"] == "warning"]
+    assert sorted(warned) == sorted(said)
+    again = previewed(ways, text, **fields)
+    lines = [it["name"] for it in found["jobs"] if it["action"]["kind"] == "command"]
+    assert (again["jobs"], again["existing"]) == ([], lines)
+
+
+def test_the_api_leaves_out_only_lines_that_run_here_already(ways, imported):
+    assert imported("@daily date\n", "--run-on host=web2", project="api") == 0
+    assert imported("@daily id\n@daily who\n", project="api") == 0
+    found = previewed(ways, "@daily date\n@daily id\n@hourly who\n")
+    assert found["existing"] == ["id"]
+    assert ways.api("POST", "/jobs", found["jobs"]).status == 201
+    assert len(stored(ways, "api")) == 5
+
+
+def test_a_reader_learns_nothing_about_the_machine(ways, cron_root):
+    (cron_root / "etc/pam.d").mkdir(parents=True)
+    (cron_root / "etc/pam.d/cron").write_text("session required pam_env.so\n")
+    (cron_root / "etc/environment").write_text("PROXY_PASSWORD=marlin\n")
+    actions = [
+        ways.run(crontabs.convert(ways.services, actor, "@daily date")).bodies[0]["action"]
+        for actor in (LOCAL, Actor(name="viewer", scopes=("read",)))
+    ]
+    seen = [(it["env"].get("PROXY_PASSWORD"), it.get("cwd")) for it in actions]
+    assert seen == [("marlin", ME.pw_dir), (None, None)]
 
 
 def test_a_paste_gets_the_home_directory_and_zone_of_the_machine_but_no_account(ways):

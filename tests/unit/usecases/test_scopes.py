@@ -17,10 +17,10 @@ NEEDS = {
         simulate.simulate verify.verify ledger.count ledger.search nodes.names outlook.herd
         outlook.outlook overview.group_sizes overview.passed overview.running overview.stalled
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
-        totals.totals versions.history crontabs.convert deliveries.covering deliveries.last
-        deliveries.recent limits.open_runs secrets.users holds.pausing job_details.show
-        status.overdue status.status agents.list_all nodes.replication runs.input_of
-        long_runs.usual_durations slot_graph.run_needs slot_graph.run_graph
+        totals.totals versions.history crontabs.convert crontabs.preview deliveries.covering
+        deliveries.last deliveries.recent limits.open_runs secrets.users holds.pausing
+        job_details.show status.overdue status.status agents.list_all nodes.replication
+        runs.input_of long_runs.usual_durations slot_graph.run_needs slot_graph.run_graph
         slot_graph.run_downstream stalls.of_job referrers.of_job stalls.visible long_runs.visible
         nodes.ids_of alerts.new_alert job_health.attention job_health.problems_of
         slot_graph.graph_at explain_run.comparison output_lines.end_of_output output_lines.last_line
@@ -31,10 +31,10 @@ NEEDS = {
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
-        batches.perform crontab_paste.perform referrers.rename_notes holds.warnings_of
-        batches.delete batches.tag batches.release earlier_actions.erase versions.restorable
+        batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
+        batches.tag batches.release earlier_actions.erase versions.restorable
         versions.without_change versions.undo""",
-    "exec": "crontab_paste.prepare",
+    "exec": "crontabs.prepare",
     "admin": """audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
         nodes.resume samples.add sessions.list_all sessions.revoke settings.visible doctor.examine

@@ -207,7 +207,8 @@ def _free_name(name: str, stored: Mapping[str, Stored], owner: Owner, taken: set
             return other
     if name not in stored:
         return name
-    return next(one for one in others if one not in stored and one not in taken)
+    free = (one for one in others if one not in stored and one not in taken)
+    return next(one for one in free if not one.endswith("-"))  # an owner may lack host and user
 
 
 def _is_legacy(there: Stored, line: Line, owner: Owner) -> bool:

@@ -1,21 +1,83 @@
-"""Turns the text of a crontab into jobs that can be created. It stores nothing."""
+"""Imports the text of a crontab on a node, as ``everbell import crontab -`` does on its machine.
+
+The author has no account here, so jobs get a user only if the request or the crontab names one.
+"""
 
 from __future__ import annotations
 
-from itertools import count
+import socket
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from everbell.compat.crontab import Choices, Crontab, files, job_bodies
+import msgspec
+
+from everbell.compat.crontab import STDIN, Choices, Crontab, Owner, files, job_bodies
+from everbell.compat.crontab.environment import UNKNOWN, cron_environment
+from everbell.config.addresses import is_shared
+from everbell.config.service import HOME
+from everbell.core.importing import binding, host_of
 from everbell.core.lookup import all_jobs
-from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
-from everbell.domain.job import Job
+from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.errors import (
+    OLDER_NODE,
+    ConflictError,
+    FieldProblem,
+    ForbiddenError,
+    NotFoundError,
+    ValidationError,
+)
+from everbell.domain.job import Job, Record
 from everbell.ports.store import JobFilter
+from everbell.shapes.job import as_body, to_draft
 from everbell.shapes.times import zone_of
+from everbell.usecases import views
+from everbell.usecases.cluster import nodes
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.files import apply
+from everbell.usecases.importing import crontab_jobs
+from everbell.usecases.importing.crontab_jobs import Body, Fitted, Remark
+from everbell.usecases.jobs import job_warnings, jobs
+from everbell.usecases.jobs.validate import job_problems
 from everbell.usecases.projects import projects
 
 MAX_TEXT = 100_000
 """Maximum characters of a crontab."""
+
+
+class Paste(Record, frozen=True):
+    """A crontab with the options of ``import crontab``; "" = not given."""
+
+    text: str
+    timezone: str
+    system: bool = False
+    project: int | str | None = None
+    user: str = ""
+    run_on: str = ""
+    cwd: str = ""
+    take_over: bool | None = None
+
+
+class Prepared(NamedTuple):
+    """What a paste would store. ``bodies`` and ``existing`` are by line.
+
+    ``existing``: names of jobs with other owners that already run a line, which is left out.
+    ``lines`` has a body for these too, as the crontab alone gives it.
+    """
+
+    paste: Paste
+    crontab: Crontab
+    owner: Owner
+    bodies: dict[int, Body]
+    existing: dict[int, str]
+    fitted: Fitted
+    lines: dict[int, Body]
+
+
+class Imported(NamedTuple):
+    """The steps of an import, and what its author should know."""
+
+    planned: apply.Planned
+    remarks: list[Remark]
 
 
 class Converted(NamedTuple):
@@ -29,6 +91,87 @@ class Converted(NamedTuple):
     existing: dict[int, Job]
 
 
+class Preview(NamedTuple):
+    """The jobs to create, with alerts last, and the names of those that already run a line."""
+
+    crontab: Crontab
+    bodies: list[Body]
+    existing: list[str]
+    remarks: list[Remark]
+
+
+async def prepare(services: Services, actor: Actor, paste: Paste) -> Prepared:
+    """Return the jobs of a crontab. Raises ValidationError, NotFoundError, SameCrontab."""
+    actor.require("exec")
+    actor.require("read")
+    return await _prepare(services, actor, paste, only_adds=False)
+
+
+async def _prepare(services: Services, actor: Actor, paste: Paste, *, only_adds: bool) -> Prepared:
+    """``only_adds``: the crontab owns no stored job, so that each line exists already or is new."""
+    crontab = await _parsed(services, paste.text, paste.timezone, system=paste.system)
+    # Only someone who can run commands on this machine learns about its users and variables.
+    sees_machine = actor.has("exec") and not actor.project_id
+    here = services.settings.node.host or socket.gethostname() if sees_machine else ""
+    host = host_of(paste.run_on) or here
+    is_here = bool(here) and host == here
+    default_user = _commands_user(services) if is_here else ""
+    user = paste.user or default_user
+    homes = files.home_directories([crontab], user) if is_here else {}
+    if not paste.user and homes.get("") == str(HOME):  # it has the database and the secrets
+        del homes[""]
+    cron = cron_environment() if is_here else UNKNOWN
+    choices = Choices(
+        user=paste.user or None, cwd=paste.cwd or None, homes=homes, login=user, cron=cron
+    )
+    bound = {"run_on": paste.run_on} if paste.run_on else await _binding(services, actor, here)
+    lines = zip(crontab.entries, job_bodies(crontab, choices), strict=True)
+    bodies = {entry.line: body | bound for entry, body in lines}
+    owner = Owner(host, user, STDIN)
+    stored = await _stored(services, await _project_id(services, actor, paste.project))
+    if only_adds:
+        stored = {name: job | {"owner": ""} for name, job in stored.items()}
+
+    def fit() -> Prepared:
+        others = [job for job in stored.values() if job["owner"] != str(owner)]
+        existing = _existing(bodies, others, f"host={here}", default_user)
+        wanted = {line: body for line, body in bodies.items() if line not in existing}
+        fitted = crontab_jobs.fit(
+            list(wanted.values()), stored, owner, take_over=paste.take_over, is_here=is_here
+        )
+        fitted.remarks[:0] = crontab_jobs.about_variables(cron, is_here=is_here)
+        by_line = dict(zip(wanted, fitted.bodies, strict=True))
+        return Prepared(paste, crontab, owner, by_line, existing, fitted, bodies)
+
+    return await services.offload.run(fit)
+
+
+async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
+    """Return the new jobs and alerts of a crontab, which can be created as they are.
+
+    Raises ValidationError, NotFoundError (project).
+    """
+    actor.require("read")
+    it = await _prepare(services, actor, paste, only_adds=True)
+    bodies = [body | {"owner": str(it.owner)} for body in it.fitted.bodies]
+    remarks = list(it.fitted.remarks)
+    older = older_nodes(await services.store.list_nodes(), services.clock.now_us())
+    if any(not node.format for node in older):
+        bodies = crontab_jobs.for_older_nodes(bodies)
+        remarks.append(crontab_jobs.OLDER_NODES)
+    for alert in it.fitted.alerts:
+        try:
+            problems = job_problems(services, to_draft(alert)[0].definition)
+        except ValidationError as error:
+            problems = list(error.problems)
+        if problems:
+            remarks.append(crontab_jobs.no_alert(alert, problems[0].message, problems[0].hint))
+        else:
+            bodies.append(alert)
+            remarks.append(crontab_jobs.new_alert(alert, dry_run=True))
+    return Preview(it.crontab, bodies, list(it.existing.values()), remarks)
+
+
 async def convert(
     services: Services,
     actor: Actor,
@@ -38,32 +181,101 @@ async def convert(
     system: bool = False,
     project: int | str | None = None,
 ) -> Converted:
-    """Return the jobs of a crontab; one whose name another job has gets a number.
+    """Return a job for each line of a crontab; ``preview`` also has its alerts and warnings.
 
     ``system``: each line names a user. Lines that can't be read are in ``crontab.errors``. Raises
     ValidationError, NotFoundError (project).
     """
     actor.require("read")
-    crontab = await _parsed(services, text, timezone, system=system)
+    it = await _prepare(services, actor, Paste(text, timezone, system, project), only_adds=True)
     owner = await _project_id(services, actor, project)
-    bodies, existing = job_bodies(crontab, Choices()), {}
-    stored: set[str] = set()
-    wanted = {(tuple(body["action"]["argv"]), body["schedule"]) for body in bodies}
-    same: dict[tuple[tuple[str, ...], str | None], list[Job]] = {}
-    if owner:
-        async for job in all_jobs(services.store, JobFilter(project_ids=(owner,))):
-            stored.add(job.name)
-            key = (tuple(getattr(job.definition.action, "argv", ())), job.definition.schedule)
-            if key in wanted:
-                same.setdefault(key, []).append(job)
-    taken = stored | {body["name"] for body in bodies}
-    for entry, body in zip(crontab.entries, bodies, strict=True):
-        if found := same.get((tuple(body["action"]["argv"]), body["schedule"])):
-            existing[entry.line] = found.pop(0)
-        elif entry.name in stored:
-            body["name"] = next(it for n in count(2) if (it := f"{entry.name}-{n}") not in taken)
-            taken.add(body["name"])
-    return Converted(crontab, bodies, existing)
+    existing = {
+        line: await jobs.find(services, actor, name, owner) for line, name in it.existing.items()
+    }
+    return Converted(it.crontab, list((it.lines | it.bodies).values()), existing)
+
+
+async def perform(services: Services, actor: Actor, it: Prepared, *, dry_run: bool) -> Imported:
+    """Store the jobs, and the alerts for MAILTO. Raises as ``apply`` does."""
+    actor.require("write")
+    fitted, remarks = it.fitted, list(it.fitted.remarks)
+
+    async def send(bodies: Sequence[Body], owner: str = "") -> apply.Planned:
+        drafts = await services.offload.run(
+            lambda: tuple(to_draft(body, f"/{body['name']}")[0] for body in bodies)
+        )
+        wanted = apply.ApplyRequest(
+            drafts=drafts,
+            given=tuple(frozenset(body) for body in bodies),
+            owner=owner,
+            project=it.paste.project,
+            take_over=fitted.take_over,
+        )
+        return await (apply.plan if dry_run else apply.apply)(services, actor, wanted)
+
+    try:
+        planned = await send(fitted.bodies, str(it.owner))
+    except ConflictError as error:
+        if not any(one.code == OLDER_NODE for one in error.problems):
+            raise
+        planned = await send(crontab_jobs.for_older_nodes(fitted.bodies), str(it.owner))
+        remarks.append(crontab_jobs.OLDER_NODES)
+    for alert in fitted.alerts:
+        try:
+            await send([alert])
+        except (ValidationError, ForbiddenError) as error:
+            why = error.problems[0] if error.problems else error
+            remarks.append(crontab_jobs.no_alert(alert, why.message, why.hint))
+        else:
+            remarks.append(crontab_jobs.new_alert(alert, dry_run=dry_run))
+    warnings = await job_warnings.of_plan(services, actor, planned)
+    return Imported(planned, [*remarks, *(Remark("warning", text) for text in warnings)])
+
+
+def _commands_user(services: Services) -> str:
+    """Return the user of this node's commands; "" = each project has its own."""
+    execution = services.settings.execution
+    return "" if execution.project_uids else execution.user or files.user_of("-")
+
+
+async def _binding(services: Services, actor: Actor, host: str) -> dict[str, str]:
+    if not host:
+        return {}
+    members = (await nodes.survey(services, actor)).members
+    shown = msgspec.to_builtins([views.node(it) for it in members])
+    return binding(shown, host, is_shared=is_shared(services.settings.database.url))
+
+
+async def _stored(services: Services, project_id: int) -> dict[str, Body]:
+    """Return the jobs of a project by name, in their public form."""
+    where = JobFilter(project_ids=(project_id,), without_copies=True)
+    return {job.name: _shown(job) async for job in all_jobs(services.store, where)}
+
+
+def _shown(job: Job) -> Body:
+    """Return a job of a crontab whole, and of others only what lines are compared with."""
+    it = job.definition
+    if it.owner.startswith("crontab:"):
+        return as_body(job) | {"owner": it.owner, "enabled": job.enabled}
+    action = {name: getattr(it.action, name, None) for name in ("argv", "user", "cwd")}
+    found = {name: getattr(it, name) for name in ("name", "owner", "schedule", "run_on")}
+    return found | {"action": action, "enabled": job.enabled}
+
+
+def _existing(
+    bodies: dict[int, Body], stored: Sequence[Body], here: str, default_user: str
+) -> dict[int, str]:
+    """Return the jobs with the command, schedule, machine and user of a line, by that line."""
+
+    def key(job: Body) -> tuple[Any, ...]:
+        action = job["action"]
+        user = action.get("user") or default_user
+        return tuple(action.get("argv") or ()), job["schedule"], job.get("run_on") or here, user
+
+    names: dict[tuple[Any, ...], list[str]] = {}
+    for job in stored:
+        names.setdefault(key(job), []).append(job["name"])
+    return {line: same.pop(0) for line, it in bodies.items() if (same := names.get(key(it)))}
 
 
 async def _parsed(services: Services, text: str, timezone: str, *, system: bool) -> Crontab:
