@@ -28,13 +28,14 @@ async def preview_crontab(call: Call) -> Response:
     paste = crontabs.Paste(given.text, given.timezone, given.system, given.project)
     it = await crontabs.preview(call.services, call.actor, paste)
     owner = {} if given.project is None else {"project": given.project}
-    lines = [*((one.line, one) for one in it.crontab.findings), *((0, one) for one in it.remarks)]
+    found = [(one.line, one.level, one.message, one.hint) for one in it.crontab.findings]
+    found += [(0, one.level, one.message, one.hint) for one in it.remarks]
     shown = CrontabOut(
         jobs=tuple(body | owner for body in it.bodies),
         existing=tuple(it.existing),
         remarks=tuple(
-            RemarkOut(line=line, level=one.level, message=one.message, hint=one.hint)
-            for line, one in lines
+            RemarkOut(line=line, level=level, message=message, hint=hint)
+            for line, level, message, hint in found
         ),
     )
     return answer(shown)
