@@ -180,7 +180,7 @@ async def tabs(node: NodeProcess, client: aiohttp.ClientSession, seconds: float)
     without, began = await load(node, seconds), time.monotonic()
     while "Checking every planned run" in (text := (await get(client, ""))[1]):
         await asyncio.sleep(5)
-    headline = re.search("<h1.*?>(.*?)<", text)[1]
+    headline = " ".join(re.search("(?s)<h1.*?>(.*?)<", text)[1].split())
     print(f"  the first check of a day took {time.monotonic() - began:.0f} s: {headline}")
     opened = [asyncio.create_task(tab(client, OPEN[n % len(OPEN)])) for n in range(TABS)]
     await asyncio.sleep(10)

@@ -16,6 +16,7 @@ SRC = ROOT / "src"
 MODULE_LINES = 600
 FUNCTION_LINES = 80
 LINE_LENGTH = 100
+TEMPLATE_LINE_LENGTH = 120
 POSITIONAL = 5
 
 # Nothing imports these: they are where programs begin.
@@ -135,6 +136,17 @@ def test_lines_are_short() -> None:
         for path in PYTHON
         for number, line in enumerate(path.read_text().splitlines(), 1)
         if len(line) > LINE_LENGTH
+    ]
+    assert long == []
+
+
+def test_lines_of_templates_are_short() -> None:
+    """To break a line without adding a space to the page, write `{%-`, `-%}`, `{{-` or `-}}`."""
+    long = [
+        f"{shown(path)}:{number}"
+        for path in (SRC / "everbell/web/templates").iterdir()
+        for number, line in enumerate(read(path).splitlines(), 1)
+        if len(line) > TEMPLATE_LINE_LENGTH
     ]
     assert long == []
 

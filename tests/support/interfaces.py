@@ -28,7 +28,7 @@ def plain(text):
 
 def warnings_in(page):
     """Return the warnings of a page, as ``plain`` does."""
-    found = re.findall(r'<p class="(?:more )?warning">(.*?)</p>', page.html)
+    found = re.findall(r'(?s)<p class="(?:more )?warning">(.*?)</p>', page.html)
     return [plain(html.unescape(re.sub("<.*?>", "", it))) for it in found]
 
 

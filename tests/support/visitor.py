@@ -45,7 +45,7 @@ class Shown(HTMLParser):
         if self._open and self._open[0] == tag:
             _, it, start = self._open
             text, self._open = "".join(self._texts[start:]), None
-            label = it.get("aria-label") or text.strip()
+            label = it.get("aria-label") or " ".join(text.split())
             if tag == "a":
                 self.links.setdefault(label, urljoin(self.url, it["href"]))
             elif tag == "textarea":

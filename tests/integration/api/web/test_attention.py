@@ -23,7 +23,7 @@ async def ran(world, job_id=1, errors=b"", **result):
 
 
 def headline(page):
-    return re.search("<h1[^>]*>(.*?)</h1>", page.html)[1]
+    return " ".join(re.search("(?s)<h1[^>]*>(.*?)</h1>", page.html)[1].split())
 
 
 async def test_the_headline_counts_the_jobs_and_each_has_its_cause_and_button(
