@@ -22,8 +22,8 @@ from support.visitor import Visitor
 
 
 def plain(text):
-    """Return a message without what pages change: capitals, code marks and the full stop."""
-    return text.replace("`", "").lower().rstrip(".")
+    """Return a message without what pages change: capitals, spaces, code marks, the full stop."""
+    return " ".join(text.split()).replace("`", "").lower().rstrip(".")
 
 
 def warnings_in(page):
