@@ -18,10 +18,7 @@ from starlette.types import Receive, Scope, Send
 
 from everbell import compat
 from everbell.api import scheduler0
-from everbell.api.agent_calls import AGENT_CALLS
 from everbell.api.call import Call, Endpoint
-from everbell.api.pings import PINGS
-from everbell.api.start_urls import START_URLS
 from everbell.api.table import ENDPOINTS
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.ports.observer import LOG_SUBJECT
@@ -49,21 +46,20 @@ def create_app(
     extra_routes: Sequence[BaseRoute] = (),
     offload: Callable[[str], Offload] = lambda _caller: InPlace(),
     lifespan: Any = None,
+    is_server: bool = True,
 ) -> Starlette:
     """Return the API as an ASGI application.
 
     ``ready`` returns why the node is not ready, "" = it is; ``notices`` returns warnings.
     ``extra_routes`` are added after the API's. ``answered`` is called after each response with the
     method, the route (a pattern, not a URL) and the status. ``offload`` returns the executor for
-    the computations of one request by a caller (``Actor.caller``).
+    the computations of one request by a caller (``Actor.caller``). ``is_server`` False: only the
+    routes that our own client calls, which load faster.
     """
     limits = RateLimiter(services.settings)
     refusals = Refusals(services.settings.api.max_failures)
     context = _AppContext(services, ready, notices, limits, refusals, answered, offload)
-    routes = [
-        scheduler0.ClientRoutes(_routes(context, scheduler0.ENDPOINTS)),
-        *_routes(context, (*ENDPOINTS, *PINGS, *START_URLS, *AGENT_CALLS)),
-    ]
+    routes = _server_routes(context) if is_server else _routes(context, ENDPOINTS)
 
     async def refuse(request: Request, error: Exception) -> Response:
         request_id = _request_id(services, request)
@@ -88,6 +84,18 @@ def create_app(
     app.state.refusals = refusals
     app.state.guesses = Guesses(services.clock)
     return app
+
+
+def _server_routes(context: _AppContext) -> Sequence[BaseRoute]:
+    """Return all routes: also those of Scheduler0's clients, pings, start URLs and agents."""
+    from everbell.api.agent_calls import AGENT_CALLS
+    from everbell.api.pings import PINGS
+    from everbell.api.start_urls import START_URLS
+
+    return [
+        scheduler0.ClientRoutes(_routes(context, scheduler0.ENDPOINTS)),
+        *_routes(context, (*ENDPOINTS, *PINGS, *START_URLS, *AGENT_CALLS)),
+    ]
 
 
 def _routes(context: _AppContext, endpoints: Iterable[Endpoint]) -> list[Route]:

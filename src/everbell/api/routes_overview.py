@@ -34,7 +34,7 @@ from everbell.shapes.overview import (
 )
 from everbell.shapes.times import iso
 from everbell.usecases import holds
-from everbell.usecases.health import doctor, overview, status
+from everbell.usecases.health import overview, status
 from everbell.usecases.jobs import jobs
 from everbell.usecases.jobs.changes import Changes
 from everbell.usecases.ledger import timeline, totals
@@ -61,6 +61,8 @@ async def get_status(call: Call) -> Response:
 @Endpoint("GET /doctor", "doctor", "admin", answer=list[DiagnosisOut])
 async def diagnose(call: Call) -> Response:
     """Run the checks of ``everbell doctor`` that need only the database and the nodes."""
+    from everbell.usecases.health import doctor  # other commands start faster without it
+
     found = await doctor.examine(call.services, call.actor)
     return answer([show(DiagnosisOut, **one._asdict()) for one in found])
 

@@ -9,7 +9,6 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.shapes.overview import AlertOut, CrontabIn, CrontabOut, RemarkOut, SettingOut
 from everbell.usecases import views
 from everbell.usecases.alerts import deliveries
-from everbell.usecases.importing import crontabs
 from everbell.usecases.jobs import jobs
 from everbell.usecases.server import settings
 
@@ -24,6 +23,8 @@ from everbell.usecases.server import settings
 )
 async def preview_crontab(call: Call) -> Response:
     """Convert the text of a crontab to jobs, without storing them."""
+    from everbell.usecases.importing import crontabs  # other commands start faster without it
+
     given = await call.body(CrontabIn)
     paste = crontabs.Paste(given.text, given.timezone, given.system, given.project)
     it = await crontabs.preview(call.services, call.actor, paste)

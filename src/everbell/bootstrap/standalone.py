@@ -39,7 +39,7 @@ async def open_local_api(
 ) -> AsyncIterator[ASGIApp]:
     """Open the API over the local database; see ``open_services``."""
     async with open_services(loaded, secrets, create=create) as services:
-        yield create_app(services)
+        yield create_app(services, is_server=False)
 
 
 @contextlib.asynccontextmanager

@@ -8,8 +8,6 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
-from everbell.bus.commands import Commands
-from everbell.bus.connections import Connections
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConfigError
 from everbell.serving.server import is_shared, listen
@@ -47,6 +45,9 @@ async def serve_bus(
     if listener is None:
         yield
         return
+    from everbell.bus.commands import Commands  # the bus is off by default
+    from everbell.bus.connections import Connections
+
     is_local = not is_shared(services.settings.bus)
     commands = Commands(app, services, is_local=is_local)
     async with Connections(commands.answer).accept(listener, None if is_local else certificate):

@@ -10,7 +10,6 @@ from zoneinfo import ZoneInfo, available_timezones
 import click
 from msgspec import Struct
 
-from everbell.cli.files.job_file.lines import json_lines
 from everbell.cli.input_files import PART_OF_JOB, read_text
 from everbell.cli.messages import UsageError
 from everbell.config.limited_files import FileKind
@@ -159,5 +158,7 @@ def read_json(raw: str, source: str, kind: FileKind = PART_OF_JOB) -> Any:
         raise UsageError(message, hint='text needs double quotes: \'{"a": "b"}\'') from None
     except ValueError:
         raise UsageError(f"{source} has a number with too many digits") from None
+    from everbell.cli.files.job_file.lines import json_lines  # most commands read no JSON
+
     json_lines(raw, source)  # refuses repeated keys
     return value

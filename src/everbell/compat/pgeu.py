@@ -7,8 +7,8 @@ from datetime import time, timedelta
 from typing import Any
 
 from everbell.compat.names import JobField, Setting
-from everbell.domain.alerts.alerts import OUTPUT_TAG
 from everbell.domain.errors import ConfigError
+from everbell.domain.job import OUTPUT_TAG
 
 
 def _addresses(value: Any) -> Any:

@@ -35,7 +35,7 @@ from everbell.django.job_pages import (
 )
 from everbell.django.models import Job
 from everbell.django.templatetags.everbell import schedule_words, state_words, when
-from everbell.domain.alerts.alerts import OUTPUT_TAG
+from everbell.domain.job import OUTPUT_TAG
 
 
 @admin.register(Job)

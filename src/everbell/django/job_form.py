@@ -11,7 +11,7 @@ from everbell.client.records import Preview, Slot
 from everbell.client.sync.client import Client
 from everbell.django.models import Job
 from everbell.django.templatetags.everbell import schedule_words
-from everbell.domain.alerts.alerts import OUTPUT_TAG
+from everbell.domain.job import OUTPUT_TAG
 
 OVERRIDES = ("times", "interval")
 SLOTS = 5

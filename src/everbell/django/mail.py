@@ -10,9 +10,8 @@ from django.conf import settings
 from django.core.mail import EmailMultiAlternatives
 
 from everbell.django import conf
-from everbell.domain.alerts.alerts import OUTPUT_TAG
 from everbell.domain.errors import UserError
-from everbell.domain.job import Definition, NotifyAction
+from everbell.domain.job import OUTPUT_TAG, Definition, NotifyAction
 from everbell.ports.executor import ProgramMail
 from everbell.usecases.alerts.alerts import keep_alert
 from everbell.usecases.context import Services

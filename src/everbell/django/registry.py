@@ -31,9 +31,8 @@ from everbell.config.secrets import Secrets
 from everbell.core.attempts.functions import describe
 from everbell.django import calls, conf
 from everbell.django.declared import DECLARED
-from everbell.domain.alerts.alerts import OUTPUT_TAG
 from everbell.domain.errors import EverbellError, ValidationError
-from everbell.domain.job import PythonAction, Record, needed_names
+from everbell.domain.job import OUTPUT_TAG, PythonAction, Record, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
 from everbell.integrations.declare import function_name

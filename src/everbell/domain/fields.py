@@ -52,6 +52,7 @@ MAX_SHARED_LIMIT = 10_000
 MASK = "********"
 """Replaces a value in responses and files. If a request contains it, the stored value is kept."""
 
+MAX_URL = 8_192
 DAY_S = 86_400.0
 YEAR_S = 366 * DAY_S
 WEEKDAYS = ("sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday")

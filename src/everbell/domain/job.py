@@ -32,6 +32,10 @@ US = 1_000_000
 """Microseconds in a second. All times in Everbell are whole microseconds since the epoch."""
 
 
+OUTPUT_TAG = "mail-output"
+"""Jobs with this tag mail their output, as cron does. People set and remove it, not the code."""
+
+
 class Record(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Base of immutable records.
 

@@ -8,9 +8,8 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from everbell.core.lookup import all_jobs
-from everbell.domain.alerts.alerts import OUTPUT_TAG
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
-from everbell.domain.job import Definition, Job, PythonAction
+from everbell.domain.job import OUTPUT_TAG, Definition, Job, PythonAction
 from everbell.domain.jobs.edits import with_stored_parts
 from everbell.domain.records import Project
 from everbell.ports.store import JobFilter

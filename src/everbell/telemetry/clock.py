@@ -2,41 +2,27 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
+import struct
 import time
-from functools import cache, partial
+from functools import partial
 
 _TIME_ERROR = 5
 """Answer of ``adjtimex(2)``: the clock is not synchronized."""
-
-
-class _Timex(ctypes.Structure):
-    """The first fields of Linux' ``struct timex``, and space for the others."""
-
-    _fields_ = (
-        ("modes", ctypes.c_uint),
-        ("before_status", ctypes.c_long * 4),
-        ("status", ctypes.c_int),
-        ("after_status", ctypes.c_long * 3),
-        ("seconds", ctypes.c_long),
-        ("rest", ctypes.c_long * 32),
-    )
-
-
-@cache
-def _libc() -> ctypes.CDLL:
-    return ctypes.CDLL(None)
+_TIMEX, _TIMEX_BYTES = struct.Struct("I4li3ll"), 512
+"""Linux' ``struct timex`` as far as its time in seconds, and room for all of it."""
 
 
 def ntp_state() -> bool | None:
     """Return whether the kernel's clock is synchronized; None = unknown, or not our clock."""
-    state = _Timex()
+    import ctypes  # most commands never ask
+
+    state = ctypes.create_string_buffer(_TIMEX_BYTES)
     try:
-        answer: int = _libc().adjtimex(ctypes.byref(state))
-    except (AttributeError, OSError):
+        answer: int = ctypes.pythonapi.adjtimex(state)  # all symbols of this process, also libc's
+    except AttributeError:
         return None
-    if answer < 0 or abs(state.seconds - time.time()) >= 2:
+    if answer < 0 or abs(_TIMEX.unpack_from(state)[-1] - time.time()) >= 2:
         return None
     return answer != _TIME_ERROR
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from functools import cache
-from importlib.resources import files
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from markupsafe import Markup
@@ -31,7 +31,7 @@ _MEDIA = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 @cache
 def static_files() -> dict[str, tuple[bytes, str]]:
     """Return the content and media type of each style sheet, script and icon, by name."""
-    found = (files("everbell.web") / "static").iterdir()
+    found = Path(__file__).with_name("static").iterdir()
     return {it.name: (it.read_bytes(), _MEDIA[it.name.rpartition(".")[2]]) for it in found}
 
 

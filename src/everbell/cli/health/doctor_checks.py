@@ -243,10 +243,13 @@ def service_unit(directory: str) -> Iterable[Finding]:
 
 def moves() -> Iterable[Finding]:
     """Check that each move has ended, and that its originals are still switched off."""
-    from everbell.cli.importing.moving import originals, record
+    from everbell.cli.importing.moving import record
 
     try:
-        moved = record.load()
+        if not (moved := record.load()):
+            return
+        from everbell.cli.importing.moving import originals  # most machines have no move
+
         done = [it for it in moved if it.is_done]
         back = [it.name for it in done if originals.jobs_on(it) or originals.jobs_rescheduled(it)]
     except UserError as error:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
-from everbell.cli.api import Api, in_process
 from everbell.cli.base import Command, LazyGroup, State, state
 from everbell.cli.messages import EXIT_NOT_FOUND, UsageError, note, say
 from everbell.cli.output import print_answer, print_json
@@ -29,6 +28,9 @@ from everbell.config.secrets import (
 from everbell.config.template import write_config, write_database
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.telemetry.clock import SystemEntropy
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
 
 
 @click.group(cls=LazyGroup)
@@ -227,6 +229,7 @@ def generate_secrets() -> Secrets:
 def open_api(loaded: Loaded, secrets: Secrets, *, create: bool = False) -> Api:
     """Return the API over the database of some settings; the caller closes it."""
     from everbell.bootstrap.standalone import open_local_api
+    from everbell.cli.api import Api, in_process
 
     return Api(in_process(open_local_api(loaded, secrets, create=create)))
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import secrets
 import sys
 from threading import Thread
 from typing import TYPE_CHECKING
@@ -20,6 +19,7 @@ from everbell.cli.takes_command import TakesCommand
 from everbell.cli.urls.ping_command import execute
 from everbell.domain.errors import EverbellError
 from everbell.domain.urls.pings import MAX_TEXT
+from everbell.telemetry.clock import SystemEntropy
 
 if TYPE_CHECKING:
     from everbell.client.errors import ClientError
@@ -151,7 +151,7 @@ def _run(target: str, project: str | None, command: tuple[str, ...]) -> int:
     except (EverbellError, ClientError) as problem:
         say(f"the command runs, but can't be reported: {problem}")
         return execute(command)[0]
-    rid = secrets.token_hex(8)
+    rid = SystemEntropy().token_bytes(8).hex()
     # The command doesn't wait for the server. If the start is lost, the end still counts.
     starting = Thread(target=_send, args=(_with_event(url, "start", rid), b"", ()), daemon=True)
     starting.start()

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Any, Literal
 
 from everbell.compat.names import JobField, Setting
+from everbell.domain.fields import MAX_URL
 from everbell.domain.job import Definition, HttpAction
-from everbell.domain.jobs.action_rules import MAX_URL
 from everbell.domain.records import Scope
 from everbell.domain.run import Run
 

@@ -32,8 +32,6 @@ URGENT_US = 10 * US
 """The length of an extra period, which reports first failures while a long period is running."""
 LATE_US = 300 * US
 """A planned run that starts later than this after its time is late."""
-OUTPUT_TAG = "mail-output"
-"""Jobs with this tag mail their output, as cron does. People set and remove it, not the code."""
 MAILTO_PREFIX = "cron-mailto-"
 """The beginning of the name of an alert, and of its tag, for the MAILTO of a crontab."""
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from everbell.domain.errors import FieldProblem, ValidationError
-from everbell.domain.fields import DAY_S, MASK
+from everbell.domain.fields import DAY_S, MASK, MAX_URL
 from everbell.domain.job import (
     CommandAction,
     ContainerAction,
@@ -29,7 +29,6 @@ from everbell.domain.machines.containers import NAME, SERVICE
 if TYPE_CHECKING:
     from yarl import URL
 
-MAX_URL = 8_192
 MAX_SCRIPT = 1_048_576
 MAX_BODY = 1_048_576
 MAX_ARGS = 1_000

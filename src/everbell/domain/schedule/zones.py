@@ -6,7 +6,6 @@ import difflib
 import re
 from datetime import UTC, date, datetime
 from functools import lru_cache
-from importlib import resources
 from typing import NamedTuple
 from zoneinfo import ZoneInfo, available_timezones
 
@@ -144,6 +143,8 @@ def _load(name: str) -> Zone | None:
 @lru_cache(maxsize=1)
 def zone_names() -> tuple[str, ...]:
     """Return all IANA names, from the tzdata package's list (5 ms), or else by a search (50 ms)."""
+    from importlib import resources  # only hints and lists of zones need it
+
     try:
         listed = (resources.files("tzdata") / "zones").read_text(encoding="ascii").split()
     except (ModuleNotFoundError, OSError):

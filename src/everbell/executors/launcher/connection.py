@@ -10,9 +10,8 @@ import secrets
 import socket
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
-
-import psutil
 
 from everbell.executors.launcher import linux, main, messages
 from everbell.executors.launcher.members import Descendants
@@ -51,7 +50,9 @@ class _Connection:
         """Start the process. Raises OSError."""
         self._loop = asyncio.get_running_loop()
         self._socket, theirs = socket.socketpair()
-        paths = (str(Path(__file__).parents[3]), str(Path(psutil.__file__).parents[1]))
+        psutil = find_spec("psutil")  # the launcher needs it on other systems than Linux
+        assert psutil is not None
+        paths = (str(Path(__file__).parents[3]), str(Path(str(psutil.origin)).parents[1]))
         try:
             with theirs, linux.passing_capabilities():
                 self._process = subprocess.Popen(

@@ -7,7 +7,6 @@ import functools
 import os
 import re
 from collections.abc import Sequence
-from importlib import resources
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -36,7 +35,7 @@ _SYNCHRONOUS = {"off": 0, "normal": 1, "full": 2, "extra": 3}
 def migrations() -> list[tuple[int, str]]:
     """Return the numbered migrations, in order."""
     found: list[tuple[int, str]] = []
-    for item in resources.files("everbell.stores.sqlite.migrations").iterdir():
+    for item in Path(__file__).with_name("migrations").iterdir():
         match = re.fullmatch(r"(\d{4})_\w+\.sql", item.name)
         if match:
             found.append((int(match[1]), item.read_text(encoding="utf-8")))
