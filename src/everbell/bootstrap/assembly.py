@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -29,8 +29,10 @@ from everbell.executors.external import ExternalExecutor
 from everbell.executors.output import ProjectSinks
 from everbell.executors.process.users import user_labels
 from everbell.executors.registry import build_executors
+from everbell.ports.clock import Clock, Entropy
 from everbell.ports.destinations import DestinationMeter
-from everbell.ports.executor import ProgramMail
+from everbell.ports.executor import Executor, ProgramMail
+from everbell.ports.load import LoadMeter
 from everbell.ports.store import JobFilter, Page, SharedStore
 from everbell.ports.wakeups import HasWakeups
 from everbell.telemetry.clock import SystemClock, SystemEntropy, thread_cpu_s
@@ -67,6 +69,16 @@ class Program(NamedTuple):
     mail: ProgramMail | None = None
 
 
+class Machine(NamedTuple):
+    """What a node takes from its machine. A simulation has its own."""
+
+    clock: Clock
+    entropy: Entropy
+    load: LoadMeter
+    executors: Mapping[str, Executor]
+    offload: Callable[[str], Offload]
+
+
 def assemble(
     settings: Settings,
     secrets: Secrets,
@@ -75,28 +87,22 @@ def assemble(
     program: Program | None,
     *,
     pid: int | None = None,
+    machine: Machine | None = None,
 ) -> tuple[NodeEngine, Starlette, Services]:
     """Return a node that is not started yet, its API, and the services that both use.
 
     ``pid``: the process to signal in order to stop the node, if that isn't this one.
+    ``machine``: None = the real one.
     """
     check_container_settings(settings)
-    clock, entropy = SystemClock(), SystemEntropy()
+    clock = SystemClock() if machine is None else machine.clock
     store, redis = outside
     identity = _identity(settings, address, pid or os.getpid())
     instruments = open_instruments(settings.telemetry, identity.name, __version__)
     lines = _transports(store, redis)
     requests = store.for_requests() if isinstance(store, SharedStore) else store
     store, requests = instruments.over(store, clock), instruments.over(requests, clock)
-    executors = build_executors(
-        settings,
-        clock,
-        __version__,
-        program.functions if program is not None else None,
-        queues=redis.messages if redis is not None else None,
-        store=store,
-        mail=program.mail if program is not None else None,
-    )
+    _, entropy, load, executors, offload = machine or _real(settings, clock, store, redis, program)
     external = executors["external"]
     assert isinstance(external, ExternalExecutor)
     sinks = ProjectSinks(settings, clock.monotonic)
@@ -104,7 +110,7 @@ def assemble(
         store=store,
         clock=clock,
         entropy=entropy,
-        load=SystemLoad(),
+        load=load,
         executors=executors,
         new_sink=sinks.open,
         output_budget=sinks,
@@ -115,7 +121,6 @@ def assemble(
         transports=lines,
     )
     engine = NodeEngine(settings, world, identity)
-    offload = RequestThreads(thread_cpu_s).request
     services = Services(
         store=requests,
         clock=DatabaseClock(engine.clock),
@@ -131,6 +136,26 @@ def assemble(
         agent_desk=AgentDesk(engine.dispatcher, store),
     )
     return engine, _create_api(engine, services, instruments, offload), services
+
+
+def _real(
+    settings: Settings,
+    clock: Clock,
+    store: Store,
+    redis: RedisParts | None,
+    program: Program | None,
+) -> Machine:
+    executors = build_executors(
+        settings,
+        clock,
+        __version__,
+        program.functions if program is not None else None,
+        queues=redis.messages if redis is not None else None,
+        store=store,
+        mail=program.mail if program is not None else None,
+    )
+    offload = RequestThreads(thread_cpu_s).request
+    return Machine(clock, SystemEntropy(), SystemLoad(), executors, offload)
 
 
 def _transports(store: Store, redis: RedisParts | None) -> Transports:

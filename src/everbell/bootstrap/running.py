@@ -91,7 +91,7 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
         engine, app, services = assemble(loaded.settings, secrets, outside, "", program)
         await program.prepare(services)
         await engine.start()
-        watches = _watch(engine, services)
+        watches = start_watches(engine, services)
         try:
             yield Embedded(engine, services, app)
         finally:
@@ -319,7 +319,7 @@ async def _refuse_shared_user(settings: Settings, store: Store) -> None:
         raise ConfigError(message, hint=hint)
 
 
-def _watch(
+def start_watches(
     engine: NodeEngine, services: Services, *, is_first: bool = True
 ) -> list[asyncio.Task[None]]:
     """Start what every node does besides running jobs. ``is_first``: among those of one port."""
@@ -353,7 +353,7 @@ async def _watched(
     engine: NodeEngine, services: Services, *, is_first: bool
 ) -> AsyncIterator[None]:
     clock, loop = SystemClock(), asyncio.get_running_loop()
-    watches = _watch(engine, services, is_first=is_first)
+    watches = start_watches(engine, services, is_first=is_first)
     if isinstance(engine.dependencies.observer, Metrics):
         watches.append(loop.create_task(watch_loop(clock, engine.dependencies.observer)))
     try:

@@ -47,6 +47,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         """Return virtual seconds since the start."""
         return self._now
 
+    def hop(self, seconds: float) -> None:
+        """Move time forward at once. Each timer that it passes fires once, in the next pass."""
+        self._now += seconds
+
     def resume(self, owner: Any) -> None:
         """Let the kept callbacks of a paused process run."""
         self._ready.extend(self.deferred.pop(owner, []))
