@@ -6,6 +6,7 @@ import argparse
 import logging
 import sys
 
+from support.life import __main__ as life
 from support.sim.health import simulate_health
 from support.sim.scenario import Result, draw, simulate
 
@@ -14,6 +15,9 @@ SHOWN = 15
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the seeds; return 1 if any promise was broken."""
+    arguments = sys.argv[1:] if arguments is None else arguments
+    if "--life" in arguments:
+        return life.main([it for it in arguments if it != "--life"])
     parser = argparse.ArgumentParser(prog="python -m support.sim")
     parser.add_argument("--seed", type=int, default=1, help="one seed")
     parser.add_argument("--seeds", default="", help="a range of seeds, such as 1-200")
@@ -25,6 +29,9 @@ def main(arguments: list[str] | None = None) -> int:
         "--needs", action=choice, help="jobs wait for others (default: by the seed)"
     )
     parser.add_argument("--health", action="store_true", help="break jobs, and check the alerts")
+    parser.add_argument(
+        "--life", action="store_true", help="play lives of jobs; has its own --help"
+    )
     parser.add_argument("--verbose", action="store_true", help="show the nodes' logs")
     given = parser.parse_args(arguments)
     logging.basicConfig(level=logging.DEBUG if given.verbose else logging.CRITICAL)

@@ -1,0 +1,329 @@
+"""No job stops in silence, and no healthy one raises an alarm.
+
+At each moment a job must need attention, or may, or must not. The space between the first two is
+where the manual allows both.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from support.life.checker.calendar import calendar_of, occurrences
+from support.life.checker.record import (
+    DAY,
+    FAILED,
+    NEVER,
+    Job,
+    Look,
+    Message,
+    Record,
+    Row,
+    Spans,
+    Violation,
+    both,
+    covers,
+    is_each,
+    joined,
+    shown,
+    touches,
+    without,
+)
+
+OVERDUE, REPORTED, RECOVERED, LATE = 600, 720, 120, 300
+SLACK = 10
+"""A message follows its event within this time."""
+BAD = {"missed": 1, "failure": 2, "parked": 3}
+"""The events that open a spell. Within one, each must be worse than those before."""
+FAILURE_CODES = {"failed", "lost", "gave_up"}
+
+
+class Cause(NamedTuple):
+    """Why a job may need attention, from ``begin`` until the first success after ``end``."""
+
+    since: float
+    begin: float
+    end: float
+    failure: Row | None = None
+
+
+class Health:
+    def __init__(self, record: Record, job: Job, due: Spans) -> None:
+        self.record, self.job, self.due = record, job, due
+        self.rows = list(job.rows.values())
+        self.successes = [it for it in self.rows if it.last.state == "succeeded"]
+        self.failures = [it for it in self.rows if it.last.state in FAILED]
+        self.dropped = [it for it in self.rows if _is_dropped(it)]
+        self.each = job.when(is_each)
+        self.held, self.served = record.held(job), record.served(job)
+        self.paused = self.held + without(record.served(job, drained=True), self.served)
+        self.sending = record.working(lambda it: not it.is_agent)
+        # The manual promises no stall in these times.
+        self.excused = joined(
+            [
+                *self.held,
+                *self.each,
+                *job.parked,
+                *job.when(lambda it: not it["enabled"] or it["action"]["kind"] == "external"),
+                *((a, b + RECOVERED) for it in record.processes for a, b in it.drained),
+            ]
+        )
+        self.causes = [(it, self._cleared(it)) for it in self._causes()]
+
+    def check(self) -> Iterator[Violation]:
+        job = self.job
+        if any(it.body["action"]["kind"] == "notify" for it in job.versions):
+            return
+        for look in self.record.looks:
+            if job.versions[0].at <= look.at < job.deleted and job.at(look.at)["enabled"]:
+                yield from self._check_views(look)
+                yield from self._check_alert(look.at)
+        for number, message in enumerate(job.messages):
+            if problem := self._problem(message, job.messages[:number]):
+                told = [f"{shown(it.at)} {it.event}" for it in job.messages[: number + 1][-4:]]
+                yield job.broken(message.at, problem, f"{message.run}: {told}")
+        for row in self.dropped:
+            if row.last.state == "cancelled" and not self._is_accounted_for(row):
+                yield job.broken(row.closed, "run killed in silence", row.id)
+
+    # --- when a job must need attention ----------------------------------------------------------
+
+    def _failed(self, now: float) -> list[Row]:
+        """Return the failures that neither a success nor a user has ended, the first one first."""
+        successes = [it for it in self.successes if it.closed <= now + 1]
+        ends = [at for at in (*self.job.resolves, *(a for a, _ in self.each)) if at <= now]
+        after = max([0, *ends, *(it.closed for it in successes)])
+        if touches(self.each, now, now):
+            return []
+        found = (it for it in self.failures if after < it.ended and it.closed <= now)
+        return sorted(found, key=lambda it: it.ended)
+
+    def _stalls(self, now: float) -> list[tuple[float, str]]:
+        """Return the work that has been overdue long enough, each with its latest beginning."""
+        before = now - REPORTED
+        if touches(self.excused, before, now) or before < self.job.versions[0].at:
+            return []
+        floor = max([0, *(end for _, end in self.excused if end <= now)])
+        found = self._overdue(now, before)
+        return sorted((max(since, floor), what) for since, what in found if since <= before)
+
+    def _overdue(self, now: float, before: float) -> Iterator[tuple[float, str]]:
+        yield from ((slot, "a slot is undecided") for slot, end in self.due if slot < now < end)
+        phases = [
+            (row, it) for row in self.rows if row.seen <= now < row.closed and (it := row.at(now))
+        ]
+        starts = sorted(it.started or it.at for _, it in phases if it.state == "running")
+        took = [it.ended - (it.started or it.ended) for it in self.successes if it.closed <= now]
+        usual = [at for at in starts if now - RECOVERED - at <= 3 * max([60, *took])]
+        if starts and starts[0] not in usual:
+            yield starts[0] + DAY - OVERDUE, "a run has taken a day"
+            if len(starts) >= 3:
+                yield starts[2], "three runs pile up"
+        if usual or any(it.body["limits"] for it in self.job.versions):
+            return
+        done = [it for it in self.rows if it.closed <= now]
+        moved = max([0, *starts, *(it.closed for it in done if it.started)])
+        for row, phase in phases:
+            if phase.state != "running" and phase.reason != "needs":
+                yield max(phase.at, phase.due, moved), f"run {row.id} waits"
+        # A skip or a cancellation by a user is the latest finished work, and ends such a series.
+        last = max([0, *(it.closed for it in done if it.started or not _is_dropped(it))])
+        series = [it for it in done if _is_dropped(it) and it.slot > last and not it.started]
+        is_planned = all(calendar_of(it) for _, end, it in self.job.periods() if end > last)
+        if series and is_planned and max(starts, default=0) <= series[0].slot:
+            first = min(series, key=lambda it: it.slot)
+            if first.seen <= now - RECOVERED and len(phases) == len(starts):
+                yield first.slot, "its latest slots didn't run"
+
+    # --- when it may -----------------------------------------------------------------------------
+
+    def _causes(self) -> Iterator[Cause]:
+        job = self.job
+        yield from (Cause(it.ended, it.ended, it.closed, it) for it in self.failures)
+        yield from (Cause(0, begin, end) for begin, end in job.parked)
+        for row in self.dropped:
+            is_caught_up = any(0 <= (it.started or 0) - row.seen + 2 < 60 for it in self.rows)
+            if row.last.state != "missed":
+                yield Cause(row.slot, row.slot + OVERDUE, row.closed)
+            elif not (covers(joined(self.paused), row.slot, row.until) and is_caught_up):
+                yield Cause(row.slot, row.seen, row.seen)
+        for row in self.rows:
+            if row.is_planned:
+                yield from self._waiting(row.slot, row.seen)
+            for phase, end in zip(
+                row.phases, [*(it.at for it in row.phases[1:]), NEVER], strict=True
+            ):
+                since = min(phase.at, phase.started or NEVER)
+                if phase.state in {"queued", "claimed"}:
+                    yield from self._waiting(
+                        min(max(phase.due, row.slot), max(phase.due, since)), end
+                    )
+                if phase.state in {"running", "claimed"} and end - since > OVERDUE - 60:
+                    yield from self._running(row, since, end)
+        for begin, end in without([(job.versions[0].at, job.deleted)], self.served):
+            yield from self._unserved(begin, min(end, self.record.end))
+
+    def _waiting(self, since: float, end: float) -> Iterator[Cause]:
+        if end - since > OVERDUE - SLACK:
+            for low, high in without([(since + OVERDUE - SLACK, end)], self.paused):
+                if high - low > SLACK:
+                    yield Cause(since, low, high)
+
+    def _running(self, row: Row, since: float, end: float) -> Iterator[Cause]:
+        others = [it for it in self.rows if it is not row and it.seen < end and since < it.closed]
+        is_piled = sum(it.closed - (it.started or NEVER) > OVERDUE - 60 for it in others) > 1
+        is_bound = any(it.body["run_on"] for it in self.job.versions)
+        if is_piled or is_bound or not covers(self.served, since, min(end, self.record.end)):
+            yield Cause(since - 60, since + OVERDUE - 60, end)
+        elif end - since > DAY - OVERDUE:
+            yield Cause(since, since + DAY - OVERDUE, end)
+
+    def _unserved(self, begin: float, end: float) -> Iterator[Cause]:
+        """Yield the first slot of each version while nothing could run the job."""
+        for low, high, body in self.job.periods():
+            has_copy = any(
+                covers(it.when(lambda body: body["enabled"]), low + 5, min(high, end))
+                for it in self.record.jobs.values()
+                if it.body.get("copy_of") == self.job.id
+            )
+            calendar = calendar_of(body | {"run_on": ""})
+            for first, last in both([(begin, end)], [(low, high)]) if calendar else ():
+                slots = occurrences(calendar, first, min(last, first + 100 * DAY)).values()
+                slot = min((at for at in slots if first - 3 <= at <= last), default=None)
+                if slot is not None and not (is_each(body) and has_copy):
+                    yield from self._waiting(slot, end)
+
+    def _cleared(self, cause: Cause) -> float:
+        """Return when a cause certainly ended."""
+        if cause.failure is None:
+            ends = [it.closed for it in self.successes if it.closed >= cause.end - 1]
+            return min(ends, default=NEVER)
+        later = (it for it in self.successes if it.ended > cause.since and it.closed >= cause.end)
+        changes = (begin for begin, _ in self.each if begin > cause.end)
+        return min([NEVER, *changes, *(it.closed for it in later)])
+
+    def _possible(self, now: float, lag: float) -> list[Cause]:
+        """Return the causes that something which is ``lag`` behind may show."""
+        return [it for it, end in self.causes if it.begin - 2 <= now < end + lag]
+
+    # --- views -----------------------------------------------------------------------------------
+
+    def _check_views(self, look: Look) -> Iterator[Violation]:
+        job, now = self.job, look.at
+        failed, stalls = self._failed(now - 2), self._stalls(now)
+        failed = failed if failed and self._failed(now) else []
+        possible = self._possible(now, RECOVERED)
+        shows = {view: job.id in listed for view, listed in look.views.items()}
+        if len(set(shows.values())) > 1:
+            yield job.broken(now, "views disagree", str(shows))
+        shows |= {"why": look.why[job.id]} if job.id in look.why else {}
+        if (failed or stalls) and (silent := [view for view, it in shows.items() if not it]):
+            what = stalls[0][1] if stalls else f"run {failed[0].id} failed"
+            kind = "stall" if stalls else "failure"
+            yield job.broken(now, f"{kind} not listed", f"{what}; not in {silent}")
+        if not possible and any(shows.values()):
+            yield job.broken(
+                now, "healthy job listed", str([it.get(job.id) for it in look.views.values()])
+            )
+        for view, listed in look.views.items() if possible else ():
+            if found := listed.get(job.id):
+                if problem := self._wrong_cause(*found, failed, stalls, possible):
+                    yield job.broken(now, problem, f"{view}: {found[0]} since {shown(found[1])}")
+
+    def _wrong_cause(
+        self,
+        code: str,
+        since: float,
+        failed: list[Row],
+        stalls: list[tuple[float, str]],
+        possible: list[Cause],
+    ) -> str:
+        if code in FAILURE_CODES:
+            if code not in {_code(it.failure) for it in possible if it.failure}:
+                return "wrong cause"
+            return "failure began earlier" if failed and since > failed[0].closed + 2 else ""
+        if all(it.failure for it in possible):
+            return "wrong cause"
+        is_exact = stalls and code not in {"no_contact", "parked"}
+        return "stall began earlier" if is_exact and since > stalls[0][0] + 2 else ""
+
+    # --- messages --------------------------------------------------------------------------------
+
+    def _check_alert(self, now: float) -> Iterator[Violation]:
+        if not covers(self.sending, now - RECOVERED - SLACK, now):
+            return
+        told = [it for it in self.job.messages if it.at <= now and it.event in {*BAD, "recovered"}]
+        is_open = bool(told) and told[-1].event != "recovered"
+        failed, stalls = self._failed(now - RECOVERED) and self._failed(now), self._stalls(now)
+        if (failed or stalls) and not is_open:
+            what = stalls[0][1] if stalls else f"run {failed[0].id} failed"
+            yield self.job.broken(now, "stopped in silence", what)
+        if (
+            is_open
+            and not self._possible(now, RECOVERED)
+            and not touches(self.each, told[-1].at, now)
+        ):
+            yield self.job.broken(now, "no recovery", f"{told[-1].event} {shown(told[-1].at)}")
+
+    def _problem(self, message: Message, earlier: list[Message]) -> str:
+        """Return why a message should not have been sent."""
+        now, event = message.at, message.event
+        told = [it for it in earlier if it.event in {*BAD, "recovered"}]
+        spell = list(itertools.takewhile(lambda it: it.event in BAD, reversed(told)))
+        # A message waits while no node can send it.
+        up = max([0, *(begin for begin, _ in self.sending if begin <= now)])
+        is_prompt = now - up > RECOVERED
+        if event == "late":
+            return "" if message.is_takeover or self._was_late(message) else "false `late`"
+        if event == "recovered":
+            if not spell:
+                return "recovery without an alert"
+            is_bad = self._failed(now - RECOVERED) and self._failed(now)
+            lasting = {what for _, what in self._stalls(now)}
+            lasting &= {what for _, what in self._stalls(now - 30)}
+            return "false recovery" if is_prompt and (is_bad or lasting) else ""
+        if event not in BAD:
+            return ""
+        if is_prompt and not self._possible(now, 30):
+            return "false alarm"
+        row = self.job.rows.get(message.run)
+        if event == "missed" and not message.is_stall and told and not spell and row:
+            return "old slots reported again" if row.until < told[-1].at - SLACK else ""
+        is_worse = all(BAD[event] > BAD[it.event] for it in spell[:1])
+        return "" if is_worse or self._may_be_new(spell[0], message) else "reported twice"
+
+    def _may_be_new(self, first: Message, second: Message) -> bool:
+        """Return whether a user has ended a trouble between two messages."""
+        ends = [*self.job.resolves, *(begin for begin, _ in self.each)]
+        if first.event == "missed":
+            ends += [it.closed for it in self.rows if not _is_dropped(it)]
+            ends += [it.at for it in self.job.versions] + [end for _, end in self.paused]
+        return any(first.at - RECOVERED <= at <= second.at for at in ends)
+
+    def _was_late(self, message: Message) -> bool:
+        row = self.job.rows.get(message.run)
+        slot = row.slot if row else int(message.run.split("-")[1]) / 1e6
+        end = min(message.at, (row and row.started) or NEVER)
+        return sum(b - a for a, b in without([(slot, end)], self.paused)) > LATE - SLACK
+
+    def _is_accounted_for(self, row: Row) -> bool:
+        """Return whether a newer slot has replaced a cancelled run, or an alert has followed."""
+        newer = (it for it in self.rows if it.is_planned and it.slot > row.slot)
+        is_told = any(row.closed - 2 <= it.at <= row.closed + REPORTED for it in self.job.messages)
+        is_late = row.closed > min(self.record.end, self.job.deleted) - REPORTED
+        return is_told or is_late or any(it.seen <= row.closed + 1 for it in newer)
+
+
+def _is_dropped(row: Row) -> bool:
+    """Return whether work was given up without a user's choice, and without a failure."""
+    state, reason = row.last.state, row.last.reason
+    if state == "cancelled":
+        return not row.is_cancelled_by_user and reason not in {"disabled", "held", "rescheduled"}
+    return state == "missed" or (state == "skipped" and reason in {"overlap", "backlog"})
+
+
+def _code(failure: Row) -> str:
+    if failure.last.state == "lost":
+        return "lost"
+    return "gave_up" if failure.last.reason == "needs" else "failed"

@@ -1,0 +1,202 @@
+"""Random values for the fields of a job, and for each kind of action."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+from support.life.checker.calendar import calendar_of, occurrences
+from support.life.checker.record import DAY, Mark
+from support.life.targets import CHECK_MARK
+from support.life.world import ROLE
+
+PROJECT, SECRET, LIMIT = "shop", "TOKEN", "database"
+NAMES = ("a", "b", "c", "d", "e")
+AGENTS = ("db1", "db2")
+
+
+def iso(time):
+    return datetime.fromtimestamp(int(time), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+class Draw:
+    """The choices of one step by one user. ``job``: the job that it is about, if that exists."""
+
+    def __init__(self, life, chance, user, job):
+        self.life, self.chance, self.user, self.job = life, chance, user, job
+        self.now, self.pace = life.world.now(), life.plan.pace
+
+    def pick(self, *values):
+        return self.chance.choice(values)
+
+    def maybe(self, share=0.5):
+        return self.chance.random() < share
+
+    def some(self, **values):
+        return {name: value for name, value in values.items() if self.maybe()}
+
+    def marker(self, kind="text", project=PROJECT):
+        """Return a text that the record can trace to this user."""
+        marks = self.life.record.marks
+        marks[name := f"zq{len(marks)}x"] = Mark(kind, self.user, project)
+        return name
+
+    def duration(self):
+        return self.pick(*self.pace.durations)
+
+    def other(self):
+        """Return the name of another job, which may not exist."""
+        names = [it.body["name"] for it in self.life.jobs() if it is not self.job]
+        return self.pick(*names) if names and self.maybe(0.85) else self.pick(*NAMES)
+
+    def action(self, kinds=None, suffix=""):
+        """Return an action that the user may mostly store."""
+        kinds = kinds or self.life.plan.kinds
+        allowed = [it for it in kinds if it in ORDINARY or self.user.level or self.maybe(0.1)]
+        kind = self.pick(*allowed or ["http"])
+        return {"kind": kind, **ACTIONS[kind](self, self.marker() + suffix)}
+
+    def hidden(self):
+        values = {"KEY": self.marker("hidden")}
+        return values | ({"TOKEN": f"${{secret.{SECRET}}}"} if self.maybe(0.05) else {})
+
+    def nearby_days(self):
+        """Return the days of the job's last and next slots, with and without its days off."""
+        if not (it := self.job and calendar_of(self.job.body | {"run_on": ""})) or not it.times:
+            return []
+        days = []
+        for one in (it, it._replace(excluded=frozenset())):
+            slots = occurrences(one, self.now - 31 * DAY, self.now + 31 * DAY).values()
+            nearest = sorted(slots, key=lambda at: abs(at - self.now))[:1]
+            days += [datetime.fromtimestamp(at, ZoneInfo(it.zone)).date() for at in nearest]
+        return days
+
+
+def _process(d):
+    rare = {"user": "backup"} if d.maybe(0.2) else {}
+    return {"env": d.hidden(), **rare, **d.some(cwd="/tmp", umask="022", keep_background=True)}
+
+
+def _http(d, text):
+    own = d.pick({}, {}, {"body": d.marker()}, {"batch": True}, {"format": "scheduler0"})
+    more = d.some(method="PUT", success=["200"])
+    return {"url": f"https://shop.example/{text}", "headers": d.hidden(), **own, **more}
+
+
+def _container(d, text):
+    place = d.pick({"container": "db"}, {"service": "shop/db"})
+    return {**place, "argv": [text], "env": d.hidden(), **d.some(cwd="/tmp", user="backup")}
+
+
+def _notify(d, _):
+    more = d.some(on=["failure"], after=2, jobs=[d.other()], tags=["red"], per_hour=600)
+    more |= d.some(quiet="22:00-07:00")
+    return {"to": [f"https://chat.example/{d.marker('hidden')}"], **more}
+
+
+ACTIONS = {
+    "http": _http,
+    "command": lambda d, text: {"argv": ["cat", text], **_process(d)},
+    "script": lambda d, text: {
+        "text": f"cat {text}",
+        **d.some(interpreter="sh", args=[d.marker()]),
+        **_process(d),
+    },
+    "container": _container,
+    "python": lambda d, text: {
+        "function": "shop:load",
+        "args": [text],
+        **d.some(kwargs={"k": d.marker()}, mode="thread"),
+    },
+    "queue": lambda d, text: {"driver": "builds", "data": text, **d.some(max_length=10)},
+    "external": lambda d, _: {"grace": d.pick(20, 3600), **d.some(url_number=2)},
+    "notify": _notify,
+}
+ORDINARY = ("http", "external", "notify")
+
+
+def schedule(d):
+    if d.pace.intervals:
+        return d.pick(*d.pace.intervals)
+    soon = datetime.fromtimestamp(d.now, UTC) + timedelta(d.pick(1, 2, 4, 9))
+    day, hour = min(soon.day, 28), d.pick(9, 9, 14)
+    return d.pick(
+        *[f"0 {hour} {day} * *"] * 4,
+        f"0 {hour} {day} {soon.month},{(soon.month + 2) % 12 + 1} *",
+        f"0 {hour} L * *",
+        f"0 9,15 {day} * *",
+        f"0 {hour} * * {d.pick(1, 3, 5)}",
+        *[f"0 {hour} * * *"] * 2,
+        f"the {d.pick('1st', '3rd', '10th', 'last')} working day of the month at {hour}:00",
+        f"every working day at {hour}:00",
+    )
+
+
+def _exclude(d):
+    """Add a holiday on or before the nearest slot, or a distant one; or remove some."""
+    old = d.job.body["exclude"] if d.job else []
+    if old and d.maybe(0.3):
+        return old[: d.pick(0, -1)]
+    distant = datetime.fromtimestamp(d.now, UTC).date() + timedelta(d.chance.randint(2, 150))
+    return list(dict.fromkeys([*old, str(d.pick(distant, *d.nearby_days()))]))
+
+
+def _then(d):
+    on = d.pick("success", "failure", "always", "always")
+    return [{"job": d.other(), "on": on, "delay": d.pick(0, 0, 30)}] * d.maybe(0.85)
+
+
+def _expect(d):
+    rules = ({"text": [d.marker()]}, {"text": ["ok"]}, {"no_text": [d.marker()]})
+    return d.pick(*rules, rules[0], {"codes": [0, 3]}, {"min_duration": 0.2}, None)
+
+
+FIELDS = {
+    "name": lambda d: d.pick(*NAMES),
+    "project": lambda _: PROJECT,
+    "enabled": lambda d: d.maybe(0.8),
+    "action": Draw.action,
+    "description": Draw.marker,
+    "schedule": lambda d: schedule(d) if d.maybe(0.9) else None,
+    "override": lambda d: schedule(d) if d.maybe() else None,
+    "exclude": _exclude,
+    "timezone": lambda d: d.pick("UTC", "Europe/Berlin", "America/New_York"),
+    "start_at": lambda d: d.pick(None, iso(d.now + d.duration() // 60 * 60 + 30)),
+    "end_at": lambda d: d.pick(None, iso(d.now + 20 * d.pace.durations[-1] + 30)),
+    "dst": lambda d: {"gap": d.pick("run_after", "skip"), "overlap": d.pick("first", "both")},
+    "week_start": lambda d: d.pick("monday", "sunday"),
+    "misfire": lambda d: {
+        "policy": d.pick("skip", "latest", "all"),
+        **d.some(window=d.duration(), max_catch_up=2),
+    },
+    "overlap": lambda d: d.pick("skip", "queue", "allow", "replace"),
+    "max_running": lambda d: d.pick(1, 2, 3),
+    "retry": lambda d: {
+        "max": d.pick(0, 1, 2),
+        "delay": d.pick(5, 900),
+        **d.some(multiplier=2, cap=1000, jitter=0.5, on=["failed"]),
+    },
+    "timeout": lambda d: d.pick(None, d.duration()),
+    "on_failure": lambda d: {"park_after": d.pick(0, 1, 3)},
+    "delivery": lambda d: d.pick("at_least_once", "at_most_once"),
+    "data": lambda d: {"text": d.marker()},
+    "check": lambda d: d.action(("command", "http"), CHECK_MARK) if d.maybe(0.8) else None,
+    "then": _then,
+    "limits": lambda d: d.pick([], [LIMIT]),
+    "tags": lambda d: d.pick([], ["red"]),
+    "owner": lambda d: d.pick("", "file"),
+    "run_on": lambda d: d.pick("", f"host={AGENTS[0]}", f"host={AGENTS[0]}", ROLE, f"each {ROLE}"),
+    "start_by_url": lambda d: d.maybe(0.8),
+    "start_url_number": lambda d: (d.job.body["start_url_number"] if d.job else 1) + 1,
+    "needs": lambda d: {"jobs": [d.other()], "wait": d.pick(45, 3600)} if d.maybe(0.8) else None,
+    "leftovers": lambda d: d.pick("wait", "stop"),
+    "on_day_off": lambda d: d.pick(None, "next", "next", "previous", "previous"),
+    "expect": _expect,
+}
+EXCUSES = {
+    "anchor_at": "it only moves intervals, and the checker's intervals are those of cron",
+    "jitter": "the checker would need the product's hash to know the slots",
+    "repeat": "the only slot depends on the creation, which tests of schedules cover",
+    "python.app": "only the program that registers a function sets it",
+    "python.retired": "only the program that registers a function sets it",
+}

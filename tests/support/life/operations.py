@@ -1,0 +1,442 @@
+"""What users do: a generator for each purpose, with all the routes that serve it."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import urlencode
+
+from support.life import tables
+from support.life.checker.history import DERIVED, WORK
+from support.life.checker.record import NEVER, UNFINISHED, History
+from support.life.fields import FIELDS, LIMIT, NAMES, PROJECT, SECRET, iso, schedule
+from support.life.step import is_web, operation
+from support.life.users import ROLES, Client
+from support.visitor import Shown
+
+CHOICES = ("skip", "once", "each")
+
+# --- definitions ---------------------------------------------------------------------------------
+
+
+def _values(step, share):
+    return {name: FIELDS[name](step) for name in step.life.plan.fields if step.maybe(share)}
+
+
+def _whole(step, name, share=0.5):
+    body = {"schedule": schedule(step), **_values(step, share), "action": step.action()}
+    return {key: it for key, it in body.items() if it is not None} | {
+        "name": name,
+        "project": PROJECT,
+    }
+
+
+def _definition(body):
+    return {name: it for name, it in body.items() if name not in DERIVED}
+
+
+async def _store(step, route, body):
+    if route != "POST /apply":
+        return await step.send(route, step.job and step.job.id, body)
+    owner = body.pop("owner", "")
+    return await step.send(
+        route, "", {"jobs": [body], "owner": owner, "prune": False, "take_over": True}
+    )
+
+
+async def _fill_in(step, route, page, button, typed):
+    """Send a form of the dashboard with its own values, except those that are typed."""
+    forms = Shown(page, await step.client.page(page)).forms
+    fields = {}
+    for name, value in next((it["fields"] for it in forms if button in str(it["buttons"])), ()):
+        fields.setdefault(name, []).append(value or "")
+    return await step.send(route, step.job and step.job.id, fields | typed, shown=typed)
+
+
+@operation("POST /jobs", "POST /apply", "POST /ui/jobs/new", needs_job=False)
+async def create(step, route):
+    """Fill the step's place. A refused job is tried again with fewer fields."""
+    life = step.life
+    if step.job is not None:
+        return await edit(step, step.route("PUT /jobs/{id}", "POST /apply"))
+    name = next(
+        it
+        for it in (NAMES[step.place], *NAMES)
+        if all(it != job.body["name"] for job in life.jobs())
+    )
+    for share in (0.5, 0.5, 0.3, 0):
+        body = _whole(step, name, share)
+        if is_web(route) and step.number > len(life.places):
+            url, when = f"https://shop.example/{step.marker()}", body.get("schedule")
+            typed = {"name": name, "project": PROJECT, "kind": "http", "url": url}
+            typed |= {"when": "cron" if when else "none", "cron": when or ""}
+            body, done = {}, await _fill_in(step, route, "jobs/new", "Create", typed)
+        else:
+            route = "POST /jobs" if is_web(route) else route
+            done = await _store(step, route, body)
+        if done:
+            job = life.record.jobs[max(life.record.jobs)]
+            life.places[step.place] = job.id
+            return step.expect(job, route, body)
+    return None
+
+
+@operation("PATCH /jobs/{id}", "PUT /jobs/{id}", "POST /apply", "POST /ui/jobs/{id}/edit", weight=8)
+async def edit(step, route):
+    name = step.pick(*step.life.plan.fields)
+    patch = {name: FIELDS[name](step)}
+    if is_web(route) and (typed := _typed(name, patch[name])) is not None:
+        done = await _fill_in(step, route, f"jobs/{step.job.id}/edit", "Save", typed)
+    elif is_web(route) or step.maybe(0.6):
+        route = step.route("PATCH /jobs/{id}")
+        done = await step.send(route, step.job.id, patch)
+    else:
+        route = step.route("PUT /jobs/{id}", "POST /apply")
+        old = await step.client.api("GET", f"/jobs/{step.job.id}")
+        body = _definition(old.data if old.status == 200 else {}) | {"project": PROJECT} | patch
+        body |= (
+            {"renamed_from": step.job.body["name"]} if "name" in patch and "apply" in route else {}
+        )
+        done = await _store(step, route, {key: it for key, it in body.items() if it is not None})
+    if done:
+        step.expect(step.job, route, patch)
+
+
+def _typed(name, value):
+    """Return a change as a person types it into the form; None = this test can't."""
+    if name in {"name", "description", "timezone", "overlap", "delivery", "run_on", "on_day_off"}:
+        return {name: value or ""}
+    if name in {"exclude", "tags", "limits"}:
+        return {name: "\n".join(value)}
+    if name == "expect" and value and "text" in value:
+        return {"expect_text": value["text"][0]}
+    if name == "schedule":
+        return {"when": "cron" if value else "none", "cron": value or ""}
+    return None
+
+
+@operation("PUT /jobs/{id}", "POST /apply", weight=2)
+async def replace(step, route):
+    body = _whole(step, step.job.body["name"])
+    if await _store(step, route, body):
+        step.expect(step.job, route, body)
+
+
+@operation("POST /ui/jobs/{id}/override", "POST /ui/selected/tag")
+async def adjust(step, route):
+    fields = {"override": FIELDS["override"](step) or "", "job": step.job.id, "tags": "red"}
+    await step.send(route, step.job.id, fields)
+
+
+@operation(
+    "POST /ui/jobs/{id}/start-url",
+    "POST /ui/jobs/{id}/remove-start-url",
+    "POST /ui/jobs/{id}/ping-url",
+)
+async def change_url(step, route):
+    await step.send(route, step.job.id)
+
+
+@operation("DELETE /jobs/{id}", "POST /ui/jobs/{id}/delete", "POST /ui/selected/delete")
+async def delete(step, route):
+    await step.send(route, step.job.id, {"job": step.job.id} if is_web(route) else None)
+
+
+@operation(
+    "POST /jobs/{id}/restore", "POST /ui/jobs/{id}/restore", "POST /ui/jobs/{id}/undo", weight=3
+)
+async def restore(step, route):
+    job, with_action = step.job, step.maybe()
+    earlier = step.pick(*job.versions[-2:-1] * 3, *job.versions).body
+    body = {"version": earlier["version"], "with_action": with_action}
+    if "undo" in route:
+        body = {"version": step.pick(job.body["version"], earlier["version"])}
+    elif is_web(route):
+        body["with_action"] = "yes" if with_action else ""
+    query = f"version={body['version']}" if is_web(route) else ""
+    if await step.send(route, job.id, body, query=query) and "undo" not in route:
+        kept = {"owner", "start_by_url", "start_url_number", *(() if with_action else WORK)}
+        fields = {name: it for name, it in _definition(earlier).items() if name not in kept}
+        if fields.get("action", {}).get("kind") == "external":  # an old URL doesn't come back
+            fields["action"] = {"kind": "external", "grace": fields["action"]["grace"]}
+        step.expect(job, route, fields, is_generated=False)
+
+
+@operation("DELETE /jobs/{id}/earlier-actions", "POST /ui/jobs/{id}/erase-actions")
+async def erase(step, route):
+    await step.send(route, step.job.id)
+
+
+async def _switch(step, route, what):
+    body = {"action": what, "jobs": [step.job.id]} if "batch" in route else None
+    await step.send(route, step.job.id, {"do": what, "job": step.job.id} if is_web(route) else body)
+
+
+@operation("POST /jobs/{id}/disable", "POST /batch/changes", "POST /ui/jobs")
+async def disable(step, route):
+    await _switch(step, route, "disable")
+    step.afterwards(
+        step.pick(30, step.duration()),
+        lambda it: enable(it, it.route("POST /jobs/{id}/enable", "POST /ui/jobs")),
+    )
+
+
+@operation("POST /jobs/{id}/enable", "POST /batch/changes", "POST /ui/jobs")
+async def enable(step, route):
+    await _switch(step, route, "enable")
+
+
+@operation("POST /jobs/{id}/resolve", "POST /ui/jobs/{id}/resolve")
+async def resolve(step, route):
+    job = step.runner()
+    if await step.send(route, job.id):
+        job.resolves.append(step.world.now())
+
+
+# --- holds and runs ------------------------------------------------------------------------------
+
+
+@operation(
+    "POST /jobs/{id}/hold", "POST /holds", "POST /batch/changes", "POST /ui/holds/new", weight=2
+)
+async def hold(step, route):
+    seconds, known = step.duration(), set(step.life.record.holds)
+    body = {"reason": step.marker()}
+    if has_end := step.maybe(0.3):
+        until = step.now + seconds
+        until += (33 - until) % 60
+        body |= {"until": iso(until), "then": step.pick(*CHOICES)}
+        step.world.stop_at(until)
+        step.life.look_after(until - step.now + 720)
+    scope = step.pick("job", "job", "project", "all")
+    if is_web(route):
+        body |= {"job": step.job.id, "scope": scope, "ends": "until" * has_end}
+    elif route == "POST /holds":
+        body |= {"scope": scope, "target": {"job": step.job.id, "project": PROJECT}.get(scope)}
+    elif "batch" in route:
+        body |= {"action": "hold", "jobs": [step.job.id]}
+    await step.send(route, step.job.id, body)
+    for key in set(step.life.record.holds) - known if not has_end else ():
+        step.afterwards(seconds, lambda it, key=key: release(it, it.route(*_RELEASES[:2]), key))
+
+
+_RELEASES = ("POST /holds/{id}/release", "POST /ui/holds/{id}/release", "POST /ui/selected/release")
+
+
+@operation(*_RELEASES)
+async def release(step, route, key=None):
+    held = [key for key, it in step.life.record.holds.items() if it.end > step.now]
+    if held and (key is None or key in held):
+        choice = step.pick(*CHOICES, "once")
+        body = {"missed": choice} | ({"job": step.job.id} if "selected" in route else {})
+        await step.send(route, key or step.pick(*held), body, choice=choice)
+
+
+def _parameters(step, route):
+    if step.maybe(0.4):
+        return {}
+    if is_web(route):
+        return step.pick({"data": f'"{step.marker()}"'}, {"args": step.marker()})
+    text = step.marker()
+    return step.pick(
+        *[{"data": text}] * 4, {"args": [text]}, {"env": {"K": text}}, {"kwargs": {"k": text}}
+    )
+
+
+@operation(
+    "POST /jobs/{id}/runs", "POST /batch/runs", "POST /ui/jobs/{id}/run", "POST /ui/jobs", weight=4
+)
+async def run(step, route):
+    key = step.runner().id
+    body = {"POST /batch/runs": {"jobs": [key]}, "POST /ui/jobs": {"run": key}}.get(route)
+    await step.send(route, key, body or {"reason": step.marker(), **_parameters(step, route)})
+
+
+@operation("POST /jobs/{id}/runs", "POST /ui/jobs/{id}/run-later", weight=2)
+async def run_later(step, route):
+    body = {"at": iso(step.now + step.duration()), **_parameters(step, route)}
+    await step.send(route, step.runner().id, body)
+
+
+@operation("POST /runs/{id}/cancel", "POST /ui/runs/{id}/cancel", weight=2)
+async def cancel(step, route):
+    if (row := step.row(lambda it: it.closed == NEVER)) and await step.send(route, row.id):
+        row.is_cancelled_by_user = True
+
+
+@operation(
+    "POST /runs/{id}/retry", "POST /ui/runs/{id}/retry", "POST /ui/runs/{id}/repair", weight=2
+)
+async def retry(step, route):
+    if row := step.row(lambda it: it.last.state not in UNFINISHED):
+        await step.send(route, row.id, None if is_web(route) else {"downstream": step.maybe()})
+        new = (it for _, it in step.changed if it.trigger == "retry" and it.seen >= step.now)
+        step.life.record.retries |= {it.id: step.user for it in new}
+
+
+@operation("POST /jobs/{id}/backfill", "POST /ui/jobs/{id}/backfill")
+async def backfill(step, route):
+    body = {"from": iso(step.now - min(4 * step.duration(), 250_000)), "to": iso(step.now)}
+    await step.send(route, step.runner().id, body)
+
+
+@operation(
+    "POST /jobs/{id}/skip-next", "POST /jobs/{id}/run-instead", "POST /ui/jobs/{id}/skip", weight=2
+)
+async def skip(step, route):
+    job, body = step.runner(), {"reason": step.marker()}
+    if "instead" in route or (is_web(route) and step.maybe()):
+        body["at"] = iso(step.now + step.pick(5, step.duration()))
+    if await step.send(route, job.id, body):
+        job.skips.append(step.world.now())
+
+
+@operation(*tables.URL_ROUTES, weight=3, needs_job=False)
+async def use_urls(step, _):
+    """Call the URLs that a user has seen, even one who was removed since."""
+    client = step.pick(*step.life.users, step.client)
+    for url, step.user in list(client.urls.items())[-4:]:
+        routes = [it for it in tables.URL_ROUTES if url[:5] in it]
+        route = step.pick(*[it for it in routes if it not in step.world.used] or routes)
+        method, path = route.replace("{event}", step.pick("0", "fail", "log", "start")).split()
+        path = path.replace("{id}", url.rpartition("/")[2])
+        text = step.marker().encode()
+        answer = await Client(step.world, "anyone", "viewer").send(method, path, chunks=[text])
+        step.tell(f"{client.name}: {method} {path} {text.decode()} -> {answer.status}")
+        if answer.status < 300:
+            step.world.used.add(route)
+
+
+@operation("GET", weight=3)
+async def read(step, _):
+    """Read the job, its history, and a few of all other reading routes."""
+    job, client = step.job, step.client
+    path = f"/jobs/{job.id}/versions?actions=true"
+    step.life.record.histories.append(
+        History(step.now, job.id, (await step.life.root.get(path)).data)
+    )
+    row = step.row(lambda _: True)
+    keys = {"runs": row.id if row else "1-1", "limits": LIMIT, "secrets": SECRET}
+    keys |= {"jobs": job.id, "projects": PROJECT, "holds": max(step.life.record.holds, default=1)}
+    query = urlencode(
+        {"job": job.id, "project": PROJECT, "version": step.pick(*job.versions).body["version"]}
+    )
+    routes = [it for it in tables.READING if client.key or is_web(it)]
+    own = (
+        ["GET /jobs/{id}", f"GET {path}"]
+        if client.key
+        else ["GET /ui/jobs/{id}", "GET /ui/jobs/{id}/history"]
+    )
+    for route in (*own, *step.chance.sample(routes, 3)):
+        first = route.removeprefix("GET /").removeprefix("ui/").partition("/")[0]
+        target = route.removeprefix("GET ").replace("{id}", str(keys.get(first, 1)))
+        if is_web(route):
+            await client.page(f"{target.removeprefix('/ui/')}?{query}")
+        else:
+            await client.api(
+                "GET", target + f"?project={PROJECT}" * (first in {"limits", "secrets"})
+            )
+    step.world.used.add("GET")
+    step.tell(f"{client.name} reads job {job.id}")
+
+
+# --- users, secrets and limits -------------------------------------------------------------------
+
+
+def _key_in(text):
+    return re.search(r"eb_\w+", text)[0], re.search(
+        r'(?:"api_secret":"|API_SECRET=)([\w-]+)', text
+    )[1]
+
+
+async def admit(step, role, project, route):
+    """Invite a person, or create a key."""
+    client = Client(step.world, f"{role[:3]}{len(step.life.users)}", role, project)
+    is_person = "people" in route
+    body = {"name": client.name, **({"role": role} if is_person else {"scopes": ROLES[role]})}
+    if answer := await step.send(route, "", body | ({"project": project} if project else {})):
+        listed = await step.life.root.get("/people" if is_person else "/credentials")
+        client.id = next(it["id"] for it in listed.data if it["name"] == client.name)
+        step.life.users.append(client)
+        if is_person:
+            await client.accept(answer.text)
+        else:
+            client.key = _key_in(answer.text)
+
+
+@operation(
+    "POST /people",
+    "POST /ui/people/new",
+    "POST /credentials",
+    "POST /ui/credentials/new",
+    needs_job=False,
+)
+async def add_user(step, route):
+    step.as_root()
+    if sum(not it.is_removed for it in step.life.users) < 3:
+        await admit(
+            step, step.pick("operator", "operator", "developer"), step.pick(None, PROJECT), route
+        )
+
+
+def _about_user(step, routes):
+    """Return a user, and the one of the routes that fits them."""
+    step.as_root()
+    if users := [it for it in step.life.users if not it.is_removed]:
+        client = step.pick(*users)
+        return client, step.route(*(it for it in routes if ("people" in it) == (not client.key)))
+    return None, ""
+
+
+_ROLES = ("PATCH /people/{id}", "POST /ui/people/{id}/edit")
+_ROLES += ("PATCH /credentials/{id}", "POST /ui/credentials/{id}/edit")
+_REMOVALS = ("DELETE /people/{id}", "POST /ui/people/{id}/remove")
+_REMOVALS += ("DELETE /credentials/{id}", "POST /ui/credentials/{id}/revoke")
+_RENEWALS = ("POST /people/{id}/reset", "POST /ui/people/{id}/reset")
+_RENEWALS += ("POST /credentials/{id}/rotate", "POST /ui/credentials/{id}/rotate")
+
+
+@operation(*_ROLES, needs_job=False)
+async def change_role(step, _):
+    client, route = _about_user(step, _ROLES)
+    role = step.pick("viewer", "operator", "operator", "developer")
+    if client and await step.send(
+        route, client.id, {"scopes": ROLES[role]} if client.key else {"role": role}
+    ):
+        client.role, client.cookies = role, {}
+
+
+@operation(*_REMOVALS, needs_job=False)
+async def remove_user(step, _):
+    client, route = _about_user(step, _REMOVALS)
+    if client and await step.send(route, client.id):
+        client.is_removed = True
+
+
+@operation(*_RENEWALS, needs_job=False)
+async def renew_access(step, _):
+    client, route = _about_user(step, _RENEWALS)
+    if client and (answer := await step.send(route, client.id, client.key and {"grace": 0})):
+        if client.key:
+            client.key = (client.key[0], _key_in(answer.text)[1])
+        else:
+            await client.accept(answer.text)
+
+
+@operation(
+    "PUT /secrets/{id}",
+    "POST /secrets/{id}/rotate",
+    "POST /ui/secrets/new",
+    "POST /ui/secrets/rotate",
+    needs_job=False,
+)
+async def set_secret(step, route):
+    body = {"value": f"{step.marker('secret')}-long-enough"} | (
+        {"name": SECRET} if is_web(route) else {}
+    )
+    await step.send(route, SECRET, body, query=f"project={PROJECT}")
+
+
+@operation("PUT /limits/{id}", "POST /ui/limits/set", needs_job=False)
+async def set_limit(step, route):
+    body = {"most": step.pick(1, 2)} | ({"name": LIMIT} if is_web(route) else {})
+    await step.send(route, LIMIT, body, query=f"project={PROJECT}")

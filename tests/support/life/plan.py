@@ -1,0 +1,134 @@
+"""What a seed decides before a life begins: its pace, its users, and its steps."""
+
+from __future__ import annotations
+
+import random
+from typing import NamedTuple
+
+from support.life import faults, operations  # noqa: F401  (they declare the operations)
+from support.life.checker.record import DAY
+from support.life.fields import ACTIONS, FIELDS, PROJECT
+from support.life.step import OPERATIONS, Operation
+
+PLACES = 4
+YEAR_2027 = 1_798_761_600
+
+
+class Pace(NamedTuple):
+    """How fast a life passes.
+
+    ``soon``: the share of steps that follow within seconds. ``offsets``: from a slot to a step,
+    which waits for at most ``patience_s``. ``durations``: of faults, holds and pauses.
+    ``limited``: the share of steps by users with fewer rights. ``looks``: of those with a look.
+    """
+
+    name: str
+    steps: int
+    soon: float
+    offsets: tuple[float, ...]
+    patience_s: float
+    durations: tuple[int, ...]
+    intervals: tuple[str | None, ...]
+    tail_s: float
+    limited: float
+    looks: float
+    is_dense: bool = False
+
+
+PACES = (
+    Pace(
+        name="months",
+        steps=60,
+        soon=0.45,
+        offsets=(-DAY, -3600, -60, 20, 420, 3600),
+        patience_s=20 * DAY,
+        durations=(420, 3600, 30 * 3600, 4 * DAY),
+        intervals=(),
+        tail_s=35 * DAY,
+        limited=0.1,
+        looks=0.5,
+    ),
+    Pace(
+        name="hours",
+        steps=40,
+        soon=0.3,
+        offsets=(-10, 3, 20),
+        patience_s=600,
+        durations=(75, 420, 800, 1800),
+        intervals=("* * * * *", "*/2 * * * *", "*/5 * * * *", "*/10 * * * *", None),
+        tail_s=900,
+        limited=0.1,
+        looks=0.5,
+    ),
+    Pace(
+        name="requests",
+        steps=250,
+        soon=0.95,
+        offsets=(20,),
+        patience_s=0,
+        durations=(5, 30, 120, 3 * 3600),
+        intervals=(None, None, None, "0 9 * * *"),
+        tail_s=60,
+        limited=0.6,
+        looks=0.02,
+    ),
+)
+
+
+class Planned(NamedTuple):
+    """A step. ``operation`` None = it was dropped, and only its time passes."""
+
+    number: int
+    operation: Operation | None
+    place: int
+    limited: float
+
+
+class Plan(NamedTuple):
+    """``users``: the role and the project of each, and whether it is a person."""
+
+    seed: int
+    pace: Pace
+    begin: int
+    nodes: int
+    agents: int
+    history_days: float
+    users: list[tuple[str, str | None, bool]]
+    fields: list[str]
+    kinds: list[str]
+    steps: list[Planned]
+
+    def only(self, numbers) -> Plan:
+        """Return the plan without all other steps."""
+        steps = [it if it.number in numbers else it._replace(operation=None) for it in self.steps]
+        return self._replace(steps=steps[: max(numbers, default=0)])
+
+
+def draw(seed: int) -> Plan:
+    """Return the plan of a seed. It has a random part of the operations, fields and kinds."""
+    chance, pace = random.Random(f"{seed}/plan"), PACES[seed % len(PACES)]
+
+    def third(values):
+        return [it for it in values if chance.random() < 1 / 3]
+
+    chosen = [OPERATIONS["edit"], *third(OPERATIONS.values())]
+    fields = ["action", *third(FIELDS)]
+    steps = [Planned(it + 1, OPERATIONS["create"], it, 0) for it in range(PLACES)]
+    for number in range(PLACES + 1, pace.steps + 1):
+        [one] = chance.choices(chosen, [it.weight for it in chosen])
+        place = steps[-1].place if chance.random() < 0.6 else chance.randrange(PLACES)
+        steps.append(Planned(number, one, place, pace.limited))
+    users = [("operator", None, chance.random() < 0.5)]
+    users += [("developer", PROJECT, False)] * (chance.random() < 0.4)
+    return Plan(
+        seed=seed,
+        pace=pace,
+        begin=YEAR_2027 + chance.randrange(365) * DAY + 8 * 3600 + 10,
+        nodes=chance.choice([1, 1, 1, 2]),
+        agents=chance.choice([1, 2]) if "run_on" in fields else 0,
+        history_days=chance.choice([30, 30, 3]),
+        users=users,
+        fields=fields,
+        kinds=["http", "command", *third(ACTIONS)],
+        steps=steps,
+    )

@@ -1,0 +1,95 @@
+"""The product's routes and fields, and why some of them have no generator."""
+
+from __future__ import annotations
+
+import msgspec
+
+from everbell.api.agent_calls import AGENT_CALLS
+from everbell.api.pings import PINGS
+from everbell.api.start_urls import START_URLS
+from everbell.api.table import ENDPOINTS
+from everbell.domain.jobs.kinds import KINDS
+from everbell.shapes.job import JobIn
+from everbell.shapes.reading import structs_in
+from everbell.web.table import ROUTES as PAGES
+
+URL_ROUTES = [f"{it.method} {it.path}" for it in (*PINGS, *START_URLS)]
+ROUTES = [
+    *(f"{it.method} {it.path}" for it in (*ENDPOINTS, *AGENT_CALLS)),
+    *URL_ROUTES,
+    *(f"{method} /ui/{it.path}" for it in PAGES for method in it.methods.split()),
+]
+OF_THE_WORLD = ("POST /agent/join", "POST /agent/sync", "GET /agent/wait")
+OF_THE_WORLD += ("POST /ui/sign-in", "POST /ui/welcome")
+"""Agents and browsers send these when they have to."""
+
+_EXCUSED = {
+    "it never ends": ["GET /events"],
+    "it needs an identity provider": [
+        "GET /ui/sign-in/oidc",
+        "GET /ui/sign-in/callback",
+        "POST /ui/switch",
+    ],
+    "it needs the labels of containers": ["POST /agent/labels"],
+    "it stores nothing, and reads no job": [
+        "POST /schedules/preview",
+        "POST /ui/jobs/preview",
+        "POST /crontabs/preview",
+        "POST /ui/display",
+        "GET /openapi.json",
+    ],
+    "it only begins or ends a session, which has the rights of its user": [
+        "POST /sign-in-links",
+        "DELETE /sessions/{id}",
+        "POST /ui/sessions/{id}/revoke",
+        "POST /ui/sign-out",
+        "POST /ui/password",
+    ],
+    "a life has two fixed projects": [
+        "POST /projects",
+        "PUT /projects/{id}",
+        "PATCH /projects/{id}",
+        "DELETE /projects/{id}",
+        "POST /ui/projects/new",
+        "POST /ui/projects/{id}/edit",
+        "POST /ui/projects/{id}/delete",
+    ],
+    "the checker expects one alert that never changes; other alerts are jobs of the kind notify": [
+        "POST /ui/alerts/new",
+        "POST /ui/alerts/{id}/edit",
+        "POST /ui/alerts/{id}/test",
+    ],
+    "it applies ordinary commands, whose schedules the checker can't read": [
+        "POST /ui/jobs/crontab"
+    ],
+    "it removes only what no job uses, or makes runs fail as a broken target does": [
+        "DELETE /secrets/{id}",
+        "POST /ui/secrets/delete",
+        "DELETE /limits/{id}",
+        "POST /ui/limits/delete",
+        "DELETE /nodes/{id}",
+    ],
+}
+EXCUSES = {route: reason for reason, routes in _EXCUSED.items() for route in routes}
+READING = [
+    it
+    for it in ROUTES
+    if it.startswith("GET ") and it not in {*EXCUSES, *URL_ROUTES, *OF_THE_WORLD}
+]
+"""These share one generator."""
+
+
+def fields() -> set[str]:
+    """Return the fields of a job, those inside them, and those of each kind of action."""
+
+    def names(kind):
+        return [it.encode_name for it in msgspec.structs.fields(kind)]
+
+    found = {f"{kind.name}.{name}" for kind in KINDS for name in names(kind.record)}
+    for it in msgspec.structs.fields(JobIn):
+        parts = () if it.name in {"action", "check"} else structs_in(it.type)
+        found |= {
+            it.encode_name,
+            *(f"{it.encode_name}.{name}" for part in parts for name in names(part)),
+        }
+    return found

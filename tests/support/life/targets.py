@@ -1,0 +1,68 @@
+"""What jobs call. A target records what it receives, prints it, and works, fails or hangs."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import defaultdict
+
+import msgspec
+
+from everbell.domain.run import Outcome
+from support.life.checker.record import MARKER, Call, Message
+
+ALERT_URL = "https://ops.example/alerts"
+CHECK_MARK = "-check"
+HIDDEN = ("env", "headers", "to")
+"""A careful target doesn't print these fields."""
+
+
+class Target:
+    """The executor of every kind that would leave the process.
+
+    ``fates``: by job, whether its next attempts fail and how long they take; then it works again.
+    """
+
+    def __init__(self, world):
+        self.world, self.is_recording = world, True
+        self.fates = defaultdict(list)
+        self.calls, self.messages = [], []
+
+    def check(self, action):
+        pass
+
+    async def close(self):
+        pass
+
+    async def run(self, work, cancel, sink):
+        now, action = self.world.now(), msgspec.to_builtins(work.action)
+        if not self.is_recording:
+            return Outcome(state="cancelled")
+        if isinstance(work.data, dict) and "events" in work.data:
+            for it in work.data["events"] if action["url"] == ALERT_URL else ():
+                flags = (it.get("stalled", False), it.get("may_still_run", False))
+                self.messages.append(Message(now, it["event"], it["run"], *flags))
+            return Outcome(state="succeeded")
+        run, is_check = work.run, CHECK_MARK in str(action)
+        markers = frozenset(MARKER.findall(repr((action, work.data, work.parent))))
+        self.calls.append(Call(now, run.id, run.attempt, action, markers, is_check))
+        printed = repr(([it for name, it in action.items() if name not in HIDDEN], work.data))
+        sink.write("out", f"ok {printed} {work.parent}\n".encode())
+        chance, fates = random.Random(f"{run.id}/{run.attempt}"), self.fates[run.key.job_id]
+        if is_check:
+            has_work = action["kind"] == "http" or chance.random() < 0.8
+            return Outcome(state="succeeded" if has_work else "failed", code=int(not has_work))
+        fails, lasts_s = fates.pop(0) if fates else (False, 0)
+        lasts_s += 0.1 + chance.random() / 2
+        wait_s = min(lasts_s, work.timeout_s)
+        self.world.stop_at(now + wait_s)
+        try:
+            async with asyncio.timeout(wait_s):
+                await cancel.wait()
+        except TimeoutError:
+            if wait_s < lasts_s:
+                return Outcome(state="timed_out", error="too slow")
+            if fails:
+                return Outcome(state="failed", code=3, error="it is broken")
+            return Outcome(state="succeeded", code=200 if action["kind"] == "http" else 0)
+        return Outcome(state="cancelled")
