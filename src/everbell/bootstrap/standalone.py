@@ -15,6 +15,7 @@ from everbell.config.schema import Settings
 from everbell.config.secrets import (
     Secrets,
 )
+from everbell.domain.database.upgrade import Announce
 from everbell.domain.errors import DatabaseMissing, MissingInProcess
 from everbell.domain.job import Action
 from everbell.ports.executor import Executor
@@ -35,10 +36,10 @@ _KINDS = tuple(str(one.__struct_config__.tag) for one in get_args(Action))
 
 @contextlib.asynccontextmanager
 async def open_local_api(
-    loaded: Loaded, secrets: Secrets, *, create: bool = False
+    loaded: Loaded, secrets: Secrets, *, create: bool = False, upgrade: Announce | None = None
 ) -> AsyncIterator[ASGIApp]:
     """Open the API over the local database; see ``open_services``."""
-    async with open_services(loaded, secrets, create=create) as services:
+    async with open_services(loaded, secrets, create=create, upgrade=upgrade) as services:
         yield create_app(services, is_server=False)
 
 
@@ -49,17 +50,21 @@ async def open_services(
     program: Program | None = None,
     *,
     create: bool = False,
+    upgrade: Announce | None = None,
 ) -> AsyncIterator[Services]:
     """Open the database for use cases; for jobs of a ``program``, too.
 
-    With ``create``, a missing database is created; otherwise it raises DatabaseMissing.
+    With ``create``, a missing database is created; otherwise it raises DatabaseMissing. Without
+    ``upgrade``, the database of an older version can only be read.
     """
-    async with _opened(loaded, secrets, create=create) as store:
+    async with _opened(loaded, secrets, create=create, upgrade=upgrade) as store:
         yield _services(store, loaded, secrets, program)
 
 
 @contextlib.asynccontextmanager
-async def _opened(loaded: Loaded, secrets: Secrets, *, create: bool) -> AsyncIterator[Store]:
+async def _opened(
+    loaded: Loaded, secrets: Secrets, *, create: bool, upgrade: Announce | None
+) -> AsyncIterator[Store]:
     if is_new_cluster(loaded):
         if not create:
             hint = (
@@ -70,7 +75,7 @@ async def _opened(loaded: Loaded, secrets: Secrets, *, create: bool) -> AsyncIte
         async with draft_store(loaded, secrets) as store:
             yield store
         return
-    store = await open_checked(loaded, secrets, create=create)
+    store = await open_checked(loaded, secrets, create=create, upgrade=upgrade)
     try:
         if create:
             await remember(store, loaded)

@@ -28,7 +28,14 @@ from everbell.config.secrets import (
     save_credentials,
     secrets_path,
 )
-from everbell.domain.errors import ConfigError, ConflictError, DatabaseMissing, EverbellError
+from everbell.domain.database.upgrade import Announce
+from everbell.domain.errors import (
+    ConfigError,
+    ConflictError,
+    DatabaseMissing,
+    DatabaseOutdated,
+    EverbellError,
+)
 from everbell.domain.records import Credential
 from everbell.domain.secrets.secrets import key_check
 from everbell.ports.store import Page
@@ -36,6 +43,7 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite import backup as sqlite_backup
 from everbell.stores.sqlite import checkup as sqlite_checkup
 from everbell.stores.sqlite import compact as sqlite_compact
+from everbell.stores.sqlite.older_copy import OlderCopy
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.database.upgrade import convert_first_jobs
 from everbell.usecases.projects.projects import make_default
@@ -56,21 +64,26 @@ _START = "more than half of the cluster's nodes must be running, including the o
 _FILES_ONLY = "this works with sqlite:///FILE; for PostgreSQL, use its tools, such as pg_dump"
 
 
-async def open_store(settings: Settings, directory: str | Path, *, create: bool = False) -> Store:
+async def open_store(
+    settings: Settings,
+    directory: str | Path,
+    *,
+    create: bool = False,
+    upgrade: Announce | None = None,
+) -> Store:
     """Open the database at ``database.url``; with ``create``, create it if it is missing.
 
+    The tables of an older version are upgraded only with ``upgrade``. Without it, they can only be
+    read, and the store raises DatabaseOutdated for what needs the new ones.
     Raises ConfigError for an unsupported URL, DatabaseMissing, StoreError.
     """
     url = settings.database.url
     if url == "memory:":
         return SqliteStore.in_memory()
     if url.startswith(_POSTGRES):
-        return await _open_postgres(settings, Path(directory), create=create)
+        return await _open_postgres(settings, Path(directory), upgrade, create=create)
     if url.startswith(_RQLITE):
-        from everbell.stores.rqlite import RqliteStore
-
-        client, members = rqlite_client(settings, Path(directory)), settings.cluster.members
-        return await RqliteStore.open(client, create=create, has_members=bool(members))
+        return await _open_rqlite(settings, Path(directory), upgrade, create=create)
     scheme, separator, rest = url.partition(":///")
     if scheme != "sqlite" or not separator or not rest:
         message = f"database.url {without_password(url)!r} is not supported"
@@ -80,10 +93,32 @@ async def open_store(settings: Settings, directory: str | Path, *, create: bool 
         synchronous=settings.database.synchronous,
         busy_timeout_s=settings.database.busy_timeout,
         create=create,
+        upgrade=upgrade,
     )
 
 
-async def _open_postgres(settings: Settings, directory: Path, *, create: bool) -> Store:
+async def _open_rqlite(
+    settings: Settings, directory: Path, upgrade: Announce | None, *, create: bool
+) -> Store:
+    from everbell.stores.rqlite import RqliteStore
+
+    client, has_members = rqlite_client(settings, directory), bool(settings.cluster.members)
+    try:
+        return await RqliteStore.open(
+            client, create=create, has_members=has_members, upgrade=upgrade
+        )
+    except DatabaseOutdated as outdated:
+        from everbell.stores.rqlite.copies import temporary_copy
+
+        older = OlderCopy(
+            lambda: temporary_copy(rqlite_client(settings, directory)), client.where, outdated
+        )
+        return SqliteStore(older, older)
+
+
+async def _open_postgres(
+    settings: Settings, directory: Path, upgrade: Announce | None, *, create: bool
+) -> Store:
     with requires_driver():
         from everbell.stores.postgres import PostgresStore
     database = settings.database
@@ -94,6 +129,7 @@ async def _open_postgres(settings: Settings, directory: Path, *, create: bool) -
         busy_timeout_s=database.busy_timeout,
         name=settings.node.name or socket.gethostname(),
         create=create,
+        upgrade=upgrade,
     )
 
 
@@ -200,19 +236,21 @@ def database_exists(loaded: Loaded) -> bool:
     return path.exists() and path.stat().st_size > 0
 
 
-async def open_checked(loaded: Loaded, secrets: Secrets, *, create: bool = False) -> Store:
+async def open_checked(
+    loaded: Loaded, secrets: Secrets, *, create: bool = False, upgrade: Announce | None = None
+) -> Store:
     """Open the database and check that it belongs to the secret key.
 
     With ``create``, a missing database is created; otherwise it raises DatabaseMissing, with a hint
     how to recover it. Raises ConfigError if the database was created with another key.
     """
     try:
-        store = await open_store(loaded.settings, loaded.directory, create=create)
+        store = await open_store(loaded.settings, loaded.directory, create=create, upgrade=upgrade)
     except DatabaseMissing as error:
         raise _lost(error, loaded, secrets) from None
     own = key_check(secrets.key)
     try:
-        if await store.meta("secret_check", own) != own:
+        if (await store.meta("secret_check") or await store.meta("secret_check", own)) != own:
             message = "this database was created with another secret key"
             hint = "copy or restore the .everbell file that belongs to it, or use another database"
             raise ConfigError(message, hint=hint)
@@ -257,7 +295,7 @@ async def remember(store: Store, loaded: Loaded) -> bool:
 
 @contextlib.asynccontextmanager
 async def open_read_only(loaded: Loaded) -> AsyncIterator[Store]:
-    """Open the database for reading. Raises StoreError, even if its schema has another version."""
+    """Open the database for reading. Raises StoreError, DatabaseOutdated."""
     if loaded.settings.database.url.startswith("sqlite:"):
         store: Store = await SqliteStore.open_read_only_file(database_file(loaded))
     else:
@@ -312,11 +350,12 @@ async def _add_credentials(store: Store, credentials: Sequence[Credential]) -> N
 async def open_connections(
     loaded: Loaded, secrets: Secrets, *, create: bool = False
 ) -> AsyncIterator[tuple[Store, RedisParts | None]]:
-    """Open the database and, if it is set, Redis; close both at the end."""
+    """Open and upgrade the database of a node and, if it is set, Redis; close both at the end."""
     me = f"{socket.gethostname()}:{os.getpid()}:{SystemEntropy().token_bytes(4).hex()}"
     is_first = loaded.settings.database.url not in secrets.databases
     create = create or (bool(loaded.settings.cluster.members) and is_first)
-    store, redis = await open_checked(loaded, secrets, create=create), loaded.settings.redis
+    store = await open_checked(loaded, secrets, create=create, upgrade=log.warning)
+    redis = loaded.settings.redis
     try:
         if secrets.credentials:
             await _add_credentials(store, secrets.credentials)
@@ -355,10 +394,11 @@ def load_or_create_secrets(directory: str | Path, database_url: str) -> Secrets:
 async def read_or_create_key(loaded: Loaded, *, create: bool = False) -> Secrets:
     """Return secrets whose key is in the database itself, for programs without a secrets file.
 
-    A missing key is created, and with ``create`` also a missing database. Raises DatabaseMissing,
-    and ConfigError if the database belongs to a server that has its key in a file.
+    A missing key is created, and with ``create`` the database is created or upgraded. Raises
+    DatabaseMissing, and ConfigError if it belongs to a server that has its key in a file.
     """
-    store = await open_store(loaded.settings, loaded.directory, create=create)
+    upgrade = log.warning if create else None
+    store = await open_store(loaded.settings, loaded.directory, create=create, upgrade=upgrade)
     try:
         is_used = await store.meta("secret_check")
         key = await store.meta("secret_key")

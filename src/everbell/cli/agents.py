@@ -57,7 +57,7 @@ def add(
 
     body = {"name": name, "labels": labels, "project": project}
     body |= {"container_jobs": container_jobs} if container_jobs else {}
-    added = connect(state()).call("agents_add", body=body)
+    added = connect(state(), changes=True).call("agents_add", body=body)
     token = added["data"]["token"]
     if warning := address_warning(Token.parse(token).url):
         note(warning)
@@ -91,7 +91,7 @@ def remove(name: str, *, yes: bool) -> None:
     """Remove an agent. It kills its commands and exits; its jobs and their history stay."""
     from everbell.cli.connection import connect
 
-    api = connect(state())
+    api = connect(state(), changes=True)
     for found in api.pages("agents_list", {}, MAX_AGENTS)["data"]:
         if found["name"] == name and found["state"] not in {"invited", "expired"}:
             confirm(f"Remove agent {name}, and kill the commands that it is running?", yes=yes)

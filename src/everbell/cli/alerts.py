@@ -134,7 +134,7 @@ def create(name: str, project: str | None, **given: Any) -> None:
     """Create an alert for the jobs of a project."""
     if not given["to"]:
         raise UsageError("an alert needs an address", hint="add --to ops@example.com")
-    api = connect(state())
+    api = connect(state(), changes=True)
     body = {"name": name, **_body(**given), **({"project": project} if project else {})}
     answer = api.call("jobs_create", body=body) if given["on"] else _create_usual(api, body)
     _note_unknown_jobs(api, answer["data"])
@@ -153,7 +153,7 @@ def edit(key: str, project: str | None, **given: Any) -> None:
     """Change an alert. Each option replaces its stored values."""
     if all(value in (None, ()) for value in given.values()):
         raise UsageError("nothing to change", hint="see `everbell alert edit --help`")
-    api = connect(state())
+    api = connect(state(), changes=True)
     answer = api.call("jobs_change", _get_alert(api, key, project)["id"], body=_body(**given))
     _note_unknown_jobs(api, answer["data"])
     show_changed(answer, "changed")
@@ -172,7 +172,7 @@ def list_(project: str | None) -> None:
 @project_option
 def test(key: str, project: str | None) -> int:
     """Send a test message, without retries; exit with 3 if it fails."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     run_id = api.call("jobs_run", _get_alert(api, key, project)["id"], body={})["data"]["id"]
     shown = ""
     while (run := api.call("runs_get", run_id)["data"])["state"] not in FINAL:

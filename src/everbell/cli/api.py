@@ -134,7 +134,7 @@ class Api:
         self._core.transport.close()
 
 
-def open_api(at: State, *, create: bool, reads: bool, timeout: float | None) -> Api:
+def open_api(at: State, *, create: bool, reads: bool, changes: bool, timeout: float | None) -> Api:
     """Return the API; see ``connect``."""
     url = at.server or os.environ.get("EVERBELL_SERVER") or None
     loaded = at.load(notes=False) if url is None else None
@@ -145,7 +145,7 @@ def open_api(at: State, *, create: bool, reads: bool, timeout: float | None) -> 
         api = _remote(at, url, timeout)
     else:
         assert loaded is not None
-        api = Api(_local(at, timeout, create=create, reads=reads))
+        api = Api(_local(at, timeout, create=create, reads=reads, changes=changes))
     return api
 
 
@@ -190,7 +190,9 @@ def _credential(at: State, url: str) -> tuple[str | None, str | None]:
     return secrets.cli.api_key, secrets.cli.api_secret
 
 
-def _local(at: State, timeout: float | None, *, create: bool, reads: bool) -> Transport:
+def _local(
+    at: State, timeout: float | None, *, create: bool, reads: bool, changes: bool
+) -> Transport:
     loaded = at.load(notes=False)
     url = loaded.settings.database.url
     file = Path(loaded.directory) / url.removeprefix("sqlite:///") if "sqlite:" in url else None
@@ -206,7 +208,10 @@ def _local(at: State, timeout: float | None, *, create: bool, reads: bool) -> Tr
             note(warning)
         secrets = at.secrets or require_secrets(loaded.directory, os.environ, file)
         may_create = create and not secrets.databases
-        return in_process(open_local_api(loaded, secrets, create=may_create), timeout)
+        opened = open_local_api(
+            loaded, secrets, create=may_create, upgrade=note if changes else None
+        )
+        return in_process(opened, timeout)
 
     if reads and (path := loaded.socket) is not None and path.is_socket():
         return NodeTransport(path, open_database)

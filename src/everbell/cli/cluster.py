@@ -88,7 +88,9 @@ def list_() -> None:
 @click.option("--reason", default="", help="Reason, shown with the node.")
 def drain(name: str, reason: str) -> None:
     """Start no new runs on a node, even after a restart. Active runs continue."""
-    drained = connect(state()).call("nodes_drain", name, body={"reason": reason})["data"]
+    drained = connect(state(), changes=True).call("nodes_drain", name, body={"reason": reason})[
+        "data"
+    ]
     say(f"node {drained['name']} drained: {drained['drained']}")
     say(f"undo it with: everbell node resume {quote(drained['name'])}")
 
@@ -97,7 +99,7 @@ def drain(name: str, reason: str) -> None:
 @click.argument("name")
 def resume(name: str) -> None:
     """Start runs on a drained node again."""
-    say(f"node {connect(state()).call('nodes_resume', name)['data']['name']} resumed")
+    say(f"node {connect(state(), changes=True).call('nodes_resume', name)['data']['name']} resumed")
 
 
 @node.command("join")
@@ -142,7 +144,7 @@ def join(members: tuple[str, ...], address: str, port: int | None) -> int:
 @click.argument("name")
 def remove(name: str) -> None:
     """Remove a node that no longer exists, by its id, or all nodes with this name."""
-    connect(state()).call("nodes_remove", name)
+    connect(state(), changes=True).call("nodes_remove", name)
     say(f"node {name} removed")
 
 

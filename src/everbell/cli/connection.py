@@ -16,18 +16,24 @@ if TYPE_CHECKING:
 
 
 def connect(
-    at: State, *, create: bool = False, reads: bool = False, timeout: float | None = None
+    at: State,
+    *,
+    create: bool = False,
+    reads: bool = False,
+    changes: bool = False,
+    timeout: float | None = None,
 ) -> Api:
     """Return the API for a command; it is closed when the command ends.
 
     ``--server`` or EVERBELL_SERVER names a server. Otherwise it is the database of this directory;
     ``create`` makes it unless this directory had one before. With ``reads``, for commands that
     change nothing, a running node answers if there is one: that is faster than opening the
-    database. Following a run ends after ``timeout`` seconds. Raises ConfigError, UsageError.
+    database. Only a command that ``changes`` something upgrades the database of an older version.
+    Following a run ends after ``timeout`` seconds. Raises ConfigError, UsageError.
     """
     from everbell.cli.api import open_api  # loads client and settings, which --help can do without
 
-    api = open_api(at, create=create, reads=reads, timeout=timeout)
+    api = open_api(at, create=create, reads=reads, changes=changes, timeout=timeout)
     context = click.get_current_context()
     context.call_on_close(api.close)
     refuse_ambiguous_project(api, context)

@@ -55,7 +55,7 @@ def restore(key: str, version: int, project: str | None, *, with_action: bool) -
 
     It gets that name, schedule and policies. `everbell job history` lists the versions.
     """
-    api = connect(state())
+    api = connect(state(), changes=True)
     body = {"version": version} | ({"with_action": True} if with_action else {})
     answer = api.call("jobs_restore", get_job(api, key, project)["id"], body=body)
     show_changed(answer, f"restored to version {version}")
@@ -72,7 +72,7 @@ def erase_actions(key: str, project: str | None, *, yes: bool) -> None:
 
     Use it if a command, a URL, a variable or the data had a password.
     """
-    api = connect(state())
+    api = connect(state(), changes=True)
     job = get_job(api, key, project)
     confirm(f"Erase the earlier actions of job `{job['name']}`?", yes=yes)
     api.call("jobs_erase_actions", job["id"])

@@ -58,7 +58,7 @@ def hold() -> None:
 @_options
 def all_(**given: str | bool | None) -> None:
     """Pause all jobs of all projects."""
-    _create(connect(state()), {"scope": "all", **given})
+    _create(connect(state(), changes=True), {"scope": "all", **given})
 
 
 @hold.command("project")
@@ -66,7 +66,7 @@ def all_(**given: str | bool | None) -> None:
 @_options
 def project(key: str, **given: str | bool | None) -> None:
     """Pause the jobs of a project."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     _create(api, {"scope": "project", "target": get_project(api, key)["id"], **given})
 
 
@@ -76,7 +76,7 @@ def project(key: str, **given: str | bool | None) -> None:
 @_options
 def job(key: str, project: str | None, **given: str | bool | None) -> None:
     """Pause a job."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     _create(api, {"scope": "job", "target": get_job(api, key, project)["id"], **given})
 
 
@@ -119,7 +119,7 @@ def release(hold_id: str | None, missed: str) -> None:
 
     Without ID, it releases the only hold. Requested runs that waited start, whatever you decide.
     """
-    api = connect(state())
+    api = connect(state(), changes=True)
     if hold_id is None:
         ids = [str(it["id"]) for it in api.call("holds_list")["data"]]
         if len(ids) != 1:

@@ -287,7 +287,7 @@ def backfill(
 
     Running the same command again starts nothing twice, and retries what failed.
     """
-    api = connect(state())
+    api = connect(state(), changes=not dry_run)
     job = get_job(api, key, project)
     body: dict[str, Any] = {
         "from": time_in(from_, job["timezone"], "--from", past=True),

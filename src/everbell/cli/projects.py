@@ -45,7 +45,7 @@ def project() -> None:
 def create(name: str, description: str) -> None:
     """Create a project."""
     body = {"name": name, "description": description}
-    answer = connect(state()).call("projects_create", body=body)
+    answer = connect(state(), changes=True).call("projects_create", body=body)
     for text in answer.get("notes") or ():
         note(text)
     print_record(answer, COLUMNS)
@@ -70,7 +70,7 @@ def get(key: str) -> None:
 @yes_option
 def delete(key: str, *, yes: bool) -> None:
     """Delete a project that has no jobs, with its secrets, keys and agents."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     found = get_project(api, key)
     what = f"project `{found['name']}` (id {found['id']})"
     ended = ", ".join(_keys_and_agents(api, found["id"]))
@@ -145,7 +145,7 @@ def set_limit(name: str, most: int, project: str | None) -> None:
 
     Active runs continue, even if there are more.
     """
-    api = connect(state())
+    api = connect(state(), changes=True)
     answer = api.call("limits_set", name, body={"most": most}, query={"project": project})
     print_record(answer, LIMITS)
 
@@ -155,5 +155,5 @@ def set_limit(name: str, most: int, project: str | None) -> None:
 @project_option
 def delete_limit(name: str, project: str | None) -> None:
     """Delete a limit. Jobs that still name it run one at a time."""
-    connect(state()).call("limits_delete", name, query={"project": project})
+    connect(state(), changes=True).call("limits_delete", name, query={"project": project})
     say(f"limit `{name}` deleted; jobs that still name it run one at a time")

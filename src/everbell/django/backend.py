@@ -311,7 +311,7 @@ async def _read(result_id: str) -> Recorded | None:
     due, _, trigger_id = result_id.partition("-")
     if not (due.isascii() and due.isdigit() and len(due) <= 18):
         return None
-    async with services() as opened:
+    async with services(changes=False) as opened:
         run = await _find(opened, int(due), trigger_id)
         given = "" if run is None else await opened.store.read_input(run.key)
         if run is None or not given:

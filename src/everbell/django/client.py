@@ -22,6 +22,7 @@ milliseconds: open it once for a page. In an async view, use ``sync_to_async``.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
@@ -36,33 +37,40 @@ if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program
     from everbell.usecases.context import Services
 
+log = logging.getLogger(__name__)
+
 _secrets: dict[str, Secrets] = {}
 """The secrets of each database that this process has opened."""
 
 
 @contextmanager
-def connect(user: str = "", program: Program | None = None) -> Iterator[Client]:
+def connect(
+    user: str = "", program: Program | None = None, *, changes: bool = True
+) -> Iterator[Client]:
     """Yield a client with the rights of an administrator; ``user`` is for the audit log.
 
-    Only with the ``program`` can it add jobs that call functions. Raises ConfigError,
+    Only with the ``program`` can it add jobs that call functions. Code that only reads passes
+    ``changes=False``, so that the database of an older version isn't upgraded. Raises ConfigError,
     DatabaseMissing and other StoreErrors.
     """
-    transport = LocalTransport(_open(program), user=user)
+    transport = LocalTransport(_open(program, changes=changes), user=user)
     with Client("http://everbell", "local", "local", retries=0, transport=transport) as client:
         yield client
 
 
 @asynccontextmanager
-async def _open(program: Program | None) -> AsyncIterator[App]:
+async def _open(program: Program | None, *, changes: bool) -> AsyncIterator[App]:
     # Imported here: every `manage.py` command imports this module through the admin.
     from everbell.api.app import create_app
 
-    async with services(program) as opened:
+    async with services(program, changes=changes) as opened:
         yield create_app(opened)
 
 
 @asynccontextmanager
-async def services(program: Program | None = None) -> AsyncIterator[Services]:
+async def services(
+    program: Program | None = None, *, changes: bool = True
+) -> AsyncIterator[Services]:
     """Open the jobs' database for ``everbell.services``. Raises as ``connect``."""
     from everbell.bootstrap.standalone import open_services
 
@@ -70,7 +78,8 @@ async def services(program: Program | None = None) -> AsyncIterator[Services]:
     url = loaded.settings.database.url
     if url not in _secrets:
         _secrets[url] = await conf.read_secrets(loaded)
-    async with open_services(loaded, _secrets[url], program) as opened:
+    upgrade = log.warning if changes else None
+    async with open_services(loaded, _secrets[url], program, upgrade=upgrade) as opened:
         yield opened
 
 

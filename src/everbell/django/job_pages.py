@@ -58,7 +58,8 @@ def with_client(view: View) -> View:
         if not self.has_view_permission(request):
             raise PermissionDenied
         try:
-            with connect(request.user.get_username()) as request.everbell:
+            user, changes = request.user.get_username(), request.method == "POST"
+            with connect(user, changes=changes) as request.everbell:
                 return view(self, request, *args, **kwargs)
         except (ClientError, EverbellError) as error:
             return self.show_problem(request, error)

@@ -240,7 +240,8 @@ class ProjectJobs(Everbell):
 
         loaded = self.load()
         secrets = await conf.read_secrets(loaded, create=create)
-        async with open_services(loaded, secrets, self.program()) as services:
+        upgrade = log.warning if create else None
+        async with open_services(loaded, secrets, self.program(), upgrade=upgrade) as services:
             yield services
 
 

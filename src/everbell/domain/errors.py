@@ -173,6 +173,12 @@ class DatabaseMissing(ConfigError):
     code = "database_missing"
 
 
+class DatabaseOutdated(ConfigError):
+    """The database has the tables of an older version, and this request must not upgrade them."""
+
+    code = "database_outdated"
+
+
 class StoreError(EverbellError):
     """The store could not complete an operation."""
 

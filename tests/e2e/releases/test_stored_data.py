@@ -11,7 +11,6 @@ import pytest
 
 from support.nodes import NodeProcess, until
 from support.releases import RELEASES, ReleasedNode, ask
-from support.rqlite_cluster import RqliteCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
@@ -63,18 +62,6 @@ def nodes():
     yield made
     for node in made:
         node.close()
-
-
-@pytest.fixture
-def url(request, database):
-    if database == "postgres":
-        server = request.getfixturevalue("postgres_server")
-        return server.url(server.new_database())
-    if database == "rqlite":
-        cluster = RqliteCluster()
-        request.addfinalizer(cluster.close)
-        return cluster.url
-    return ""
 
 
 def get(node, path):

@@ -19,7 +19,7 @@ def compact() -> None:
     from everbell.bootstrap.storage import compact_database, database_file
 
     path = database_file(state().load_here("compact"))
-    api = connect(state())  # updates the tables, and refuses a missing or foreign file
+    api = connect(state(), changes=True)  # refuses a missing or foreign file
     api.call("holds_list")
     api.close()
     before = path.stat().st_size

@@ -89,7 +89,9 @@ async def _move(loaded: Loaded, source_url: str, target_url: str) -> int:
     async with open_sides(loaded, source_url, target_url) as (source, target):
         begun_s = clock.monotonic()
         with progress("moving") as report:
-            done = await move(source, target, clock, new_id, partial(_report_rows, report))
+            done = await move(
+                source, target, clock, new_id, partial(_report_rows, report), upgrade=note
+            )
         seconds = clock.monotonic() - begun_s
     found, tables = done.source, done.copied.tables
     counts = {name: digest.rows for name, digest in tables.items()}

@@ -82,7 +82,7 @@ def apply(
     body |= {"days": days, "take_over": take_over}
     if prune is not None:
         body["prune"] = prune
-    api = connect(state())
+    api = connect(state(), changes=not plan)
     if not plan:
         confirm_removals(api, body, read, yes=yes)
     answer = send(api, {**body, "plan": plan}, read)

@@ -153,7 +153,7 @@ def crontab(
     )
     if not any(found.entries for found in read):
         _check_empty(file, read, prune=prune)
-    api = connect(state())
+    api = connect(state(), changes=not dry_run)
     nodes = api.call("nodes_list")["data"]
     bodies = crontab_steps.line_jobs(
         read, file, choices, nodes, host, run_on, is_elsewhere=is_elsewhere
@@ -223,7 +223,7 @@ def _watch(
         raise UsageError("--watch prints one crontab", hint="name a file, not a directory")
     if not read[0].entries:
         _check_empty(file, read, prune=False)
-    watch(connect(state()), read[0], reader(file), owner, body)
+    watch(connect(state(), changes=not body["plan"]), read[0], reader(file), owner, body)
 
 
 def _show_import(
@@ -263,7 +263,7 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
     tasks = _rows(importer.database_url(database, settings, Path.home()), importer.TASKS)
     if not tasks:
         raise UsageError("keiji has no tasks", hint="`keiji task --get` lists them")
-    api = connect(state())
+    api = connect(state(), changes=not dry_run)
     names = {job["uuid"]: job["name"] for job in importing.stored_jobs(api, project or "default")}
     try:
         bodies, uuids = importer.job_bodies(
@@ -305,7 +305,7 @@ def scheduler0(directory: str, tz: str | None, *, dry_run: bool) -> None:
     if any("callback_url" not in row for row in rows):
         message = f"{found[0]} is from a version of Scheduler0 that can't be imported"
         raise UsageError(message, hint="read the jobs with its API, and create them here with ours")
-    api = connect(state())
+    api = connect(state(), changes=not dry_run)
     names = _make_projects(api, projects, dry_run=dry_run)
     stored = {job["uuid"]: job["name"] for job in importing.stored_jobs(api, None)}
     bodies, uuids = importer.job_bodies(rows, tz or local_zone(), names, stored, note)

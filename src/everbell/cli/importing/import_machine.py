@@ -50,7 +50,7 @@ def machine(**given: Any) -> int | None:
         hint = "use sudo; `crontab -l | everbell import crontab -` imports your own"
         raise UsageError("only root can read all crontabs and timers", hint=hint)
     host, _ = importing.machine(None, watch=False)
-    api = connect(state())
+    api = connect(state(), changes=not given["dry_run"])
     is_moving = given["move"] and not given["dry_run"]
     with record.locked() if is_moving else contextlib.nullcontext():
         if interrupted := record.unfinished(record.load()):

@@ -64,7 +64,7 @@ def systemd(timers: tuple[str, ...], project: str | None, **given: Any) -> int |
         if read:
             say("hint: fix them, or add --skip-bad to import the rest")
         return EXIT_USAGE
-    api, owner = connect(state()), owner_of(host)
+    api, owner = connect(state(), changes=not given["dry_run"]), owner_of(host)
     nodes = api.call("nodes_list")["data"]
     stored = {job["name"]: job for job in importing.stored_jobs(api, project or "default")}
     fitted = fit_timers(

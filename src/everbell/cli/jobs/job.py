@@ -211,7 +211,7 @@ def _action(action: dict[str, Any]) -> str:
 
 
 def _call(operation: str, key: str, project: str | None, verb: str) -> None:
-    api = connect(state())
+    api = connect(state(), changes=True)
     show_changed(api.call(operation, get_job(api, key, project)["id"]), verb)
 
 
@@ -245,7 +245,7 @@ def resolve(key: str, project: str | None) -> None:
 @yes_option
 def delete(key: str, project: str | None, *, yes: bool) -> None:
     """Delete a job and all its runs."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     found = get_job(api, key, project)
     what = f"job `{found['name']}` (id {found['id']}) of project `{found['project']}`"
     with contextlib.suppress(ApiError):  # an older server doesn't have this filter
@@ -293,7 +293,7 @@ def run(
     """Run a job now, or later. Parameters apply to this run only."""
     from everbell.cli.runs.run import follow_run
 
-    api = connect(state(), timeout=timeout)
+    api = connect(state(), timeout=timeout, changes=True)
     found = get_job(api, key, project)
     body = _run_body(given, found["action"]["kind"])
     if reason:
@@ -381,7 +381,7 @@ def import_(file: str, project: str | None) -> None:
         calendars.fill(one)
     if project:
         listed = [{"project": project, **one} for one in listed]
-    answer = connect(state()).call("jobs_create", body=listed)
+    answer = connect(state(), changes=True).call("jobs_create", body=listed)
     for text in answer.get("notes") or ():
         note(text)
     print_answer(answer, COLUMNS)
@@ -415,7 +415,7 @@ def run_instead(**given: Any) -> None:
 
 
 def _skip(operation: str, key: str, project: str | None, **given: Any) -> None:
-    api: Api = connect(state())
+    api: Api = connect(state(), changes=True)
     found = get_job(api, key, project)
     body = {name: value for name, value in given.items() if value}
     for name in body.keys() & {"slot", "at"}:

@@ -291,7 +291,7 @@ def create(
         body["project"] = project
     if disabled:
         body["enabled"] = False
-    api = connect(state())
+    api = connect(state(), changes=True)
     if api.is_local:
         use_full_paths(body)
     copied = _with_schedule(api, body, project, {})
@@ -339,7 +339,7 @@ def edit(
     is_given = any(value is not False and value not in (None, ()) for value in given.values())
     if not (command or new_name or is_off or is_given):
         raise UsageError("nothing to change", hint="see `everbell job edit --help`")
-    api = connect(state())
+    api = connect(state(), changes=True)
     found = get_job(api, key, project)
     body = job_body({**given, "zone": lambda: found["timezone"]}, command, partial=True)
     keep_place(body, found["action"], leaves=given["no_container"])
@@ -543,8 +543,9 @@ def _schedule_text(given: dict[str, Any], names: tuple[str, ...]) -> str | None:
 
 def _server_zone() -> str:
     """Return the time zone that the server gives to a job without one."""
+    api = connect(state(), changes=True)
     try:
-        return str(connect(state()).call("status_get")["data"].get("timezone", "UTC"))
+        return str(api.call("status_get")["data"].get("timezone", "UTC"))
     except ApiError as error:
         if error.status not in {403, 404}:  # no right to read, or an older server
             raise

@@ -12,7 +12,7 @@ import click
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_credential
 from everbell.cli.input_files import SECRET, reading
-from everbell.cli.messages import UsageError, can_ask, confirm, say
+from everbell.cli.messages import UsageError, can_ask, confirm, note, say
 from everbell.cli.output import Column, cell, count, print_answer, print_record
 from everbell.cli.values import DURATION, TIME
 from everbell.client.errors import Conflict
@@ -137,7 +137,7 @@ def create(name: str, scopes: tuple[str, ...], **given: Any) -> None:
     body = {"name": name, "scopes": list(scopes) or None, **given}
     body = {key: value for key, value in body.items() if value is not None}
     # Users of Scheduler0 run this right after `config init` and `credential init`.
-    _show_secret(connect(state(), create=True).call("credentials_create", body=body))
+    _show_secret(connect(state(), create=True, changes=True).call("credentials_create", body=body))
 
 
 def _show_secret(answer: dict[str, Any]) -> None:
@@ -161,7 +161,7 @@ def grant(key: str, scopes: tuple[str, ...]) -> None:
     `exec` allows jobs that run commands, scripts or Python functions, or write to queues. For a
     credential of a single project, it needs the setting execution.project_uids.
     """
-    api = connect(state())
+    api = connect(state(), changes=True)
     found = get_credential(api, key)
     body = {"scopes": [*found["scopes"], *scopes]}
     print_record(api.call("credentials_change", found["id"], body=body), COLUMNS)
@@ -205,7 +205,7 @@ def get(key: str) -> None:
 )
 def rotate(key: str, grace: float | None) -> None:
     """Create a new secret for an API key."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     found = get_credential(api, key)
     body = {} if grace is None else {"grace": grace}
     _show_secret(api.call("credentials_rotate", found["id"], body=body))
@@ -216,7 +216,7 @@ def rotate(key: str, grace: float | None) -> None:
 @yes_option
 def revoke(key: str, *, yes: bool) -> None:
     """Revoke a credential immediately."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     found = get_credential(api, key)
     name = f"`{found['name']}`" if found["name"] else found["api_key"]
     what = f"credential {name} (id {found['id']})"
@@ -265,7 +265,7 @@ def set_secret(
     if hosts or any_host:
         body["hosts"] = list(hosts)
     query = {"project": project}
-    _show_stored(connect(state()).call("secrets_set", name, body=body, query=query))
+    _show_stored(connect(state(), changes=True).call("secrets_set", name, body=body, query=query))
 
 
 @secret.command("rotate")
@@ -278,7 +278,9 @@ def rotate_secret(name: str, project: str | None, file: str | None) -> None:
     The value is read from stdin, a file or a prompt. Runs that start from now on use it.
     """
     body, query = {"value": _value(file)}, {"project": project}
-    _show_stored(connect(state()).call("secrets_rotate", name, body=body, query=query))
+    _show_stored(
+        connect(state(), changes=True).call("secrets_rotate", name, body=body, query=query)
+    )
 
 
 @secret.command("list")
@@ -357,7 +359,7 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
     from everbell.bootstrap.storage import open_checked
 
     entropy = SystemEntropy()
-    store = await open_checked(loaded, require_secrets(loaded.directory))
+    store = await open_checked(loaded, require_secrets(loaded.directory), upgrade=note)
     try:
         now_us = SystemClock().now_us()
         living = [it for it in await store.list_nodes() if it.state in LIVING and not it.is_agent]
@@ -376,7 +378,7 @@ async def _rekey(loaded: Loaded) -> tuple[int, Secrets]:
 @yes_option
 def delete_secret(name: str, project: str | None, *, yes: bool) -> None:
     """Delete a secret. If jobs use it, they are listed first."""
-    api, query = connect(state()), {"project": project}
+    api, query = connect(state(), changes=True), {"project": project}
     owner = api.call("secrets_get", name, query=query)["data"]["project"]
     what = f"secret `{name}` of project `{owner}`"
     confirm(f"Delete {what}?", yes=yes)

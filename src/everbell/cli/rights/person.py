@@ -42,7 +42,7 @@ def _show_link(api: Api, answer: dict[str, Any]) -> None:
 @click.option("--project", help="Only in this project.")
 def invite(name: str, role: str, project: str | None) -> None:
     """Print a link with which the person NAME chooses a password."""
-    api, body = connect(state()), {"name": name, "role": role, "project": project}
+    api, body = connect(state(), changes=True), {"name": name, "role": role, "project": project}
     _show_link(api, api.call("people_invite", body=body))
 
 
@@ -56,7 +56,7 @@ def list_() -> None:
 @click.argument("name")
 def reset(name: str) -> None:
     """End the password and the sessions of NAME, and print a new link."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     _show_link(api, api.call("people_reset", name))
 
 
@@ -65,7 +65,9 @@ def reset(name: str) -> None:
 @click.argument("role", type=_ROLE)
 def set_role(name: str, role: str) -> None:
     """Give NAME another role, which signs them out."""
-    print_answer(connect(state()).call("people_change", name, body={"role": role}), COLUMNS)
+    print_answer(
+        connect(state(), changes=True).call("people_change", name, body={"role": role}), COLUMNS
+    )
 
 
 @person.command("remove")
@@ -73,7 +75,7 @@ def set_role(name: str, role: str) -> None:
 @yes_option
 def remove(name: str, *, yes: bool) -> None:
     """Remove NAME, and end their sessions. API keys that they created stay valid."""
-    api = connect(state())
+    api = connect(state(), changes=True)
     confirm(f"Remove `{name}`?", yes=yes)
     api.call("people_remove", name)
     say(f"`{name}` removed")

@@ -52,7 +52,7 @@ def open_() -> None:
     On a node's machine, it signs you in as administrator. With --server, you get the rights of
     your API key.
     """
-    api = connect(state())
+    api = connect(state(), changes=True)
     print_link(api, api.call("sessions_link"))
 
 
@@ -131,7 +131,7 @@ def revoke(name: str) -> None:
 
     A person whom an access rule still matches can sign in again.
     """
-    api = connect(state())
+    api = connect(state(), changes=True)
     known = api.pages("sessions_list", {}, MOST)["data"]
     found = [it for it in known if name.lower() in _spellings(it["name"])]
     found = found or [it for it in known if str(it["id"]) == name]

@@ -263,7 +263,7 @@ def _choose(
 @click.argument("run_id", metavar="ID")
 def cancel(run_id: str) -> None:
     """Cancel a run."""
-    answer = connect(state()).call("runs_cancel", run_id)
+    answer = connect(state(), changes=True).call("runs_cancel", run_id)
     ended = answer["data"]["state"] == "cancelled"
     _show_run(answer, "cancelled" if ended else "is being cancelled, waiting for a node to end it")
 
@@ -280,9 +280,11 @@ def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
     if downstream:
         from everbell.cli.pipelines.run_needs import retry_downstream
 
-        retry_downstream(connect(state()), run_id, yes=yes)
+        retry_downstream(connect(state(), changes=True), run_id, yes=yes)
         return
-    _show_run(connect(state()).call("runs_retry", run_id), f"queued, retries {run_id}")
+    _show_run(
+        connect(state(), changes=True).call("runs_retry", run_id), f"queued, retries {run_id}"
+    )
 
 
 def _show_run(answer: dict[str, Any], result: str) -> None:

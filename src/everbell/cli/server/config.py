@@ -227,11 +227,11 @@ def generate_secrets() -> Secrets:
 
 
 def open_api(loaded: Loaded, secrets: Secrets, *, create: bool = False) -> Api:
-    """Return the API over the database of some settings; the caller closes it."""
+    """Upgrade the database of some settings, and return its API; the caller closes it."""
     from everbell.bootstrap.standalone import open_local_api
     from everbell.cli.api import Api, in_process
 
-    return Api(in_process(open_local_api(loaded, secrets, create=create)))
+    return Api(in_process(open_local_api(loaded, secrets, create=create, upgrade=note)))
 
 
 def create_admin_key(api: Api, name: str) -> CliKey:

@@ -70,7 +70,7 @@ def uninstall(
     if not (kind.unit.exists() or moved or (delete_data and kind.home.exists())):
         say(f"{kind.unit.name} is not installed; nothing to change")
         return
-    api, jobs, stopping = _look(kind)
+    api, jobs, stopping = _look(kind, changes=not dry_run)
     if moved and restore is None and not (yes or dry_run) and can_ask():
         names = _some([it.name for it in moved])
         restore = click.confirm(f"Switch {names} on again?", default=True, err=True)
@@ -107,7 +107,7 @@ def _is_of(kind: Kind, original: Original) -> bool:
     return original.by_agent == (kind is AGENT) and (original.by_agent or is_its_server)
 
 
-def _look(kind: Kind) -> tuple[Api | None, Jobs | None, list[Mapping[str, Any]]]:
+def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[Mapping[str, Any]]]:
     """Return the API, all jobs, and those that will stop; None if they can't be read."""
     at = state()
     if kind is NODE:
@@ -119,7 +119,7 @@ def _look(kind: Kind) -> tuple[Api | None, Jobs | None, list[Mapping[str, Any]]]
     elif not (at.server or os.environ.get("EVERBELL_SERVER")):
         return None, None, []
     try:
-        api = connect(at)
+        api = connect(at, changes=changes)
         jobs, nodes = importing.stored_jobs(api, None), api.call("nodes_list")["data"]
         running = api.pages("runs_list", {"state": "running"}, NAMED)["data"]
         host = local_agent(kind.home) if kind is AGENT else at.host()

@@ -76,7 +76,7 @@ def _find(
     if loaded.settings.cluster.members and name in {None, loaded.settings.node.name}:
         nodes = _own_member(loaded)
     else:
-        nodes = connect(state()).call("nodes_list")["data"]
+        nodes = connect(state(), reads=True).call("nodes_list")["data"]
     nodes = [it for it in nodes if it["state"] in LIVING and it["host"] == state().host()]
     named = [it for it in nodes if name in {None, it["name"]}]
     # The database shows a moment later that a node is finishing; a node may lack its lock file.

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import asyncpg
 
-from everbell.domain.errors import ConfigError
+from everbell.domain.errors import ConfigError, DatabaseOutdated
 from everbell.stores.postgres.errors import NoSession
 from everbell.stores.postgres.url import DriverUrl, for_driver, unusable
 
@@ -70,6 +70,8 @@ class Target(NamedTuple):
     lock_timeout_s: float = 5.0
     name: str = ""
     """The name of the client, shown in pg_stat_activity after the program's name."""
+    outdated: DatabaseOutdated | None = None
+    """Set if the tables are older: sessions only read, and raise this for what they can't do."""
 
     @property
     def where(self) -> str:
@@ -126,6 +128,8 @@ async def connect(target: Target, trust: ssl.SSLContext | None, *, is_first: boo
     # 0 would mean no limit.
     patience_ms = max(int(target.lock_timeout_s * 1000), 1)
     settings = {**_SESSION, "lock_timeout": str(patience_ms)}
+    if target.outdated is not None:
+        settings["default_transaction_read_only"] = "on"
     # The server cuts longer names, with a notice.
     name = f"everbell {target.name:.49}".strip()
     try:

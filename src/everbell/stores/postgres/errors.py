@@ -23,6 +23,14 @@ RETRYABLE = (
     asyncpg.CheckViolationError,  # the partition of this day was created at the same time
 )
 """Nothing was done, and the same statement can be repeated at once."""
+NEEDS_UPGRADE = (
+    asyncpg.ReadOnlySQLTransactionError,
+    asyncpg.UndefinedColumnError,
+    asyncpg.UndefinedFunctionError,
+    asyncpg.UndefinedObjectError,
+    asyncpg.UndefinedTableError,
+)
+"""How a statement fails in a session that only reads the tables of an older version."""
 
 # SQLSTATE or its class, with a message and a hint. The longest match is used.
 MOVED = "EB100"

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from importlib import resources
 from typing import Any
 
 import asyncpg
 
+from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
 
 MIGRATION_S = 3600.0
@@ -57,23 +59,26 @@ _GRANTS = (
 )
 
 
-def migrations() -> list[tuple[int, str]]:
-    """Return the numbered migrations, in order."""
+@functools.cache
+def migrations() -> tuple[tuple[int, str], ...]:
+    """Return the numbered migrations, in order. Read once: an upgrade may replace the files."""
     found: list[tuple[int, str]] = []
     for item in resources.files("everbell.stores.postgres.migrations").iterdir():
         match = re.fullmatch(r"(\d{4})_\w+\.sql", item.name)
         if match:
             found.append((int(match[1]), item.read_text(encoding="utf-8")))
-    return sorted(found)
+    return tuple(sorted(found))
 
 
-async def prepare(con: Any, where: str, *, create: bool = True) -> None:
+async def prepare(
+    con: Any, where: str, *, create: bool = True, upgrade: Announce | None = unannounced
+) -> None:
     """Check the database and update its schema. Several nodes may do this at the same time.
 
     If nothing needs to change, the role doesn't need the right to change tables. Raises
     DatabaseMissing (there are no tables, and ``create`` is not set), StoreUnavailable (a missing
     right), StoreCorrupt (the server is too old or not UTF-8, or the schema belongs to another
-    program or a newer version) and errors of the driver.
+    program or a newer version), DatabaseOutdated and errors of the driver.
     """
     await _check_server(con, where)
     role = await con.fetchval("SELECT quote_ident(current_user)")
@@ -90,6 +95,7 @@ async def prepare(con: Any, where: str, *, create: bool = True) -> None:
     if not version and not create:
         message = f"no Everbell database at {where}: it has no tables yet"
         raise DatabaseMissing(message, hint="`everbell init` creates them")
+    announce_upgrade(upgrade, where, version, known[-1][0])
     for number, sql in known:
         if number > version:
             await _migrate(con, where, number, sql)
@@ -167,7 +173,7 @@ async def _not_owner(con: Any, where: str, number: int) -> StoreUnavailable:
         message = f"the role {role} may not make a schema in {where}"
         return StoreUnavailable(message, hint=f"GRANT CREATE ON DATABASE {database} TO {role}")
     message = f"{where} needs the tables of schema version {number}; {role} may not change them"
-    hint = f"open it once as {owner} (database.url): everbell job list"
+    hint = f"run `everbell init` once as {owner} (database.url)"
     return StoreUnavailable(message, hint=hint)
 
 

@@ -13,6 +13,7 @@ import asyncpg
 from everbell.domain.errors import EverbellError, StoreUnavailable
 from everbell.stores.postgres.connection import QUICK_S, Target, connect
 from everbell.stores.postgres.errors import (
+    NEEDS_UPGRADE,
     RETRYABLE,
     is_lost,
     is_unsent,
@@ -239,6 +240,12 @@ class Session:
         self._where = pool.target.where
         self._quick_s = QUICK_S + pool.target.lock_timeout_s
 
+    def _translate(self, error: BaseException, *, unknown: bool) -> EverbellError:
+        outdated = self._pool.target.outdated
+        if outdated is not None and isinstance(error, NEEDS_UPGRADE):
+            return outdated
+        return translate(error, self._where, unknown=unknown)
+
     async def read(self, operation: Operation[T], *, quick: bool = False) -> T:
         """Run a reading operation; repeat it on a new connection if the old one is dead.
 
@@ -260,7 +267,7 @@ class Session:
         except FAILURES as error:
             if is_lost(error, closed=con.is_closed()):
                 self._pool.lost(con)
-            raise translate(error, self._where, unknown=False) from error
+            raise self._translate(error, unknown=False) from error
         finally:
             self._pool.release(con)
 
@@ -295,7 +302,7 @@ class Session:
                 # This connection can't receive a reply any more.
                 self._pool.lost(con)
             await self._undo(con)
-            raise translate(error, self._where, unknown=committing and lost) from error
+            raise self._translate(error, unknown=committing and lost) from error
         except EverbellError:
             await self._undo(con)
             raise
@@ -315,7 +322,7 @@ class Session:
                 self._pool.lost(con)
                 self._pool.release(con)
                 if last or not is_lost(error, closed=True):
-                    raise translate(error, self._where, unknown=False) from error
+                    raise self._translate(error, unknown=False) from error
             except BaseException:
                 con.terminate()
                 self._pool.release(con)
@@ -342,7 +349,7 @@ class Session:
                 found = await self.fetch_one(query, *values)
         except TimeoutError as error:
             self._pool.drop()
-            raise translate(error, self._where, unknown=True) from error
+            raise self._translate(error, unknown=True) from error
         self._pool.recovered()
         return found
 
@@ -385,7 +392,7 @@ class Session:
             if lost:
                 self._pool.lost(con)
             unknown = lost and not is_unsent(error)
-            raise translate(error, self._where, unknown=unknown) from error
+            raise self._translate(error, unknown=unknown) from error
         finally:
             self._pool.release(con)
 

@@ -9,6 +9,8 @@ import asyncpg
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.database.migration import refuse_marked
+from everbell.domain.database.upgrade import Announce, unannounced
+from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.ledger.decision import Decision
 from everbell.domain.records import Node
 from everbell.domain.run import Run
@@ -71,20 +73,27 @@ class PostgresStore(Connected):
         busy_timeout_s: float = 5.0,
         name: str = "",
         create: bool = True,
+        upgrade: Announce | None = unannounced,
     ) -> PostgresStore:
         """Connect to the primary server of ``url``, check the database and update its schema.
 
         ``tls`` verifies the server including its name; without it, ``sslmode`` of the URL is used.
         ``name`` is shown in pg_stat_activity. With ``create``, missing tables are created.
+        Without ``upgrade``, the tables of an older version stay as they are: the store reads them
+        as far as it can, and raises DatabaseOutdated for everything else.
 
         Raises DatabaseMissing, ConfigError (files of ``tls``, the URL, the mark of a migration),
         StoreUnavailable (unreachable, refused) and StoreCorrupt (another program's, or newer).
         """
         target = Target(url, tls, busy_timeout_s, name)
-        pool = Pool(target, context(tls) if tls is not None else None, connections)
+        trust = context(tls) if tls is not None else None
+        pool = Pool(target, trust, connections)
         con = await pool.take()
         try:
-            await prepare(con, target.where, create=create)
+            try:
+                await prepare(con, target.where, create=create, upgrade=upgrade)
+            except DatabaseOutdated as outdated:
+                target = target._replace(outdated=outdated)
             refuse_marked(await read_mark(con), target.where)
         except (OSError, asyncpg.PostgresError, asyncpg.InterfaceError) as error:
             con.terminate()
@@ -94,6 +103,9 @@ class PostgresStore(Connected):
             raise
         finally:
             pool.release(con)
+        if target.outdated is not None:
+            await pool.close()
+            return cls(Pool(target, trust, connections))
         store = cls(pool)
         try:
             await store._days.ahead(1)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,7 +17,7 @@ from everbell.stores import rows
 from everbell.stores.rqlite.client import Client, Result
 from everbell.stores.rqlite.schema import OWN, OWN_TABLES
 from everbell.stores.sqlite.backup import Marks
-from everbell.stores.sqlite.connection import connect
+from everbell.stores.sqlite.connection import connect, open_read_only_file
 from everbell.stores.sqlite.errors import translated
 
 _NUMBERS = (
@@ -54,6 +56,15 @@ async def download(client: Client, target: Path) -> int:
         for table in OWN_TABLES:
             db.execute(f"DROP TABLE {table}")
     return last_batch
+
+
+async def temporary_copy(client: Client) -> apsw.Connection:
+    """Return a read-only copy with this version's tables; close the client. Raises StoreError."""
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(client.close)
+        file = Path(stack.enter_context(tempfile.TemporaryDirectory()), "copy.db")
+        await download(client, file)
+        return await asyncio.to_thread(open_read_only_file, str(file))
 
 
 @contextlib.contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from everbell.domain.database.migration import decode_move, refuse_marked
+from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreCorrupt
 from everbell.stores.rqlite.client import Client, Statement
 from everbell.stores.rqlite.replay import GUARD
@@ -31,11 +32,11 @@ _STATE = (
 )
 
 
-async def prepare(client: Client, *, create: bool) -> None:
+async def prepare(client: Client, *, create: bool, upgrade: Announce | None = unannounced) -> None:
     """Check the database and apply missing migrations; with ``create``, also to an empty one.
 
     Raises DatabaseMissing, ConfigError (rqlited runs without ``-fk``, or the mark of a migration),
-    StoreCorrupt (another program's, or a newer version's), StoreUnavailable.
+    StoreCorrupt (another program's, or a newer version's), StoreUnavailable, DatabaseOutdated.
     """
     [state] = await client.query([[_STATE]], level="strong")
     version, owner, foreign_keys, tables = state.rows()[0]
@@ -57,6 +58,7 @@ async def prepare(client: Client, *, create: bool) -> None:
         [mark] = await client.query([[moved.READ_MARK]], level="strong")
         for (text,) in mark.rows():
             refuse_marked(decode_move(text), f"the database in rqlite ({where})")
+    announce_upgrade(upgrade, f"the database in rqlite ({where})", version, newest)
     if version < newest:
         await _execute(client, [[OWN]])
     for number, sql in migrations():

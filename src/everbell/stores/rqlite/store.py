@@ -9,6 +9,7 @@ from typing import Any
 import apsw
 
 from everbell.domain.cluster.replication import Replication
+from everbell.domain.database.upgrade import Announce, unannounced
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.ledger.decision import Decision
 from everbell.domain.projects.sharing import Capacity
@@ -53,16 +54,21 @@ class RqliteStore(SqlStore):
 
     @classmethod
     async def open(
-        cls, client: Client, *, create: bool = True, has_members: bool = False
+        cls,
+        client: Client,
+        *,
+        create: bool = True,
+        has_members: bool = False,
+        upgrade: Announce | None = unannounced,
     ) -> RqliteStore:
         """Check the database of a cluster and update its schema; with ``create``, create tables.
 
         ``has_members``: each node has its own rqlite, with the node's name. The store closes the
-        client. Raises DatabaseMissing, ConfigError, StoreUnavailable,
-        StoreCorrupt.
+        client. Raises DatabaseMissing, ConfigError, StoreUnavailable, StoreCorrupt, and without
+        ``upgrade``, DatabaseOutdated.
         """
         try:
-            await prepare(client, create=create)
+            await prepare(client, create=create, upgrade=upgrade)
             await client.leader()  # so that the first change of leader is noticed
         except BaseException:
             await client.close()

@@ -14,6 +14,7 @@ from typing import Any
 import apsw
 
 from everbell.config.service import keep_owner
+from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.errors import RESTORE, translated
@@ -32,14 +33,15 @@ ROWS_PER_INSERT = (64, 8, 1)
 _SYNCHRONOUS = {"off": 0, "normal": 1, "full": 2, "extra": 3}
 
 
-def migrations() -> list[tuple[int, str]]:
-    """Return the numbered migrations, in order."""
+@functools.cache
+def migrations() -> tuple[tuple[int, str], ...]:
+    """Return the numbered migrations, in order. Read once: an upgrade may replace the files."""
     found: list[tuple[int, str]] = []
     for item in Path(__file__).with_name("migrations").iterdir():
         match = re.fullmatch(r"(\d{4})_\w+\.sql", item.name)
         if match:
             found.append((int(match[1]), item.read_text(encoding="utf-8")))
-    return sorted(found)
+    return tuple(sorted(found))
 
 
 def connect(path: str, flags: int = _READ_WRITE_CREATE) -> apsw.Connection:
@@ -55,12 +57,18 @@ def connect(path: str, flags: int = _READ_WRITE_CREATE) -> apsw.Connection:
 
 
 def open_writer(
-    path: str, *, synchronous: str, busy_timeout_s: float, create: bool = True
+    path: str,
+    *,
+    synchronous: str,
+    busy_timeout_s: float,
+    create: bool = True,
+    upgrade: Announce | None = unannounced,
 ) -> apsw.Connection:
     """Open, check and migrate the database; with ``create``, create it if it is missing.
 
     Raises StoreUnavailable (no such directory, no right, locked), StoreCorrupt (damaged, another
-    program's, or a newer version's), ConfigError (migrated to another database), DatabaseMissing.
+    program's, or a newer version's), ConfigError (migrated to another database), DatabaseMissing,
+    DatabaseOutdated.
     """
     _check_directory(path)
     if not create and not Path(path).exists():
@@ -72,7 +80,7 @@ def open_writer(
             db.close()
             raise _missing(path)
         try:
-            _prepare(db, path, synchronous, busy_timeout_s)
+            _prepare(db, path, synchronous, busy_timeout_s, upgrade)
         except BaseException:
             db.close()
             raise
@@ -86,7 +94,7 @@ def open_memory() -> apsw.Connection:
         empty.deserialize("main", empty_database())  # copied, because it couldn't exceed 1 GB
         with db.backup("main", empty, "main") as copying:
             copying.step()
-    _prepare(db, ":memory:", "off", 0)
+    _prepare(db, ":memory:", "off", 0, None)
     return db
 
 
@@ -135,7 +143,7 @@ def open_reader(path: str, *, busy_timeout_s: float) -> apsw.Connection:
 def open_read_only_file(path: str) -> apsw.Connection:
     """Open a file read-only, such as a backup. No other file is created or changed.
 
-    An older schema is copied into memory and updated there. Raises StoreUnavailable and
+    An older schema is updated in a temporary copy. Raises StoreUnavailable and
     StoreCorrupt.
     """
     if not Path(path).is_file():
@@ -162,7 +170,7 @@ def open_read_only_file(path: str) -> apsw.Connection:
 
 
 def _newer_copy(old: apsw.Connection) -> apsw.Connection:
-    new = connect(":memory:")
+    new = connect("")  # a private file that SQLite deletes; it may not fit into memory
     with new.backup("main", old, "main") as copying:
         copying.step()
     old.close()
@@ -189,10 +197,17 @@ def _check_directory(path: str) -> None:
         raise StoreUnavailable(message, hint="name a file inside it, for example everbell.db")
 
 
-def _prepare(db: apsw.Connection, path: str, synchronous: str, busy_timeout_s: float) -> None:
+def _prepare(
+    db: apsw.Connection,
+    path: str,
+    synchronous: str,
+    busy_timeout_s: float,
+    upgrade: Announce | None,
+) -> None:
     db.set_busy_timeout(int(busy_timeout_s * 1000))
     _check_header(db, path)
     moved.refuse(db, path)
+    announce_upgrade(upgrade, path, db.pragma("user_version"), migrations()[-1][0])
     db.execute("PRAGMA foreign_keys = ON")
     db.execute("PRAGMA trusted_schema = OFF")
     db.execute("PRAGMA temp_store = MEMORY")

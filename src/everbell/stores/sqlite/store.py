@@ -11,6 +11,8 @@ from typing import Literal
 
 import apsw
 
+from everbell.domain.database.upgrade import Announce, unannounced
+from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
@@ -29,6 +31,7 @@ from everbell.stores.sqlite.connection import (
     open_reader,
     open_writer,
 )
+from everbell.stores.sqlite.older_copy import OlderCopy
 from everbell.stores.sqlite.operations import reads, writes
 from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.sql_store import SqlStore
@@ -48,8 +51,8 @@ class SqliteStore(SqlStore):
 
     def __init__(
         self,
-        writer: Worker | Inline,
-        reader: Worker | Inline,
+        writer: Worker | Inline | OlderCopy,
+        reader: Worker | Inline | OlderCopy,
         new_reader: Callable[[], Worker] | None = None,
         presence: Presence | None = None,
     ) -> None:
@@ -73,11 +76,13 @@ class SqliteStore(SqlStore):
         busy_timeout_s: float = 5.0,
         inline: bool = False,
         create: bool = True,
+        upgrade: Announce | None = unannounced,
     ) -> SqliteStore:
         """Open, check and migrate a database file; with ``create``, create it if it is missing.
 
         With ``synchronous`` "normal", a power loss may lose the last commits (a crash of the
-        process never does). ``inline`` uses no threads.
+        process never does). ``inline`` uses no threads. Without ``upgrade``, the file of an older
+        version stays as it is: the store reads a copy, and its writes raise DatabaseOutdated.
 
         Raises DatabaseMissing, StoreUnavailable (no such directory, no right, locked, disk full)
         and StoreCorrupt (damaged, another program's, or a newer version's).
@@ -89,12 +94,17 @@ class SqliteStore(SqlStore):
             synchronous=synchronous,
             busy_timeout_s=busy_timeout_s,
             create=create,
+            upgrade=upgrade,
         )
-        if inline:
-            only = Inline(Transaction(opener(), name, write=True))
-            return cls(only, only)
         run = asyncio.get_running_loop().run_in_executor
-        db = await run(None, opener)
+        try:
+            db = opener() if inline else await run(None, opener)
+        except DatabaseOutdated as outdated:
+            older = OlderCopy(lambda: run(None, open_read_only_file, name), name, outdated)
+            return cls(older, older)
+        if inline:
+            only = Inline(Transaction(db, name, write=True))
+            return cls(only, only)
 
         def new_reader() -> Worker:
             only_reads = open_reader(name, busy_timeout_s=busy_timeout_s)

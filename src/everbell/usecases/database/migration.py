@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.database.migration import Move, nodes_running
+from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import Record
 from everbell.ports.clock import Clock
@@ -49,7 +50,13 @@ async def plan(source: MigrationSource, target: MigrationTarget, now_us: int) ->
 
 
 async def move(
-    source: MigrationSource, target: MigrationTarget, clock: Clock, new_id: str, progress: Progress
+    source: MigrationSource,
+    target: MigrationTarget,
+    clock: Clock,
+    new_id: str,
+    progress: Progress,
+    *,
+    upgrade: Announce = unannounced,
 ) -> Moved:
     """Move all data. After an interruption, call it again to finish.
 
@@ -64,6 +71,8 @@ async def move(
         if there != made:
             await target.done(made)
         return Moved(move=made, source=found, already=True, copied=Copied(tables={}))
+    announce_upgrade(upgrade, source.where, found.schema, found.newest)
+    announce_upgrade(upgrade, target.where, before.target.schema, before.target.newest)
     made = Move(
         id=_begun_id(found) or new_id,
         source=source.where,

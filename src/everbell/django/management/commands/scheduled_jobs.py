@@ -24,6 +24,7 @@ from everbell.domain.errors import EverbellError
 from everbell.domain.records import ReleaseChoice
 
 SOURCES = ("celery-beat", "apscheduler", "pgeu-system")
+CHANGES = frozenset({"run", "enable", "disable", "override", "hold", "release"})
 
 
 class Command(BaseCommand):
@@ -90,7 +91,7 @@ class Command(BaseCommand):
             if action == "import":
                 result = self.import_jobs(options)
             else:
-                with connect("manage.py") as client:
+                with connect("manage.py", changes=action in CHANGES) as client:
                     result = getattr(self, action)(client, options)
         except ClientError as error:
             raise _refused(error, options.get("name")) from error
@@ -196,7 +197,8 @@ class Command(BaseCommand):
         from everbell.django.registry import project_jobs
 
         given = {"database": options["database"], "dry_run": options["dry_run"]}
-        with connect("manage.py", project_jobs().program()) as client:
+        program = project_jobs().program()
+        with connect("manage.py", program, changes=not options["dry_run"]) as client:
             if options["source"] == "celery-beat":
                 keep_workers = options["keep_workers"]
                 found = importing.import_celery_beat(client, **given, keep_workers=keep_workers)
