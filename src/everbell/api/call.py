@@ -12,6 +12,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from everbell import __version__
 from everbell.domain.errors import FieldProblem, UserError, ValidationError
 from everbell.domain.records import ReleaseChoice, Scope
 from everbell.domain.times import parse_time
@@ -19,6 +20,7 @@ from everbell.ports.store import Page
 from everbell.serving.bodies import decode, read, read_body
 from everbell.serving.limits import Share
 from everbell.serving.problems import ParameterError, UnknownParameter
+from everbell.shapes.earlier_readers import reader_format
 from everbell.shapes.reading import closest
 from everbell.shapes.records import PageOut
 from everbell.shapes.times import TIME_HINT, zone_of
@@ -67,6 +69,11 @@ class Call:
     def key(self) -> str:
         """The ``{id}`` of the path."""
         return str(self.request.path_params["id"])
+
+    @property
+    def format(self) -> int:
+        """The format that the caller's program can read."""
+        return reader_format(self.request.headers.get("user-agent", ""), __version__)
 
     def query(self, name: str) -> str | None:
         """Return a text parameter; an empty one counts as missing."""

@@ -61,6 +61,7 @@ async def apply_jobs(call: Call) -> Response:
         uuids=given.uuids,
         is_part=given.is_part,
         remove=given.remove,
+        format=call.format,
     )
     do = plan if given.plan else apply
     planned = await do(call.services, call.actor, wanted)

@@ -25,6 +25,7 @@ from everbell.api.call import (
     some_of,
 )
 from everbell.compat.earlier import routes as earlier_routes
+from everbell.domain.cluster.formats import FORMAT, with_hidden_choices
 from everbell.domain.database import stored
 from everbell.domain.errors import (
     ConflictError,
@@ -136,10 +137,11 @@ async def create_jobs(call: Call) -> Response:
     if is_earlier and not many:
         more, place = earlier_routes.created(stored[0].id)
         extra |= more
-    encoded = encode(shown if many else shown[0], **extra)
+    sent = _readable(call, shown, stored)
+    encoded = encode(sent if many else sent[0], **extra)
     if plan.key:
         # Stored for a while, even after a password in it was replaced.
-        kept = [views.masked_job(one) for one in shown]
+        kept = _readable(call, [views.masked_job(one) for one in shown], stored)
         answer_again = encode(kept if many else kept[0], **extra)
         await idempotency.record(call.services, plan, answer_again)
     headers = dict(REPLAYED) if again else {}
@@ -243,8 +245,15 @@ async def job_filter(call: Call) -> JobFilter:
 async def _detailed(call: Call, found: Sequence[Job]) -> list[Any]:
     wanted = call.words("include", _DETAILS)
     shown = await job_details.show(call.services, call.actor, found, wanted)
-    reader = call.request.headers.get("user-agent", "")
-    return [for_reader(it, job.definition, reader) for it, job in zip(shown, found, strict=True)]
+    known = call.format
+    return [for_reader(it, job.definition, known) for it, job in zip(shown, found, strict=True)]
+
+
+def _readable(call: Call, shown: Sequence[JobOut], found: Sequence[Job]) -> Sequence[Any]:
+    """Return the answer to a change as an older command line can read it."""
+    if (known := call.format) == FORMAT:
+        return shown
+    return [for_reader(it, job.definition, known) for it, job in zip(shown, found, strict=True)]
 
 
 def _stored_bytes(job: Job) -> int:
@@ -454,7 +463,7 @@ async def job_answer(
     """Return a job with its ETag, and warnings as notes."""
     notes += tuple(await job_warnings.of_jobs(call.services, call.actor, [job]))
     extra: dict[str, Any] = {"notes": notes} if notes else {}
-    shown = shown or (await views.jobs(call.services, call.actor, [job]))[0]
+    shown = shown or _readable(call, await views.jobs(call.services, call.actor, [job]), [job])[0]
     return answer(shown, headers=etag(job.version), **extra)
 
 
@@ -466,7 +475,9 @@ async def _changed(call: Call, *, merge: bool) -> Response:
 
     def edit(current: Job) -> Draft:
         zone = call.services.settings.server.timezone
-        return to_change(body, current, shown, merge=merge, zone=zone)
+        draft = to_change(body, current, shown, merge=merge, zone=zone)
+        whole = with_hidden_choices(draft.definition, current.definition, call.format)
+        return replace(draft, definition=whole)
 
     changed = await jobs.change(call.services, call.actor, job.id, edit, expected)
     is_renamed = changed.name != job.name

@@ -244,6 +244,12 @@ async def _job(call: Call, run: Run) -> Job | None:
     return found[0] if found else None
 
 
+def _future(call: Call) -> bool | None:
+    """Return the parameter. An older command line would take a future run as the latest one."""
+    wanted = call.flag("future")
+    return False if wanted is None and call.format < future_runs.FORMAT else wanted
+
+
 async def _filter(call: Call) -> RunFilter | None:
     """Return the filter of the query; None if it names a job that doesn't exist."""
     owner = call.typed("project")
@@ -265,7 +271,7 @@ async def _filter(call: Call) -> RunFilter | None:
         late=call.flag("late") or False,
         parent=call.typed("parent"),
         without_alerts=call.flag("without_alerts") or False,
-        future=call.flag("future"),
+        future=_future(call),
         now_us=call.services.clock.now_us(),
     )
 

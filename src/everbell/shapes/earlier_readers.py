@@ -2,56 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from functools import cache
 from typing import Any
 
 import msgspec
 
-from everbell.domain.cluster.formats import IN_EVERY_ANSWER, fields_of
+from everbell.domain.cluster.formats import FORMAT, IN_EVERY_ANSWER, VERSIONS, fields_of
 from everbell.domain.job import Definition, Record
 from everbell.shapes.forms import public_name
 from everbell.shapes.job import JobOut
-from everbell.shapes.reading import structs_in
 
-_BEFORE_1_0 = "everbell-cli/0."
+_COMMAND_LINE = "everbell-cli/"
 
 
-def for_reader(shown: JobOut, definition: Definition, user_agent: str) -> Any:
-    """Return a job without the unused fields that are newer than the program that reads it."""
-    known = 0 if user_agent.startswith(_BEFORE_1_0) else IN_EVERY_ANSWER
-    if not _has_newer_parts(known):
-        return shown
+def reader_format(user_agent: str, own_version: str) -> int:
+    """Return the format that a program can read. Only command lines refuse what they don't know."""
+    if user_agent == _COMMAND_LINE + own_version:
+        return FORMAT
+    found = (n for n, it in enumerate(VERSIONS) if user_agent.startswith(_COMMAND_LINE + it))
+    return next(found, FORMAT)
+
+
+def for_reader(shown: JobOut, definition: Definition, known: int) -> Any:
+    """Return a job without its unused newer fields, and without the choices after ``known``."""
     body = msgspec.to_builtins(shown)
-    _drop_unused(body, definition, known)
+    _drop_newer(body, definition, known)
     for action in filter(None, (body["action"], body["check"]) if not known else ()):
         if action.get("format") == "everbell":  # unknown to the first of the two releases
             del action["format"]
     return body
 
 
-@cache
-def _has_newer_parts(known: int) -> bool:
-    """Return whether there is anything to do; ``JobOut`` omits its own newer fields."""
-    return any(field.format > known for kind in _parts(Definition) for field in fields_of(kind))
-
-
-def _parts(kind: type[Record]) -> Iterator[type[Record]]:
-    for field in msgspec.structs.fields(kind):
-        for part in structs_in(field.type):
-            if issubclass(part, Record):
-                yield from (part, *_parts(part))
-
-
-def _drop_unused(body: dict[str, Any], record: Record, known: int) -> None:
+def _drop_newer(body: dict[str, Any], record: Record, known: int) -> None:
     for field in fields_of(type(record)):
         key = field.key if field.key in body else public_name(field.name)
         value, shown = getattr(record, field.name), body.get(key)
-        if field.format > known and value == field.default:
+        if field.format > min(known, IN_EVERY_ANSWER) and value == field.default:
             body.pop(key, None)
         elif isinstance(value, Record) and shown:
-            _drop_unused(shown, value, known)
+            _drop_newer(shown, value, known)
+        elif field.choices and isinstance(value, tuple) and shown:
+            body[key] = field.known_choices(value, known)
         elif isinstance(value, tuple) and shown:
             for item, shown_item in zip(value, shown, strict=False):
                 if isinstance(item, Record):
-                    _drop_unused(shown_item, item, known)
+                    _drop_newer(shown_item, item, known)

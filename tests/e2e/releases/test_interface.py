@@ -208,6 +208,8 @@ def test_javascript_names(release):
 @pytest.mark.parametrize("release", RELEASES[1:], ids=str)
 def test_the_tables_of_formats_list_what_a_release_can_read(release):
     """Each record of the release has exactly the fields and choices up to the release's format."""
+    source = (checkout(release) / "src/everbell/__init__.py").read_text()
+    assert f'__version__ = "{formats.VERSIONS[release.format]}' in source
     for name, (keys, choices) in interface(release)["records"].items():
         fields = formats.fields_of(getattr(job, name))
         known = [it for it in fields if it.format <= release.format]

@@ -7,6 +7,8 @@ import tomllib
 
 import pytest
 
+from everbell.domain.cluster.formats import FORMAT, fields_of
+from everbell.domain.job import NotifyAction
 from support.agents import AgentProcess, as_admin
 from support.nodes import NodeProcess, until
 from support.releases import RELEASES, ask, checkout, environment
@@ -25,7 +27,7 @@ COMMANDS = (
     "job list", "job get command", "job next command", "job run script --wait", "run list",
     "job create made --every 1h -- echo made", "job edit made --timeout 5m",
     "job disable made", "job delete made --yes", "status", "why command", "verify", "node list",
-    "hold list", "project list",
+    "hold list", "project list", "run watch --job script --timeout 20",
 )  # fmt: skip
 PYTHON_CLIENT = """
 from everbell.client import Client
@@ -42,6 +44,7 @@ def server(tmp_path_factory):
     try:
         node.start()
         node.make("/jobs", JOBS)
+        node.cli("job", "run", "script", "--at", "in 30d")
         yield node
     finally:
         node.close()
@@ -66,6 +69,7 @@ def output_of(command, release, directory, **env):
 @each_release
 def test_the_command_line(release, server, tmp_path):
     *printed, export = ask(release, [*COMMANDS, "export"], tmp_path, **variables(server))
+    assert printed[COMMANDS.index("run watch --job script --timeout 20")] == "hi\n"
     assert "hi\n" in printed[COMMANDS.index("job run script --wait")]
     exported = {job["name"]: job["action"] for job in tomllib.loads(export)["jobs"]}
     assert {job["name"]: job["action"]["kind"] for job in JOBS}.items() <= {
@@ -76,6 +80,32 @@ def test_the_command_line(release, server, tmp_path):
         (tmp_path / "jobs.toml").write_text(export)
         [plan] = ask(release, ["apply -f jobs.toml --plan"], tmp_path, **variables(server))
         assert "0 added, 0 changed" in plan
+
+
+@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+def test_a_command_line_keeps_the_choices_that_it_does_not_receive(release, server, tmp_path):
+    def old(*lines):
+        return ask(release, lines, tmp_path, **variables(server))
+
+    def events():
+        return server.call("GET", "/jobs/ops")[1]["data"]["action"]["on"]
+
+    server.cli("alert", "create", "ops", "--to", "http://127.0.0.1:9/", "--job", "none")
+    try:
+        usual = events()
+        [choices] = (it.choices for it in fields_of(NotifyAction) if it.name == "on")
+        hidden = [it for it in usual if choices.get(it, FORMAT) > release.format]
+        export, shown = old("export", "job get ops --json")
+        assert json.loads(shown)["data"]["action"]["on"] == [it for it in usual if it not in hidden]
+        (tmp_path / "jobs.toml").write_text(export)
+        applied, edited = old("apply -f jobs.toml", "alert edit ops --on failure --json")
+        assert "0 added, 0 changed" in applied
+        assert json.loads(edited)["data"]["action"]["on"] == ["failure"]
+        assert events() == ["failure", *hidden]
+        old("apply -f jobs.toml")
+        assert events() == usual
+    finally:
+        server.call("DELETE", "/jobs/ops")
 
 
 @each_release

@@ -1,5 +1,6 @@
 """What is new in a job is stored only if it is used, and refused while an older node is alive."""
 
+import itertools
 import json
 
 import msgspec
@@ -135,3 +136,28 @@ def test_an_agent_must_understand_the_action_the_check_and_newer_fields(newer):
     assert missed(check=formats.job.QueueAction(driver="q")) == "the kind `queue`"
     assert missed(tags=("x",)) == "the field `tags`"
     assert formats.new_for_agent(changed(tags=("x",)), formats.FORMAT) == ""
+
+
+LISTS = [
+    (kind, field)
+    for kind in (NotifyAction, Retry)
+    for field in formats.fields_of(kind)
+    if field.choices and isinstance(field.default, tuple)
+]
+
+
+@pytest.mark.parametrize("known", range(formats.FORMAT + 1))
+@pytest.mark.parametrize(("kind", "field"), LISTS, ids=[kind.__name__ for kind, _ in LISTS])
+def test_a_reader_gets_the_choices_that_it_knows_and_loses_no_others(kind, field, known):
+    def job(choices):
+        if kind is Retry:
+            return changed(retry=Retry(on=choices))
+        return changed(action=NotifyAction(to=("a@example.com",), on=choices))
+
+    for choices in itertools.permutations(field.choices, 2):
+        stored = job(choices)
+        readable = tuple(it for it in choices if field.choices[it] <= known)
+        seen = formats.without_new_choices(stored, known)
+        assert seen == job(readable or choices)
+        assert formats.with_hidden_choices(seen, stored, known) == stored
+        assert formats.with_hidden_choices(PLAIN, stored, known).action == PLAIN.action

@@ -1,4 +1,4 @@
-"""Formats: what the nodes and agents of each release can read. Pure.
+"""Formats: what the nodes, agents and commands of each release can read. Pure.
 
 A node announces its format with each heartbeat; one that announces none has format 0. It can't run
 a job with a field or a value that it doesn't know, so that must not be stored while it is alive.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import cache
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -19,6 +19,8 @@ from everbell.domain import job
 from everbell.domain.job import Definition, Record
 from everbell.domain.records import LIVING, Node
 from everbell.domain.secrets.references import has_escapes
+
+R = TypeVar("R", bound=Record)
 
 _FIELDS: tuple[dict[type[Record], str], ...] = (
     {
@@ -76,6 +78,9 @@ _VALUES: tuple[dict[tuple[type[Record], str], str], ...] = (
 )
 """The choices that each released format added, for fields that have choices."""
 
+VERSIONS = ("0.", "1.0.", "1.1.")
+"""How the versions of each released format begin."""
+
 FORMAT = len(_FIELDS)
 """The format of this version."""
 FIRST_AGENT_FORMAT = 1
@@ -97,6 +102,14 @@ class Field(Record, frozen=True):
     default: Any
     format: int
     choices: dict[str, int]
+
+    def known_choices(self, values: tuple[str, ...], known: int) -> tuple[str, ...]:
+        """Return a list of choices without those that the format ``known`` doesn't have.
+
+        Such a list can get a new choice by default. If none would be left, a person chose them, and
+        all stay.
+        """
+        return tuple(it for it in values if self.choices.get(it, FORMAT) <= known) or values
 
 
 @cache
@@ -213,10 +226,32 @@ def _new_fields(record: Record, fields: Iterable[Field], path: str, known: int) 
                 yield from _new_fields(item, inner, f"{name}.", known)
 
 
-def knows_choice(known: int, kind: type[Record], name: str, value: str) -> bool:
-    """Return whether the format ``known`` has a choice of a field."""
-    [field] = (it for it in fields_of(kind) if it.name == name)
-    return field.choices.get(value, FORMAT) <= known
+def without_new_choices(record: R, known: int) -> R:
+    """Return a record whose lists of choices have what a reader of format ``known`` receives."""
+    changes: dict[str, Any] = {}
+    for field in fields_of(type(record)):
+        value = getattr(record, field.name)
+        if isinstance(value, Record):
+            changes[field.name] = without_new_choices(value, known)
+        elif field.choices and isinstance(value, tuple):
+            changes[field.name] = field.known_choices(value, known)
+    return msgspec.structs.replace(record, **changes)
+
+
+def with_hidden_choices(wanted: R, stored: R, known: int) -> R:
+    """Return what a program of format ``known`` wants, plus the choices that it never received."""
+    if known >= FORMAT or type(wanted) is not type(stored):
+        return wanted
+    changes: dict[str, Any] = {}
+    for field in fields_of(type(wanted)):
+        new, old = getattr(wanted, field.name), getattr(stored, field.name)
+        if isinstance(new, Record):
+            changes[field.name] = with_hidden_choices(new, old, known)
+        elif field.choices and isinstance(new, tuple):
+            seen = field.known_choices(old, known)
+            hidden = (it for it in old if it not in seen and it not in new)
+            changes[field.name] = old if new == seen else (*new, *hidden)
+    return msgspec.structs.replace(wanted, **changes)
 
 
 def oldest_format(nodes: Iterable[Node], now_us: int) -> int:

@@ -19,7 +19,7 @@ from everbell.domain.alerts.alerts import (
     reported_scope,
     reports,
 )
-from everbell.domain.cluster.formats import knows_choice, oldest_format
+from everbell.domain.cluster.formats import oldest_format, without_new_choices
 from everbell.domain.errors import ConflictError, NotFoundError, StoreError, UserError
 from everbell.domain.job import NEW_ALERT_ON, US, AlertOn, Definition, Job, NotifyAction
 from everbell.domain.run import PLANNED, UNFINISHED, Run, RunKey
@@ -245,5 +245,4 @@ async def new_alert(services: Services, actor: Actor) -> NotifyAction:
     """Return what a form for an alert starts with: only events that all nodes know."""
     actor.require("read")
     known = oldest_format(await services.store.list_nodes(), services.clock.now_us())
-    events = (it for it in NEW_ALERT_ON if knows_choice(known, NotifyAction, "on", it))
-    return NotifyAction(to=(), on=tuple(events))
+    return without_new_choices(NotifyAction(to=(), on=NEW_ALERT_ON), known)

@@ -16,6 +16,7 @@ import msgspec
 from everbell.core.lookup import all_jobs
 from everbell.core.rights import Edit
 from everbell.domain.budget import check_budget
+from everbell.domain.cluster.formats import FORMAT, with_hidden_choices
 from everbell.domain.errors import (
     ConflictError,
     EverbellError,
@@ -61,7 +62,8 @@ class ApplyRequest(Record, frozen=True):
     jobs of the owner are removed, in ``project`` or in all projects of the actor. With
     ``take_over``, jobs of other owners change too. Run times are compared for the next ``days``.
     ``uuids`` are those of new jobs, by name. ``is_part``: the jobs are a part of a file, so
-    ``prune`` only concerns the jobs with the ids in ``remove``, and no others are read.
+    ``prune`` only concerns the jobs with the ids in ``remove``, and no others are read. ``format``
+    is that of the sending program: choices that it doesn't receive are kept.
     """
 
     drafts: tuple[Draft, ...]
@@ -74,6 +76,7 @@ class ApplyRequest(Record, frozen=True):
     uuids: Mapping[str, str] = {}
     is_part: bool = False
     remove: tuple[int, ...] = ()
+    format: int = FORMAT
 
 
 class Step(Record, frozen=True):
@@ -416,6 +419,8 @@ def _step(
     name = draft.definition.name
     if job is None:
         return Step(what="add", project=project, name=name, draft=draft)
+    whole = with_hidden_choices(draft.definition, job.definition, wanted.format)
+    draft = msgspec.structs.replace(draft, definition=whole)
     if not _fields(job, draft):
         return None
     return Step(what="change", project=project, name=name, draft=draft, job=job)
