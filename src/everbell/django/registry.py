@@ -32,11 +32,12 @@ from everbell.core.attempts.functions import describe
 from everbell.django import calls, conf
 from everbell.django.declared import DECLARED
 from everbell.domain.errors import EverbellError, ValidationError
-from everbell.domain.job import OUTPUT_TAG, PythonAction, Record, needed_names
+from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, Record, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
 from everbell.integrations.declare import function_name
 from everbell.integrations.sync import Report, compare
+from everbell.shapes.forms import public_name
 from everbell.usecases.context import Services
 from everbell.usecases.pipelines.chains import find_cycle
 
@@ -57,7 +58,7 @@ ATTRIBUTES: dict[str, tuple[Callable[[Any], bool], str]] = {
     "should_run": (callable, "a class method"),
     "trigger_next_jobs": (lambda value: _has_only(str, value), "a string or a list of strings"),
     "needs": (lambda value: _has_only(str, value), "a string or a list of strings"),
-    "expect": (lambda value: isinstance(value, dict), 'a dict such as {"no_text": ["ERROR"]}'),
+    "expect": (lambda _: True, "anything, see `_expect`"),
     "default_notify_on_success": (lambda value: isinstance(value, int), "True or False"),
     "timeout": (lambda value: isinstance(value, int | float), "a number of minutes"),
 }
@@ -297,9 +298,25 @@ def _add_command(app: str, name: str, to: ProjectJobs) -> None:
         timeout=None if is_internal or minutes is None else minutes * 60,
         then=[{"job": one, "on": "always"} for one in _job_names(declared, "trigger_next_jobs")],
         needs=_job_names(declared, "needs"),
-        expect=getattr(declared, "expect", None),
+        expect=_expect(declared, f"{app}.{name}", to),
         tags=[OUTPUT_TAG] if getattr(declared, "default_notify_on_success", False) else [],
     )
+
+
+def _expect(declared: Any, source: str, to: ProjectJobs) -> dict[str, Any] | None:
+    """Return the rules for success; None if ``expect`` is the project's own attribute.
+
+    Before 1.1, the name had no meaning. A text is reported, because it may be meant as a rule.
+    """
+    value = getattr(declared, "expect", None)
+    if isinstance(value, dict):
+        rules = [public_name(it) for it in Expect.__struct_fields__]
+        return value if any(close_to(str(key), rules) for key in value) else None
+    if value and _has_only(str, value):
+        message = f"ScheduledJob.expect is ignored, because {value!r:.80} is not a dict"
+        hint = 'write rules such as {"no_text": ["ERROR"]}, or rename the attribute'
+        to.problems.append(Problem(source=source, message=message, hint=hint))
+    return None
 
 
 def _job_names(declared: Any, attribute: str) -> list[str]:

@@ -160,6 +160,31 @@ def test_an_attribute_of_the_wrong_type_is_named(name, value, monkeypatch):
     assert declared().problems[0].message.startswith(f"ScheduledJob.{name} must be ")
 
 
+@pytest.mark.parametrize(
+    ("value", "rules", "problems"),
+    [
+        (25, None, 0),
+        ({"rows": 25}, None, 0),
+        ("ERROR", None, 1),
+        ({"no_text": ["ERROR"]}, ("ERROR",), 0),
+    ],
+)
+def test_an_own_attribute_named_expect_leaves_the_job_as_it_was(
+    value, rules, problems, monkeypatch
+):
+    monkeypatch.setattr("everbell.django.registry.load_command_class", command_with(expect=value))
+    jobs = declared()
+    expect = definition(jobs, "report").expect
+    assert (expect and expect.no_text) == rules
+    assert sum(it.source.endswith(".report") for it in jobs.problems) == problems
+
+
+def test_a_misspelled_rule_is_not_taken_for_an_own_attribute(monkeypatch):
+    wrong = command_with(expect={"no_txt": ["ERROR"]})
+    monkeypatch.setattr("everbell.django.registry.load_command_class", wrong)
+    assert "no_txt" in declared().problems[0].message
+
+
 def test_a_command_that_exits_while_it_is_imported_is_only_a_problem(monkeypatch):
     def load(*_):
         raise SystemExit("install braintree")
