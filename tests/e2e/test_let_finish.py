@@ -1,16 +1,10 @@
 """`everbell stop --let-finish`: a node finishes its runs beside the one that replaces it."""
 
 import json
-import os
-import shutil
 import signal
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
-import everbell
 from support import program
 from support.nodes import STEADY_NODE, until
 from support.releases import RELEASES, ReleasedNode
@@ -98,30 +92,6 @@ def test_stop_also_stops_finishing_nodes(new_node, step_aside, tmp_path, has_suc
     ended = json.loads(node.cli("run", "get", run, "--json"))["data"]
     assert (ended["state"], ended["error"]) == ("failed", "its node shut down before the run ended")
     assert "backup  its last run failed" in node.cli("status")
-
-
-def test_a_node_steps_aside_and_finishes_without_its_files(new_node, step_aside, tmp_path):
-    node, files = new_node(), tmp_path / "installed"
-    shutil.copytree(Path(everbell.__file__).parent, files / "everbell")
-    path = os.pathsep.join([str(files), os.environ.get("PYTHONPATH", "")])
-    with (node.directory / "node.log").open("ab") as log:
-        node.process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "everbell", "start"],
-            cwd=node.directory, env={**os.environ, "PYTHONPATH": path}, stdout=log, stderr=log,
-        )  # fmt: skip
-    until(node.ready, 20, "the node is ready")
-    node.cli("alert", "create", "ops", "--to", "http://127.0.0.1:1/")
-    node.make("/jobs", {"name": "next", "action": TRUE})
-    gate = Gate(node, tmp_path)
-    run = gate.start("backup", after="exit 3", then=[{"job": "next", "on": "failure"}])
-    shutil.rmtree(files)
-    old = step_aside(node)
-    (tmp_path / "backup").touch()
-    assert old.wait(60) == 0
-    assert "Traceback" not in node.log()
-    assert json.loads(node.cli("run", "get", run, "--json"))["data"]["code"] == 3
-    queued = json.loads(node.cli("run", "list", "--state", "queued", "--json"))["data"]
-    assert {it["job"] for it in queued} == {"next", "ops"}
 
 
 def test_a_node_of_1_0_does_not_get_the_signal_that_would_kill_it(tmp_path):

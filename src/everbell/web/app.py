@@ -56,6 +56,7 @@ def routes(
     services: Services, offload: Callable[[str], Offload] = lambda _caller: InPlace()
 ) -> list[routing.Route]:
     """Return the dashboard's routes, for ``api.app.create_app``, whose limits they share."""
+    render.read_files()
     feed = live.Feed(services)
     by_path: dict[str, dict[str, Route]] = {}
     for one in (*ROUTES, feed.route, _form_token, Route("GET", "{rest:path}")(_not_found)):

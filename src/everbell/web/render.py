@@ -36,6 +36,17 @@ def static_files() -> dict[str, tuple[bytes, str]]:
 
 
 @cache
+def _templates() -> dict[str, bytes]:
+    return {it.name: it.read_bytes() for it in (files("everbell.web") / "templates").iterdir()}
+
+
+def read_files() -> None:
+    """Read the templates and static files now: an upgrade replaces them while the node runs."""
+    static_files()
+    _templates()
+
+
+@cache
 def static_version() -> str:
     """Return a text that changes with the static files, so that browsers can keep them."""
     contents = (content for _, (content, _) in sorted(static_files().items()))
@@ -51,7 +62,7 @@ def _environment() -> Environment:
     import jinja2  # only nodes whose dashboard is used need it
 
     made = jinja2.Environment(
-        loader=jinja2.PackageLoader("everbell.web"),
+        loader=jinja2.FunctionLoader(lambda name: _templates()[name].decode()),
         autoescape=True,
         auto_reload=False,
         finalize=_finalize,
