@@ -15,6 +15,7 @@ from everbell.api.routes_metrics import metrics_route
 from everbell.bootstrap.containers import check_container_settings
 from everbell.bootstrap.identity import identity_provider
 from everbell.config.addresses import is_shared
+from everbell.config.fields import schema_source
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
     Secrets,
@@ -177,6 +178,7 @@ def _create_api(
     def ready() -> str:
         return not_ready_reason(engine)
 
+    schema_source()
     pages = dashboard_routes(services, offload)
     metrics = instruments.metrics
     exposition = instruments.exposition(lambda: _reading(engine, app), __version__)

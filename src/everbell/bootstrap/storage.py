@@ -43,7 +43,6 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite import backup as sqlite_backup
 from everbell.stores.sqlite import checkup as sqlite_checkup
 from everbell.stores.sqlite import compact as sqlite_compact
-from everbell.stores.sqlite.older_copy import OlderCopy
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.database.upgrade import convert_first_jobs
 from everbell.usecases.projects.projects import make_default
@@ -109,6 +108,7 @@ async def _open_rqlite(
         )
     except DatabaseOutdated as outdated:
         from everbell.stores.rqlite.copies import temporary_copy
+        from everbell.stores.sqlite.older_copy import OlderCopy
 
         older = OlderCopy(
             lambda: temporary_copy(rqlite_client(settings, directory)), client.where, outdated

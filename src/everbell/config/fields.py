@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import ast
 import contextlib
-import inspect
 import math
 import re
 import tomllib
 from collections.abc import Iterator
 from functools import cache
+from importlib import resources
 from itertools import pairwise
 from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from everbell.config import schema
 from everbell.config.schema import DURATION, Settings
 from everbell.domain.errors import ConfigError, FieldProblem
 from everbell.domain.times import parse_duration
@@ -81,12 +80,16 @@ def _fields_of(section: str, kind: Any, inside: str = "") -> Iterator[Field]:
 
 
 @cache
+def schema_source() -> bytes:
+    """Return the source of the schema. A node reads it at its start, before any upgrade."""
+    return (resources.files("everbell.config") / "schema.py").read_bytes()
+
+
+@cache
 def descriptions() -> dict[tuple[str, str], str]:
     """Return the text below each setting in the source of the schema, by class and name."""
     found: dict[tuple[str, str], str] = {}
-    classes = [
-        one for one in ast.parse(inspect.getsource(schema)).body if isinstance(one, ast.ClassDef)
-    ]
+    classes = [one for one in ast.parse(schema_source()).body if isinstance(one, ast.ClassDef)]
     for section in classes:
         for setting, text in pairwise(section.body):
             if isinstance(setting, ast.AnnAssign) and isinstance(text, ast.Expr):

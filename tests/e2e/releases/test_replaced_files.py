@@ -116,7 +116,7 @@ def use_everything(it, gate, receiver):
     it.node.make("/jobs", {"name": "ops", "action": alert})
     it.start("broken", {"kind": "script", "text": "exit 1"})
     until(lambda: "/alert" in receiver.paths, 20, "the alert arrives")
-    for path in ("/doctor", "/status", "/verify", "/jobs/call/why", "/openapi.json"):
+    for path in ("/doctor", "/status", "/verify", "/jobs/call/why", "/settings", "/openapi.json"):
         assert it.node.call("GET", path)[0] == 200, path
 
 

@@ -7,7 +7,7 @@ import copy
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 import apsw
 
@@ -31,11 +31,13 @@ from everbell.stores.sqlite.connection import (
     open_reader,
     open_writer,
 )
-from everbell.stores.sqlite.older_copy import OlderCopy
 from everbell.stores.sqlite.operations import reads, writes
 from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.sql_store import SqlStore
 from everbell.stores.sqlite.worker import Inline, Transaction, Worker
+
+if TYPE_CHECKING:
+    from everbell.stores.sqlite.older_copy import OlderCopy
 
 Synchronous = Literal["off", "normal", "full", "extra"]
 
@@ -100,6 +102,8 @@ class SqliteStore(SqlStore):
         try:
             db = opener() if inline else await run(None, opener)
         except DatabaseOutdated as outdated:
+            from everbell.stores.sqlite.older_copy import OlderCopy
+
             older = OlderCopy(lambda: run(None, open_read_only_file, name), name, outdated)
             return cls(older, older)
         if inline:
