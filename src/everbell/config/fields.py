@@ -9,8 +9,8 @@ import re
 import tomllib
 from collections.abc import Iterator
 from functools import cache
-from importlib import resources
 from itertools import pairwise
+from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -82,7 +82,7 @@ def _fields_of(section: str, kind: Any, inside: str = "") -> Iterator[Field]:
 @cache
 def schema_source() -> bytes:
     """Return the source of the schema. A node reads it at its start, before any upgrade."""
-    return (resources.files("everbell.config") / "schema.py").read_bytes()
+    return Path(__file__).with_name("schema.py").read_bytes()
 
 
 @cache

@@ -37,7 +37,8 @@ def static_files() -> dict[str, tuple[bytes, str]]:
 
 @cache
 def _templates() -> dict[str, bytes]:
-    return {it.name: it.read_bytes() for it in (files("everbell.web") / "templates").iterdir()}
+    found = Path(__file__).with_name("templates").iterdir()
+    return {it.name: it.read_bytes() for it in found}
 
 
 def read_files() -> None:
