@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple
 
 from everbell import __version__
@@ -178,7 +179,7 @@ def _create_api(
     def ready() -> str:
         return not_ready_reason(engine)
 
-    schema_source()
+    _load_before_upgrade()
     pages = dashboard_routes(services, offload)
     metrics = instruments.metrics
     exposition = instruments.exposition(lambda: _reading(engine, app), __version__)
@@ -281,3 +282,10 @@ def _identity(settings: Settings, address: str, pid: int) -> Identity:
         tzdata=rules_version(),
         labels=labels_of(host, (*user_labels(settings.execution), *given, *alone)),
     )
+
+
+def _load_before_upgrade() -> None:
+    """Load what requests need later, when an upgrade may have replaced the node's files."""
+    schema_source()
+    for name in ("everbell.usecases.health.doctor", "everbell.usecases.importing.crontabs"):
+        import_module(name)

@@ -1,5 +1,6 @@
 """An upgrade replaces the files of a running node, which must keep working until it has ended."""
 
+import ast
 import http.server
 import json
 import os
@@ -11,6 +12,8 @@ import threading
 import urllib.parse
 import urllib.request
 from contextlib import closing
+from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 
@@ -22,7 +25,10 @@ from support.restarts import Gate
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
 FUNCTIONS = """
-import os, time
+import os, sys, time
+
+def modules():
+    print(*(name for name in list(sys.modules) if name.startswith("everbell.")))
 
 def wait(path):
     from everbell import context
@@ -30,6 +36,10 @@ def wait(path):
         time.sleep(0.1)
     return context().attempt
 """
+ONLY_AT_START = tuple(
+    f"everbell.{it}" for it in ("bootstrap", "bus", "cli", "queues", "stores.sqlite.store")
+)
+"""Their functions import what the settings choose, before the node is ready."""
 PAGES = (
     "", "jobs", "jobs/1", "jobs/1/edit", "jobs/1/history", "jobs/new", "runs", "alerts", "nodes",
     "settings", "static/everbell.css",
@@ -120,6 +130,22 @@ def use_everything(it, gate, receiver):
         assert it.node.call("GET", path)[0] == 200, path
 
 
+def late_imports(loaded):
+    """Yield the modules that a function of a loaded module may import for the first time."""
+    assert "everbell.engine.node" in loaded
+    for name in (it for it in loaded if not it.startswith(ONLY_AT_START)):
+        tree = ast.parse(Path(find_spec(name).origin).read_text())
+        for it in (
+            it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef | ast.AsyncFunctionDef)
+        ):
+            for one in ast.walk(it):
+                if isinstance(one, ast.ImportFrom) and one.module.startswith("everbell."):
+                    is_package = find_spec(one.module).submodule_search_locations
+                    inner = (f"{one.module}.{alias.name}" for alias in one.names if is_package)
+                    needed = {one.module, *filter(find_spec, inner)} - set(loaded)
+                    yield from (f"{name} imports {module}" for module in needed)
+
+
 def signed_in(node):
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor)
     url = f"http://127.0.0.1:{node.port}/ui/sign-in"
@@ -152,8 +178,12 @@ def test_a_node_of_this_version_works_without_its_files(tmp_path, receiver):
     with closing(node), closing(node.sibling()) as new:
         it = Installed(node, None, tmp_path)
         gate = start_backup(node, tmp_path)
+        modules = it.start("modules", {"kind": "python", "function": "functions:modules"})
+        gate.ended(modules)
         shutil.rmtree(it.files)
         use_everything(it, gate, receiver)
+        loaded = node.call("GET", f"/runs/{modules}/output")[1].split()
+        assert set(late_imports(loaded)) == set()
         browser = signed_in(node)
         for path in PAGES:
             with browser.open(f"http://127.0.0.1:{node.port}/ui/{path}") as page:
