@@ -1145,7 +1145,7 @@ export interface ChangedOut {
   others: boolean
 }
 
-/** A version of a job, and how it differs from the one before. With `actions`, those who can change the job also get `who` stored it, `has_action` if its action can be restored, and the changes of the action, the check and the data. */
+/** A version of a job, and how it differs from the one before. With `actions`, those who can change the job also get `who` stored it, `has_action` if its action can be restored, and the changes of the action, the check and the data. `by_key`: `who` is the name of an API key, not of a person. */
 export interface VersionOut {
   version: number
   /** ISO 8601, UTC, ends with Z */
@@ -1154,6 +1154,7 @@ export interface VersionOut {
   fields: Array<FieldOut>
   who?: string
   has_action?: boolean
+  by_key?: boolean
 }
 
 /** The version whose name, schedule and policies the job gets again. `with_action`: its action, check and data too. */

@@ -35,6 +35,7 @@ async def list_versions(call: Call) -> Response:
             enabled=it.stored.enabled,
             fields=tuple(map(field_out, it.fields)),
             who=it.who,
+            by_key=it.by_key,
             has_action=it.has_action,
         )
         for it in found

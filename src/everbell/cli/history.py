@@ -34,7 +34,7 @@ def history(key: str, project: str | None, limit: int) -> None:
         parts = (
             f"version {it['version']}",
             local_time(it["since"], job["timezone"]),
-            it.get("who"),
+            f"{it['who']} (API key)" if it.get("by_key") else it.get("who"),
         )
         remarks = ("" if it["enabled"] else "disabled", "" if it.get("has_action") else _UNKNOWN)
         lines = [", ".join(filter(None, (*parts, *remarks)))]

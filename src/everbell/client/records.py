@@ -1195,6 +1195,7 @@ class Version(Record, frozen=True, kw_only=True):
 
     With ``actions``, those who can change the job also get ``who`` stored it, ``has_action`` if
     its action can be restored, and the changes of the action, the check and the data.
+    ``by_key``: ``who`` is the name of an API key, not of a person.
     """
 
     version: int = 0
@@ -1203,6 +1204,7 @@ class Version(Record, frozen=True, kw_only=True):
     fields: tuple[FieldChange, ...] = ()
     who: str = ""
     has_action: bool = False
+    by_key: bool = False
 
 
 class BatchResult(Record, frozen=True, kw_only=True):

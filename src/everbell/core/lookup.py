@@ -12,6 +12,9 @@ from everbell.domain.records import name_scope
 from everbell.domain.remembered import Topic
 from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store
 
+KEEPS_ACTIONS = 2
+"""The first format whose nodes keep the earlier actions of jobs."""
+
 
 async def find_job(
     store: DefinitionStore, project_id: int, key: str, *, by_name: bool = True
@@ -44,3 +47,18 @@ async def node_names(store: Store, ids: Iterable[str]) -> dict[str, str]:
     if gone := {name_scope(node_id): node_id for node_id in set(ids) - {""} - found.keys()}:
         found |= {gone[Topic(scope)]: name for scope, name, _ in await store.recall(gone)}
     return found
+
+
+async def nodes_without_history_until_us(store: Store, *, keep: bool = False) -> int:
+    """Return until when a node of 1.0 or earlier may have run; 0 = none is known.
+
+    Such a node replaces an action without keeping the earlier one. Before the rows of nodes are
+    deleted, call this with ``keep``.
+    """
+    name = "nodes_without_history_until"
+    known = int(await store.meta(name) or 0)
+    old = (it for it in await store.list_nodes() if it.format < KEEPS_ACTIONS and not it.is_agent)
+    until_us = max([known, *(it.lease_until_us for it in old)])
+    if keep and until_us > known:
+        await store.meta(name, str(until_us), overwrite=True)
+    return until_us

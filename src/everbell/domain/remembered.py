@@ -27,8 +27,12 @@ Prefix = Literal[
     "events",  # alert id, job id: the job's failures and recoveries
     "spell",  # job id: what each alert last reported about its health
     "resumed",  # the labels of machines whose drain has ended
+    "users",  # project id, or 0 for all: the scopes that its limited users have ever had
 ]
 """What a topic is about, with the parts that follow it."""
+
+FOREVER_US = 253_402_300_799_000_000
+"""The end of the year 9999. No release deletes what is remembered with this time."""
 
 ATTENTION = Topic("attention")
 """Its keys are the ids of jobs that may need attention."""

@@ -7,6 +7,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
+from everbell.core.lookup import nodes_without_history_until_us
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.attempts.settle import Defaults, recover
 from everbell.domain.database.stored import is_readable
@@ -278,6 +279,7 @@ class Retention(Service):
         for node in await self._store.list_nodes():
             if node.heartbeat_us < now_us - DAY_US:
                 await self._store.remember(name_scope(node.id), node.name, b"", now_us)
+        await nodes_without_history_until_us(self._store, keep=True)
         await self._store.prune_nodes(now_us - DAY_US)
         if now_us - self._audit_purged_us >= HOUR_US:
             self._audit_purged_us = now_us

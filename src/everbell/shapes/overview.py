@@ -141,6 +141,7 @@ class VersionOut(Out, frozen=True, kw_only=True, omit_defaults=True):
 
     With ``actions``, those who can change the job also get ``who`` stored it, ``has_action`` if
     its action can be restored, and the changes of the action, the check and the data.
+    ``by_key``: ``who`` is the name of an API key, not of a person.
     """
 
     version: int
@@ -149,6 +150,7 @@ class VersionOut(Out, frozen=True, kw_only=True, omit_defaults=True):
     fields: tuple[FieldOut, ...]
     who: str = ""
     has_action: bool = False
+    by_key: bool = False
 
 
 class RestoreIn(In, frozen=True, kw_only=True):

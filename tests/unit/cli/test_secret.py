@@ -173,6 +173,8 @@ def test_after_a_leak_nothing_of_the_old_file_works(ready, tmp_path, monkeypatch
     assert ready.given(b"swordfish", "secret", "set", "A") == 0
     assert ready("job", "create", "outside", "--every", "1h", "--external") == 0
     assert ready("credential", "create", "--name", "intruder") == 0
+    assert ready("person", "invite", "sam", "--role", "viewer") == 0, ready.err
+    assert ready("agent", "add", "web2") == 0, ready.err
     before, old = leakable(ready), load_secrets(tmp_path)
     assert ready("secret", "rekey", "--leaked") == 2, "it needs a confirmation"
     if interrupted_at:
@@ -189,6 +191,8 @@ def test_after_a_leak_nothing_of_the_old_file_works(ready, tmp_path, monkeypatch
     assert ready("credential", "list", "--json") == 0
     valid = [one["api_key"] for one in json.loads(ready.out)["data"] if not one["archived"]]
     assert valid == [new.cli.api_key]
+    for kind in ("person", "agent"):
+        assert (ready(kind, "list", "--json"), json.loads(ready.out)["data"]) == (0, [])
     assert not (tmp_path / ".everbell.new").exists()
     min(tmp_path.glob(".everbell.old-*")).replace(tmp_path / ".everbell")
     assert load_secrets(tmp_path).key == old.key

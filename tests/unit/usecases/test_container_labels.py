@@ -177,6 +177,17 @@ async def test_a_label_replaces_no_other_job(services):
     assert "`shop-db-own` exists already" in problems
 
 
+async def test_a_label_adopts_no_job_that_took_fewer_rights_to_create(services):
+    services.checks["http"] = lambda _: None
+    await update(services)
+    body = {"name": "shop-db-vacuum", "project": "ops", "owner": "containers:h"}
+    body |= {"action": {"kind": "http", "url": "http://example.com"}, "override": "* * * * *"}
+    [planted] = await jobs.create(services, LOCAL, [to_draft(body)[0]])
+    after, problems = await update(services, db(VACUUM))
+    assert after == {planted.name: planted}
+    assert "`shop-db-vacuum` exists already" in problems
+
+
 @pytest.mark.parametrize(
     ("version", "schedule", "period_s", "user"),
     [

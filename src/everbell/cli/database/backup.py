@@ -235,6 +235,7 @@ def _show_plan(content: database_copies.Content, *, held: bool) -> None:
         say(f"  {count(jobs, 'job')} with runs missed since then: {then}")
     if content.active:
         say(f"  {count(content.active, 'active run')}: restarted, or lost if `at_most_once`")
+    say("keys, people, sessions and URLs return to their state in the backup, also revoked ones")
     if content.waiting and not held:
         say("hint: with --hold, nothing starts until you release it")
 

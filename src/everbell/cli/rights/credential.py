@@ -319,8 +319,8 @@ these steps remain:
 @click.option(
     "--leaked",
     is_flag=True,
-    help="Also revoke all credentials, and replace the secret key, the ping and start URLs, the "
-    "secrets that sign callbacks and the login between nodes.",
+    help="Also remove all keys, people and agents, and replace the secret key, the URLs of jobs, "
+    "the secrets that sign callbacks and the login between nodes.",
 )
 @yes_option
 def rekey(*, leaked: bool, yes: bool) -> None:
@@ -335,7 +335,7 @@ def rekey(*, leaked: bool, yes: bool) -> None:
     if leaked:
         leaked_key.refuse_variables()
         changed = "all ping URLs, start URLs and signing secrets"
-        confirm(f"Revoke all credentials, and change {changed}?", yes=yes)
+        confirm(f"Remove all keys, people and agents, and change {changed}?", yes=yes)
     if not (leaked and leaked_key.finish_interrupted(loaded)):
         number, secrets = asyncio.run(_rekey(loaded))
         key = key_id(secrets.keys_of_values[0])

@@ -25,6 +25,10 @@ from everbell.domain.errors import ConfigError
 from everbell.domain.secrets.secrets import key_check
 from everbell.telemetry.clock import SystemClock
 
+_KEYED = (
+    ("person", "people", "invite them again with `everbell person invite`"),
+    ("agent", "agents", "add it again with `everbell agent add`"),
+)
 _VARIABLES = ("EVERBELL_SECRET_KEY", "EVERBELL_AUTH_USERNAME", "EVERBELL_AUTH_PASSWORD")
 
 
@@ -37,7 +41,7 @@ def refuse_variables() -> None:
 
 
 def replace_secrets(loaded: Loaded, old: Secrets) -> None:
-    """Revoke all credentials, and give the database and the directory new secrets.
+    """Revoke all keys, people and agents, and give the database and the directory new secrets.
 
     All values must be encrypted with the first of ``old.encryption_keys``. The new file is written
     before the database changes, so that ``finish_interrupted`` can always complete the change.
@@ -47,7 +51,12 @@ def replace_secrets(loaded: Loaded, old: Secrets) -> None:
         active = [one for one in found if not one["archived"]]
         for one in active:
             api.call("credentials_revoke", one["id"])
-    say(f"revoked {count(len(active), 'credential')}")
+        say(f"revoked {count(len(active), 'credential')}")
+        # They can't sign in without the old key, and an intruder may have added some.
+        for kind, plural, hint in _KEYED:
+            for one in api.pages(f"{plural}_list", {}, 1_000_000)["data"]:
+                api.call(f"{plural}_remove", one["name"])
+                say(f"removed the {kind} {one['name']}; {hint}")
     kept = keep_old_secrets(secrets_path(loaded.directory), SystemClock().now_us())
     say(f"kept the old secrets as {kept}, only for older backups")
     new = replace(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,6 +15,10 @@ from everbell.domain.job import (
 )
 from everbell.domain.jobs.action_rules import MAIL
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.secrets.references import REFERENCE_IN_TEXT
+
+_ONLY_SECRET = re.compile(rf"((Basic|Bearer|Token) )?{REFERENCE_IN_TEXT.pattern}")
+"""Other text beside a reference may be a password."""
 
 
 def masked(action: Action) -> Action:
@@ -34,13 +39,15 @@ def masked_definition(definition: Definition) -> Definition:
 
 
 def masked_values(values: Mapping[str, str]) -> dict[str, str]:
-    """Return names with masked values. References to secrets stay visible."""
-    return {name: text if "${secret." in text else MASK for name, text in values.items()}
+    """Return names with masked values. A value that only refers to a secret stays visible."""
+    return {name: text if _ONLY_SECRET.fullmatch(text) else MASK for name, text in values.items()}
 
 
 def masked_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
     """Return the addresses of a message without URLs: those of chats and webhooks have tokens."""
-    return tuple(it if MAIL.fullmatch(it) or "${secret." in it else MASK for it in addresses)
+    return tuple(
+        it if MAIL.fullmatch(it) or _ONLY_SECRET.fullmatch(it) else MASK for it in addresses
+    )
 
 
 def unmasked(new: Definition, old: Definition) -> Definition:

@@ -17,6 +17,18 @@ Followers = Mapping[str, Definition | None]
 """The jobs that a chain reaches, by their names in ``then``; None = there is no such job."""
 
 
+DECIDES_OUTPUT = frozenset({"action", "check", "data", "then", "owner"})
+"""A change of one of these fields gives the links of a job the rights of its author."""
+
+NOT_PASSED_ON = frozenset({
+    "description", "tags", "schedule", "override", "exclude", "timezone", "start_us", "end_us",
+    "anchor_us", "repeat", "jitter_s", "dst", "week_start", "on_day_off", "misfire", "overlap",
+    "max_running", "retry", "timeout_s", "on_failure", "delivery", "limits", "run_on", "leftovers",
+    "start_by_url", "start_url_number", "then_rights",
+})  # fmt: skip
+"""The fields whose text no follower receives. Any other can reach one, such as in an error."""
+
+
 def has_scope(scopes: Collection[Scope], scope: Scope, *, bound: bool) -> bool:
     """Return whether a credential with ``scopes`` has the right ``scope``.
 
@@ -71,8 +83,13 @@ def link_rights(definition: Definition, name: str) -> Rights:
 
 def changes_output(old: Definition | None, new: Definition) -> bool:
     """Return whether a change decides what the followers of a job receive, or which there are."""
-    fields = ("action", "check", "data", "then", "owner")
-    return old is None or any(getattr(old, name) != getattr(new, name) for name in fields)
+    return old is None or any(getattr(old, it) != getattr(new, it) for it in DECIDES_OUTPUT)
+
+
+def reaches_followers(old: Definition, new: Definition) -> bool:
+    """Return whether a change has text that the followers of a job can receive."""
+    fields = (it for it in Definition.__struct_fields__ if it not in NOT_PASSED_ON)
+    return any(getattr(old, it) != getattr(new, it) for it in fields)
 
 
 def recorded_rights(
@@ -80,15 +97,17 @@ def recorded_rights(
 ) -> dict[str, Rights]:
     """Return ``then_rights`` for a job whose output ``author`` decides.
 
-    An author with all rights is only recorded for followers that are missing or take more than the
-    job itself. So most chains are stored as they were before rights were recorded.
+    A link that ``definition`` has recorded already keeps its rights if they are fewer. An author
+    with all rights is only recorded for followers that are missing or take more than the job
+    itself. So most chains are stored as they were before rights were recorded.
     """
 
     def is_notable(follower: Definition | None) -> bool:
         taken = Rights.EXEC if follower is None else rights_for(follower, followers)
         return author < Rights.ANY_USER or taken > own_rights(definition)
 
-    return {it.job: author for it in definition.then if is_notable(followers.get(it.job))}
+    names = (it.job for it in definition.then if is_notable(followers.get(it.job)))
+    return {name: min(author, link_rights(definition, name)) for name in names}
 
 
 def stopped_link_text(job: str, follower: str) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec.structs import replace
 
 from everbell.core.health.health import note_resumed
-from everbell.core.lookup import node_names
+from everbell.core.lookup import node_names, nodes_without_history_until_us
 from everbell.domain.agents.agents import latest_sessions, serves
 from everbell.domain.cluster.cluster_warnings import group_of, notices
 from everbell.domain.cluster.placement import SHARDS, places, ratio
@@ -204,6 +204,7 @@ async def remove(services: Services, actor: Actor, key: str) -> None:
     if living is not None:
         message = f"node {living.name} is {living.state}; only dead nodes can be removed"
         raise ConflictError(message, hint="stop its process first")
+    await nodes_without_history_until_us(services.store, keep=True)
     for one in chosen:
         store = audited_store(services, actor, "node.remove", target=one.name)
         await store.remove_node(one.id, services.clock.now_us())

@@ -11,9 +11,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from everbell.core.lookup import nodes_without_history_until_us
+from everbell.core.rights import Chains
 from everbell.domain.database.stored import decode, encode, is_readable
 from everbell.domain.job import Definition, Job, JobVersion
 from everbell.domain.records import EarlierAction
+from everbell.domain.rights.rights import rights_for
 from everbell.domain.secrets.secrets import NONCE_BYTES, decrypt, encrypt, key_id
 from everbell.ports.clock import Entropy
 from everbell.ports.store import Store
@@ -37,10 +40,11 @@ async def replaced(
     kept = EarlierAction(job_id=job.id, version=job.version)
     if not is_readable(job):
         return kept
+    # Its followers may be gone or others when it is read, so its links record what they take now.
+    taken = await Chains(services.store, job.project_id).rights(job.definition)
+    whole = replace(job.definition, then_rights={it.job: taken for it in job.definition.then})
     key, nonce = services.keys_of_values[0], services.entropy.token_bytes(NONCE_BYTES)
-    kept = await services.offload.run(
-        lambda: _sealed(key, job, kept, encode(job.definition), nonce)
-    )
+    kept = await services.offload.run(lambda: _sealed(key, job, kept, encode(whole), nonce))
     if actor.project_id is not None:
         await quotas.count_size(services, actor.project_id, len(kept.sealed))
     return kept
@@ -66,32 +70,34 @@ async def whole_definitions(
     kept: Sequence[EarlierAction],
     versions: Sequence[JobVersion],
 ) -> dict[int, Definition]:
-    """Return versions with their actions, by number, if those are kept and the actor may see them.
+    """Return versions with their actions, by number, if those are known and the actor may see them.
 
-    The actor must be able to change the job now, and as it was then.
+    ``versions`` are the latest ones, without a gap. The actor must be able to change the job now,
+    and as it was when the action was replaced.
     """
     if job.copy_of or not await control.controlled(services, actor, [job]):
         return {}
-    found = await services.offload.run(_with_work, services.keys_of_values, job, kept, versions)
-    then = [replace(job, id=number, definition=it) for number, it in found.items()]
-    return {number: found[number] for number in await control.controlled(services, actor, then)}
+    unrecorded_us = await nodes_without_history_until_us(services.store)
 
+    def opened(it: EarlierAction) -> Definition | None:
+        definition, problem = decode(_opened(services.keys_of_values, job, it), job.name)
+        return None if problem or rights_for(definition, {}) > actor.rights else definition
 
-def _with_work(
-    keys: Sequence[bytes], job: Job, kept: Sequence[EarlierAction], versions: Sequence[JobVersion]
-) -> dict[int, Definition]:
-    sources: dict[EarlierAction | None, Definition | None] = {
-        None: job.definition if is_readable(job) else None
-    }
-    found = {}
-    for it in versions:
-        source = next((one for one in kept if one.version >= it.version), None)
-        if source is not None and source not in sources:
-            definition, problem = decode(_opened(keys, job, source), job.name)
-            sources[source] = None if problem else definition
-        if (whole := sources[source]) is not None and it.version <= job.version:
-            found[it.version] = replace(it.definition, **work_of(whole))
-    return found
+    def newest_first() -> dict[int, Definition]:
+        last_with_action, found = {it.version: it for it in kept}, {}
+        whole = job.definition if is_readable(job) else None
+        for it in reversed(versions):
+            if it.version > job.version:
+                continue
+            if it.version in last_with_action:
+                whole = opened(last_with_action[it.version])
+            if whole is not None:
+                found[it.version] = replace(it.definition, **work_of(whole))
+            if it.since_us <= unrecorded_us:  # it may have replaced an action without a record
+                whole = None
+        return found
+
+    return await services.offload.run(newest_first)
 
 
 async def erase(services: Services, actor: Actor, job: Job) -> None:

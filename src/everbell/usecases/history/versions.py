@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.domain.audit import AuditFilter
+from everbell.domain.audit import AuditEntry, AuditFilter
 from everbell.domain.database.stored import outline
 from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.job import US, Definition, Job, JobVersion
@@ -65,6 +66,7 @@ async def restore(
 class Entry(NamedTuple):
     """A version, and how it differs from the one before, which has the number ``before``.
 
+    ``by_key``: ``who`` is the name of an API key, which may equal that of a person.
     ``is_switched``: it differs in ``enabled``. ``has_action``: its action can be restored.
     ``is_whole``: ``fields`` covers the action, the check and the data too. ``hides_work``: it
     doesn't, although they have changed.
@@ -75,6 +77,7 @@ class Entry(NamedTuple):
     is_switched: bool
     before: int
     who: str
+    by_key: bool
     has_action: bool
     is_whole: bool
     hides_work: bool
@@ -99,6 +102,7 @@ async def entries(
     )
     replaced = {it.version for it in kept if it.key_id}
     authors = await _authors(services, actor, job, found) if actions else {}
+    keys = await _keys_among(services, {it.credential_id for it in authors.values()})
 
     def entry(new: JobVersion, old: JobVersion) -> Entry:
         is_whole = {old.version, new.version} <= whole.keys()
@@ -108,7 +112,8 @@ async def entries(
             field_changes(*pair),
             is_switched=old.enabled != new.enabled,
             before=old.version,
-            who=authors.get(new.version, ""),
+            who=author.who if (author := authors.get(new.version)) else "",
+            by_key=author is not None and author.credential_id in keys,
             has_action=new.version in whole,
             is_whole=is_whole,
             hides_work=not is_whole and old is not new and old.version in replaced,
@@ -120,7 +125,7 @@ async def entries(
 
 async def _authors(
     services: Services, actor: Actor, job: Job, versions: Sequence[JobVersion]
-) -> dict[int, str]:
+) -> dict[int, AuditEntry]:
     """Return who stored the versions, for administrators and those who can change the job."""
     if not (actor.has("admin") or await control.controlled(services, actor, [job])):
         return {}
@@ -131,7 +136,17 @@ async def _authors(
         while left and left[-1].at_us >= it.since_us + AUDITED_US:
             left.pop()
         if left and left[-1].at_us >= it.since_us:
-            found[it.version] = left.pop().who
+            found[it.version] = left.pop()
+    return found
+
+
+async def _keys_among(services: Services, credential_ids: set[int]) -> set[int]:
+    """Return the ids of API keys. Unlike sessions and people, they are never deleted."""
+    found = set()
+    for one in credential_ids - {0}:
+        with contextlib.suppress(NotFoundError):
+            if (await services.store.get_credential(one)).kind == "key":
+                found.add(one)
     return found
 
 
@@ -142,8 +157,8 @@ async def restorable(
     actor.require("write")
     if not actor.sees(job.project_id):
         raise missing("job", job.id)
-    found = [it for it in await services.store.job_versions(job.id) if it.version == version]
-    if not found:
+    found = [it for it in await services.store.job_versions(job.id) if it.version >= version]
+    if not found or found[0].version != version:
         hint = f"its versions are 1 to {job.version}"
         raise NotFoundError(f"job {job.name!r:.80} has no version {version}", hint=hint)
     if not with_action:
@@ -153,7 +168,7 @@ async def restorable(
     whole = await earlier_actions.whole_definitions(services, actor, job, kept, found)
     if version not in whole:
         raise ConflictError(
-            f"the action of version {version} isn't kept, or needs more rights than you have",
+            f"the action of version {version} isn't known, or needs more rights than you have",
             hint=f"the last {KEPT_ACTIONS} are kept; you can restore the version without it",
         )
     return whole[version]
@@ -171,10 +186,11 @@ async def without_change(services: Services, actor: Actor, job: Job, version: in
     If the action before that version isn't available, today's stays.
     """
     await restorable(services, actor, job, version, with_action=False)
-    found = [it for it in await services.store.job_versions(job.id) if it.version <= version][-2:]
+    versions = await services.store.job_versions(job.id)
+    found = [it for it in versions if it.version <= version][-2:]
     kept = await services.store.earlier_actions(job.id)
-    whole = await earlier_actions.whole_definitions(services, actor, job, kept, found)
-    is_whole = len(whole) == len(found)
+    whole = await earlier_actions.whole_definitions(services, actor, job, kept, versions)
+    is_whole = all(it.version in whole for it in found)
     pair = [whole[it.version] if is_whole else outline(it.definition) for it in found]
     return restored(job.definition, undone(job.definition, pair[0], pair[-1]), with_action=True)
 

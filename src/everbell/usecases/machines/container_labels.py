@@ -18,6 +18,7 @@ from everbell.compat.container_labels import Problem, read_labels
 from everbell.core.lookup import all_jobs
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError, UserError
 from everbell.domain.job import US, Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.containers import GONE_TAG, ContainerList, within_limits
 from everbell.domain.records import SCOPES, Project
 from everbell.ports.store import JobFilter, Store
@@ -136,8 +137,12 @@ async def _store(
     services: Services, project: Project, body: dict[str, Any], stored: Job | None
 ) -> None:
     """Create or change one job. Raises UserError."""
-    if stored is not None and (theirs := stored.definition.owner) != body["owner"]:
-        whose = f"belongs to {theirs}" if theirs else "exists already"
+    # Anyone can name an owner, but only someone with all rights can store a job in a container.
+    if stored is not None and (
+        (theirs := stored.definition.owner) != body["owner"]
+        or kind_of(stored.definition.action).name != "container"
+    ):
+        whose = f"belongs to {theirs}" if theirs not in {"", body["owner"]} else "exists already"
         hint = "rename one of them, or use another project for this machine's labels"
         raise ConflictError(f"the job `{stored.name}` {whose}", hint=hint)
     draft, _ = to_draft(body, zone=services.settings.server.timezone)

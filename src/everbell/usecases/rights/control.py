@@ -7,7 +7,7 @@ who then lose control of a job must lose its URL too, and what they gave to its 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from functools import cache, partial
 from typing import NamedTuple
 
@@ -21,23 +21,22 @@ from everbell.domain.job import Definition, Job, Rights
 from everbell.domain.jobs.job_rules import UUID
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.records import Scope
-from everbell.domain.rights.access import ROLES, parse_rule
 from everbell.domain.rights.masking import masked_definition
 from everbell.domain.rights.rights import (
     changes_output,
-    has_scope,
     own_rights,
+    reaches_followers,
     recorded_rights,
-    rights_of,
     stopped_link_text,
 )
 from everbell.domain.run import UNFINISHED, Run
 from everbell.domain.runs.keys import comes_from_later, is_later
 from everbell.domain.urls.job_urls import kind_of_url, with_new_url
 from everbell.domain.urls.pings import scope_of
-from everbell.ports.store import JobFilter, Page, RunFilter, Store
+from everbell.ports.store import JobFilter, RunFilter, Store
 from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.rights.users import User, limited_users
 
 RECORDS_RIGHTS = 2
 """The format whose nodes can read ``then_rights``."""
@@ -81,7 +80,7 @@ async def require_for_retry(store: Store, actor: Actor, job: Job, run: Run) -> N
     if actor.rights < Rights.ANY_USER and (run.parent or await store.read_input(run.key)):
         raised_us = await store.meta(_raised_key(job))
         # The slot of a run that was requested for a time doesn't say when it got its input.
-        if comes_from_later(run.key) or (raised_us and run.key.slot_us <= int(raised_us)):
+        if raised_us and (comes_from_later(run.key) or run.key.slot_us <= int(raised_us)):
             await require(store, actor, [job])
 
 
@@ -117,13 +116,13 @@ async def unchecked_jobs(store: Store, rules: Sequence[str], jobs: Sequence[Job]
     ``rules`` are the access rules.
     """
     chains, found = cache(partial(Chains, store)), []
-    users: dict[int, list[_User]] = {}
+    users: dict[int, list[User]] = {}
     for job in jobs:
         it, owner = job.definition, job.project_id
         if it.then_rights and not _is_alert(it):
             continue
         if owner not in users:
-            users[owner] = await _limited_users(store, rules, owner)
+            users[owner] = await limited_users(store, rules, owner)
         if rights := [user.rights for user in users[owner] if user.rights >= own_rights(it)]:
             found += [job] if min(rights) < await chains(owner).rights(it, awaits=False) else []
     return found
@@ -195,27 +194,13 @@ class _Raised(NamedTuple):
     after: Rights
 
 
-class _User(NamedTuple):
-    """A key, or the people of an access rule."""
-
-    scopes: Collection[Scope]
-    is_bound: bool
-
-    @property
-    def rights(self) -> Rights:
-        return rights_of(self.scopes, bound=self.is_bound)
-
-    def has(self, *scopes: Scope) -> bool:
-        return any(has_scope(self.scopes, scope, bound=self.is_bound) for scope in scopes)
-
-
 class _Change:
     """The chains of a project before and after one request."""
 
     def __init__(self, services: Services, actor: Actor, project_id: int) -> None:
         self._services, self._actor, self._project_id = services, actor, project_id
         self._before = Chains(services.store, project_id)
-        self._users: list[_User] = []
+        self._users: list[User] = []
 
     def _after(self, edits: Sequence[Edit]) -> Chains:
         return Chains(self._services.store, self._project_id, edits)
@@ -236,10 +221,16 @@ class _Change:
                 if old is not None:
                     _require(self._actor, old, await self._before.rights(old))
                 _require(self._actor, after, await chains.rights(after))
-            if after is not None and after.then and changes_output(old, after):
+            if after is not None and after.then and self._is_recorded(old, after):
                 after = await self._with_rights(after, old, chains)
             approved.append(Edit(edit.before, after))
         return approved
+
+    def _is_recorded(self, old: Definition | None, new: Definition) -> bool:
+        """Return whether the links record the actor. Minor text can only lower their rights."""
+        if old is None or changes_output(old, new):
+            return True
+        return self._actor.rights < Rights.ANY_USER and reaches_followers(old, new)
 
     async def _with_rights(
         self, new: Definition, old: Definition | None, chains: Chains
@@ -264,7 +255,7 @@ class _Change:
         Raises ForbiddenError if the actor lacks the rights of a job that it changes indirectly.
         """
         store, rules = self._services.store, self._services.settings.sign_in.access
-        self._users = await _limited_users(store, rules, self._project_id) if causes else []
+        self._users = await limited_users(store, rules, self._project_id) if causes else []
         if not causes or (self._actor.rights == Rights.ANY_USER and not self._users):
             return []
         edits = [*edits, *(copies := await self._of_copies(causes))]
@@ -360,19 +351,3 @@ async def _leading_to(store: Store, project_id: int, edits: Sequence[Edit]) -> l
             found.setdefault(job.id, job)
             keys += [job.name, str(job.id), job.uuid]
     return list(found.values())
-
-
-async def _limited_users(store: Store, access: Sequence[str], project_id: int) -> list[_User]:
-    """Return the users of a project who lack some rights. A revoked key may still know URLs."""
-    keys, _ = await store.list_credentials(Page(limit=1_000_000))
-    people, _ = await store.list_credentials(Page(limit=1_000_000), "person")
-    users = [
-        _User(key.scopes, key.project_id is not None)
-        for key in (*keys, *people)
-        if key.project_id in {None, project_id}
-    ]
-    if rules := [parse_rule(text) for text in access]:
-        found, _ = await store.list_projects((project_id,), Page(limit=1))
-        names = {"", *(name for it in found for name in (it.name, it.uuid))}
-        users += [_User(ROLES[it.role], bool(it.project)) for it in rules if it.project in names]
-    return [it for it in users if it.rights < Rights.ANY_USER and it.has("run", "write")]

@@ -26,6 +26,7 @@ from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, as_key, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
 from everbell.usecases.projects import projects
+from everbell.usecases.rights import users
 
 ORDINARY: tuple[Scope, ...] = ("read", "run", "write")
 """The scopes of a new credential if the request has none."""
@@ -291,6 +292,7 @@ async def _change(
     """Store an edited credential; try again if another request changed it first."""
     for _ in range(TRIES):
         found = await get(services, actor, key)
+        await users.remember(services.store, found)
         store = audited_store(services, actor, what, found)
         try:
             return await store.change_credential(edit(found), found)

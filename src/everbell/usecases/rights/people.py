@@ -34,7 +34,7 @@ from everbell.usecases.audit import audited_store
 from everbell.usecases.context import LOCAL, MACHINES, Actor, Services, as_key
 from everbell.usecases.ids import api_secret, uuid7
 from everbell.usecases.projects import projects
-from everbell.usecases.rights import credentials
+from everbell.usecases.rights import credentials, users
 
 INVITATION_S = 86_400
 MAX_PEOPLE = 10_000
@@ -154,6 +154,7 @@ async def _change(
     services: Services, actor: Actor, what: str, new: Credential, was: Credential
 ) -> Credential:
     """Store a changed person, which ends their sessions."""
+    await users.remember(services.store, was)
     new = replace(new, old_hash=uuid7(services.clock, services.entropy))
     try:
         return await audited_store(services, actor, what, was).change_credential(new, was)

@@ -24,7 +24,7 @@ from everbell.ports.store import Page
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, as_key, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
-from everbell.usecases.rights import credentials
+from everbell.usecases.rights import credentials, users
 
 LINK_S = 600
 PROXY, PASSWORD = "proxy", "password"
@@ -82,6 +82,7 @@ async def _add(
         kind=kind,
         origin=msgspec.json.encode(origin).decode(),
     )
+    await users.remember(services.store, new)
     await audited_store(services, person, f"{kind}.create").add_credential(new)
     found, _ = await services.store.list_credentials(_ALL, kind)
     own = [it for it in found if not it.archived and _holder(it) == _holder(new)]

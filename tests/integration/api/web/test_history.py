@@ -35,7 +35,7 @@ async def test_a_colleague_sees_who_changed_the_script_and_undoes_it(world, with
     await edit(world, author, action={"text": "set -e\ncd /srv\n<b>rm</b> -r d\ngzip d\n"})
     await edit(world, timeout=3600, action={"cwd": "/srv"})
     person = await with_key(scopes=["read", "write", "exec"])
-    assert "deploy changed script" in (await person.open("jobs/1")).text
+    assert "deploy (API key) changed script" in (await person.open("jobs/1")).text
     page = await person.open("jobs/1/history")
     assert f"-pg_dump --password {PASSWORD}" in page.text
     assert "+<b>rm</b> -r d" in page.text
