@@ -160,6 +160,7 @@ def test_looking_changes_nothing(database, url, tmp_path):
     assert schema(old.directory) == before
     if database != "postgres":  # which reads the old tables, and has no copy
         assert refused == []
+    assert "stop" not in refused, "the older node is stopped before the tables are upgraded"
     with pytest.raises(DatabaseOutdated):
         asyncio.run(write_without_upgrade(old.directory))
     assert old.commands("job list -o name") == ["a\nops\n"]
