@@ -17,6 +17,9 @@ FAST := tests/unit tests/architecture tests/contract/stores/test_contract.py -m 
 PAIRS ?= 5
 # How many times as long `make test-deep` searches.
 EFFORT ?= 20
+# What it runs: all tests with random input, and the stores' contract, also on three rqlite nodes.
+DEEP = $(sort $(shell grep -rlE --include='test_*.py' 'EFFORT|@given' tests) \
+	$(wildcard tests/sim/test_*.py) tests/contract/stores/test_contract.py)
 # How many tests that use the CPU run at once (in `make test`: 4). 0: one test at a time.
 WORKERS ?= logical
 # A year and ten years from now, a leap day, and a clock that soon goes forward, or back.
@@ -73,10 +76,9 @@ test-dates: test-setup ## run tests with a shifted date (DATES=+1y ARGS="-k cron
 	$(BIN)/python scripts/on_dates.py $(DATES) -- $(PYTEST_FLAGS) -n $(WORKERS) --maxprocesses 4 \
 		--dist worksteal $(if $(findstring tests/,$(ARGS)),,$(DATED)) $(ARGS)
 
-test-deep: test-setup ## search twenty times as long for rare bugs in schedules, placement and stores
-	EFFORT=$(EFFORT) $(BIN)/python -m pytest $(PYTEST_FLAGS) -n $(WORKERS) --timeout 3600 \
-		tests/unit/domain tests/unit/stores tests/contract/stores/test_contract.py \
-		tests/contract/stores/test_server_*.py tests/sim/test_seeds.py $(ARGS)
+test-deep: test-setup ## search twenty times as long for rare bugs, and test the newer versions of Django
+	EFFORT=$(EFFORT) $(BIN)/python -m pytest $(PYTEST_FLAGS) -n $(WORKERS) --timeout 3600 $(DEEP) $(ARGS)
+	$(if $(ARGS),,$(BIN)/python scripts/django_versions.py $(PYTEST_FLAGS))
 
 test-image: setup ## build the container image, and run jobs in and beside it on Docker and Podman
 	@sh scripts/test-image.sh

@@ -3,23 +3,28 @@
     python scripts/run_tests.py -k cron
 
 Tests with real processes and sleeps use little CPU time, so five of them run in parallel with
-``WORKERS`` others. These have a lower priority: real processes have to be on time. The other
-versions of Django follow the group that ends first. All arguments go to pytest. With paths among
-them, or with ``WORKERS=0`` (one test after the other), there is only one group.
+``WORKERS`` others. These have a lower priority: real processes have to be on time. Progress and
+failures are shown meanwhile; then come pytest's reports and the slowest tests. All arguments go to
+pytest. With paths among them, or with ``WORKERS=0`` (one test after the other), there is only one
+group.
 """
 
+import json
 import os
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from collections import Counter
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import IO
+
+from everbell.telemetry.clock import SystemClock
 
 ROOT = Path(__file__).resolve().parents[1]
 WAITING = ("tests/e2e", "tests/docs", "tests/proof", "tests/integration/cli")
 WAITING_WORKERS = "5"
-DJANGO = "scripts/django_versions.py"
+PROGRESS_S = 15
+SLOWEST = 10
 NICE = ("nice", "-n", "5")
 NOTHING_SELECTED = 5  # pytest's exit code
 RAM_DISK, RAM_BYTES = Path("/dev/shm"), 8 << 30
@@ -32,6 +37,65 @@ def ram_disk() -> Path | None:
     disk = os.statvfs(RAM_DISK)
     is_usable = disk.f_bavail * disk.f_frsize >= RAM_BYTES and not disk.f_flag & os.ST_NOEXEC
     return RAM_DISK if is_usable else None
+
+
+class Group:
+    """A run of pytest in the background, and its results so far."""
+
+    def __init__(self, name: str, command: tuple[str, ...], env: dict[str, str]) -> None:
+        self.name = name
+        self.seconds: dict[str, float] = {}
+        self._failed: set[str] = set()
+        self._total = self._read = 0
+        self._output, self._results = (
+            Path(env["TMPDIR"], f"{name}.{it}") for it in ("log", "json")
+        )
+        self._results.touch()
+        recorded = (*command, "-p", "support.progress", f"--progress={self._results}")
+        with self._output.open("wb") as output:
+            self.process = subprocess.Popen(recorded, env=env, stdout=output, stderr=output)
+
+    def read_results(self) -> None:
+        """Read the new results, and print the names of tests that failed."""
+        lines = self._results.read_text().split("\n")[self._read : -1]
+        self._read += len(lines)
+        for line in lines:
+            test, seconds, has_failed, self._total = json.loads(line)
+            self.seconds[test] = self.seconds.get(test, 0) + seconds
+            if has_failed and test not in self._failed:
+                self._failed.add(test)
+                print(f"failure in {test}", flush=True)
+
+    def progress(self) -> str:
+        """Return how far the group is."""
+        count = f"{len(self.seconds)}/{self._total}" if self._total else "-"
+        failures = f" (failures: {len(self._failed)})" if self._failed else ""
+        return f"{self.name} {count}{failures}"
+
+    def report(self) -> tuple[str, str]:
+        """Return what pytest printed, and separately its closing line."""
+        text, _, closing = self._output.read_text(errors="replace").rstrip().rpartition("\n")
+        return text, closing
+
+
+def follow(groups: list[Group]) -> None:
+    """Print the progress until all groups have ended; then their reports, and the slowest tests."""
+    clock, running = SystemClock(), [group.process for group in groups]
+    begun_s = clock.monotonic()
+    while running:
+        with suppress(subprocess.TimeoutExpired):
+            running[0].wait(PROGRESS_S)
+        running = [process for process in running if process.poll() is None]
+        for group in groups:
+            group.read_results()
+        minutes, seconds = divmod(round(clock.monotonic() - begun_s), 60)
+        print(f"{minutes:2}:{seconds:02}", *(it.progress() for it in groups), sep="  ", flush=True)
+    texts, closings = zip(*(group.report() for group in groups), strict=True)
+    print(*texts, f"\nthe {SLOWEST} slowest tests, with their set-up:", sep="\n")
+    durations = Counter({test: took for it in groups for test, took in it.seconds.items()})
+    for test, took in durations.most_common(SLOWEST):
+        print(f"{took:6.1f} s  {test}")
+    print(*closings, sep="\n")
 
 
 def main(words: list[str]) -> int:
@@ -50,25 +114,16 @@ def main(words: list[str]) -> int:
         env = {**os.environ, "TMPDIR": scratch}
         if workers == "0" or any(Path(word.partition("::")[0]).exists() for word in words):
             return subprocess.run((*pytest, *chunks), env=env, check=False).returncode
-        outputs = [stack.enter_context(tempfile.TemporaryFile()) for _ in range(2)]
-
-        def start(*command: str, output: IO[bytes] | None = None) -> subprocess.Popen[bytes]:
-            process = subprocess.Popen(command, env=env, stdout=output, stderr=output)
-            stack.callback(process.wait)
-            stack.callback(process.terminate)
-            return process
-
-        groups = [
-            start(*pytest, *one_by_one, *WAITING, output=outputs[0]),
-            start(*NICE, *pytest, *chunks, *ignored),
-        ]
-        if not {"-k", "-m"} & set(words):
-            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)  # until a group has ended
-            groups.append(start(*NICE, sys.executable, DJANGO, *words, output=outputs[1]))
-        codes = {group.wait() for group in groups}
-        for output in outputs:
-            output.seek(0)
-            print(output.read().decode(errors="replace"), end="", flush=True)
+        groups = []
+        for name, command in (
+            ("waiting", (*pytest, *one_by_one, *WAITING)),
+            ("computing", (*NICE, *pytest, *chunks, *ignored)),
+        ):
+            groups.append(Group(name, command, env))
+            stack.callback(groups[-1].process.wait)
+            stack.callback(groups[-1].process.terminate)
+        follow(groups)
+    codes = {group.process.returncode for group in groups}
     return int(bool(codes - {0, NOTHING_SELECTED}) or codes == {NOTHING_SELECTED})
 
 

@@ -42,7 +42,7 @@ need promtool prometheus
 need msmtp msmtp
 need rsync rsync
 need curl curl
-need chromium chromium
+need chromium-headless-shell chromium-headless-shell
 
 for folder in tests/e2e/seed_client tests/support/rqlite tests/support/axe tests/support/oidc; do
     stamp="$folder/node_modules/.everbell-lock"

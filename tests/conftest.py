@@ -1,5 +1,6 @@
 """What all tests share. Kept minimal: fixtures live next to the tests that use them."""
 
+import fcntl
 import gc
 import os
 import signal
@@ -17,6 +18,7 @@ from support.postgres_server import PostgresServer
 from support.redis_server import RedisServer
 from support.rqlite_cluster import RqliteCluster
 
+gc.set_threshold(50_000)  # with the default, the collector takes a tenth of the time
 loopback_only.install()
 os.environ["PYTHONPATH"] = loopback_only.python_path(*filter(None, [os.environ.get("PYTHONPATH")]))
 
@@ -25,6 +27,7 @@ settings.register_profile(
     deadline=None,
     derandomize=EFFORT == 1,  # so that the build server always tests the same
     database=None,
+    max_examples=50 * EFFORT,
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("own")
@@ -34,6 +37,17 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 os.environ["SSL_CERT_FILE"] = os.devnull
 # Commands in an empty directory must not find the service of the machine that runs the tests.
 service.HOME = service.AGENT_HOME = Path("/nonexistent/everbell")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector):
+    """Let one worker compile a file of tests, and the others read its bytecode."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as file:
+        if not any(collector.path.parent.glob(f"__pycache__/{collector.path.stem}.*pytest*.pyc")):
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -28,6 +28,13 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 HOME = "/var/lib/everbell"
 WHO = "id -u; grep Seccomp: /proc/self/status"
 PROGRAM = "/opt/everbell/bin/everbell"
+FORKED = "/opt/everbell/bin/forked"
+"""The same program for root, but forked from a process that has already imported it."""
+SUPPORT = "/opt/checkout/tests/support"
+PYTHON = (
+    f"export PYTHONPATH=/opt/checkout/src:{SUPPORT}/offline PYTHONDONTWRITEBYTECODE=1"
+    " SSL_CERT_FILE=/dev/null; exec /opt/everbell/bin/python"
+)
 UIDS = 1_900_000_000
 
 
@@ -37,6 +44,7 @@ class Machine:
     def __init__(self, place: Path) -> None:
         self.place = place
         self.root = place / "root"
+        self._servers = contextlib.ExitStack()
         for name in ("root", "changed", "work"):
             (place / name).mkdir()
         options = f"lowerdir=/,upperdir={place}/changed,workdir={place}/work"
@@ -81,8 +89,15 @@ class Machine:
         assert not check or done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout
 
+    def serve(self, command: str) -> None:
+        """Start a server in the container that prints "ready", and ends with its input."""
+        inside = ["nsenter", "--target", self.leader, "--all", "sh", "-c", command]
+        server = subprocess.Popen(inside, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self._servers.enter_context(server).stdout.readline() == b"ready\n"
+
     def close(self) -> None:
         """Power the container off and forget its files."""
+        self._servers.close()
         self.process.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):  # a busy machine
             self.process.wait(20)
@@ -123,17 +138,14 @@ def machine() -> Iterator[Machine]:
 @pytest.fixture(scope="module")
 def node(machine: Machine) -> NodeProcess:
     """The installed service, started."""
-    machine.file(
-        PROGRAM,
-        "#!/bin/sh\nPYTHONPATH=/opt/checkout/src:/opt/checkout/tests/support/offline"
-        " PYTHONDONTWRITEBYTECODE=1"
-        ' exec /opt/everbell/bin/python -m everbell "$@"\n',
-        0o755,
-    )
+    machine.file(PROGRAM, f'#!/bin/sh\n{PYTHON} -m everbell "$@"\n', 0o755)
     venv = machine.root / "opt/everbell"
     (venv / "bin/python").symlink_to(Path(sys.executable).resolve())
     (venv / "lib").symlink_to("/opt/venv/lib")
     shutil.copy(Path(sys.prefix) / "pyvenv.cfg", venv)
+    name = f"everbell-machine-{os.getpid()}"
+    machine.file(FORKED, f'#!/bin/sh\n{PYTHON} -IS {SUPPORT}/fork_client.py {name} "$@"\n', 0o755)
+    machine.serve(f"{PYTHON} -P {SUPPORT}/fork_server.py {name}")
     made = NodeProcess.__new__(NodeProcess)
     made._place(machine.root / HOME.lstrip("/"))
     # The container shares this machine's ports.
@@ -144,7 +156,7 @@ def node(machine: Machine) -> NodeProcess:
     assert "will create the system user" in shown
     assert ("exit 2" in shown, made.directory.exists()) == (True, False), "it asks first"
     assert f"http://127.0.0.1:{made.port}/ui/sign-in?link=" in as_root(
-        machine, "service install -y"
+        machine, "service install -y", PROGRAM
     )
     (made.directory / "everbell.toml").write_text(f"[execution]\nproject_uids = {UIDS}\n")
     key = json.loads(as_everbell(machine, "credential", "create", "--scope", "admin", "--json"))
@@ -153,8 +165,8 @@ def node(machine: Machine) -> NodeProcess:
     return made
 
 
-def as_root(machine: Machine, words: str) -> str:
-    return machine.run("sh", "-c", f"exec 2>&1 </dev/null; cd /tmp; {PROGRAM} {words}")
+def as_root(machine: Machine, words: str, program: str = FORKED) -> str:
+    return machine.run("sh", "-c", f"exec 2>&1 </dev/null; cd /tmp; {program} {words}")
 
 
 def as_everbell(machine: Machine, *words: str) -> str:
@@ -198,7 +210,7 @@ def test_root_uses_the_service_from_any_directory(machine: Machine, node: NodePr
     ntp = "import ctypes; print(ctypes.CDLL(None).adjtimex(ctypes.c_buffer(512)) >= 0)"
     as_root(machine, f"job create ntp -- sh -c '/usr/bin/python3 -c \"{ntp}\"; everbell --version'")
     assert "True\neverbell " in as_root(machine, "job run ntp --wait")
-    as_root(machine, "backup /tmp/copy.db")
+    as_root(machine, "backup /tmp/copy.db", PROGRAM)
     machine.run("systemctl", "stop", "everbell")
     assert "--config" in as_root(machine, "restore /tmp/copy.db --yes || true")
     as_root(machine, f"--config {HOME}/everbell.toml restore /tmp/copy.db --yes")

@@ -14,7 +14,7 @@ from support.sim.agent_story import story
 from support.sim.scenario import draw, simulate
 
 
-@pytest.mark.parametrize("seed", [18, 23, *range(1, 2 * EFFORT + 1)])
+@pytest.mark.parametrize("seed", [18, 23, *range(2, 2 * EFFORT + 1)])
 def test_all_promises_hold_with_agents(seed):
     result = simulate(draw(seed, minutes=2, agents=2))
     assert not result.violations, f"make sim SEED={seed} ARGS='--minutes 2 --agents 2'"

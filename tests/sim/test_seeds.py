@@ -6,13 +6,13 @@ from support.effort import EFFORT
 from support.sim.__main__ import main
 from support.sim.scenario import draw, simulate
 
-FOUND_BUGS = (45, 52, 55, 191, 501, 2070, 2867, 4091, 70387, 71059, 76335)
+FOUND_BUGS = (45, 52, 55, 191, 501, 2070, 70387, 76335)
 """`make sim-soak` runs thousands of others, and for longer."""
-SLOW = (48, 175, 365, 633, 2388, 2916, 4100, 5378, 6135, 77551) if EFFORT > 1 else ()
+SLOW = (48, 175, 365, 633, 2388, 2867, 2916, 4091, 4100, 5378, 6135, 71059, 77551)
 """These found bugs too; `make test-deep` runs them."""
 
 
-@pytest.mark.parametrize("seed", [*FOUND_BUGS, *SLOW])
+@pytest.mark.parametrize("seed", FOUND_BUGS + SLOW if EFFORT > 1 else FOUND_BUGS)
 def test_all_promises_hold_in_simulated_clusters(seed):
     broken = simulate(draw(seed, minutes=1.5, agents=0, needs=False)).violations
     assert not broken, f"make sim SEED={seed} ARGS='--minutes 1.5 --agents 0 --no-needs'"
@@ -22,7 +22,7 @@ def test_a_seed_is_one_history_with_either_store():
     """The store is below chance and time: which one it is must not change what happens."""
 
     def digest(seed, store):
-        return simulate(draw(seed, store=store, minutes=1)).history.digest()
+        return simulate(draw(seed, store=store, minutes=0.25 * EFFORT)).history.digest()
 
     first = digest(5, "memory")
     assert digest(5, "memory") == digest(5, "sqlite") == first

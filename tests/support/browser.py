@@ -17,6 +17,8 @@ FLAGS = (
     "--no-first-run",
 )
 """A test must not reach the network."""
+LIGHT = ("--disable-gpu", "--js-flags=--no-opt --no-maglev --single-threaded")
+"""Pages are open for a second, so optimizing their scripts costs more than it saves."""
 
 
 @contextmanager
@@ -24,11 +26,12 @@ def chromium(**options):
     """Start a browser with an empty profile."""
     from playwright.sync_api import sync_playwright
 
-    path = shutil.which("chromium")
-    assert path, "chromium is not installed: run `make test-setup`"
+    # The same engine as `chromium`, which spends most of its time on windows that no test sees.
+    path = shutil.which("chromium-headless-shell")
+    assert path, "chromium-headless-shell is not installed: run `make test-setup`"
     with sync_playwright() as playwright:
         found = playwright.chromium.launch(
-            executable_path=path, args=FLAGS, chromium_sandbox=os.geteuid() != 0, **options
+            executable_path=path, args=FLAGS + LIGHT, chromium_sandbox=os.geteuid() != 0, **options
         )
         yield found
         found.close()

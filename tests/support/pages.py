@@ -219,6 +219,7 @@ class Shell:
                 "COLUMNS": "200",
                 "NO_COLOR": "1",
                 "PYTHONPATH": python_path(),
+                "SSL_CERT_FILE": os.devnull,  # as in all tests: reading the real one is slow
                 "EVERBELL_SERVER_PORT": self.ports["9091"],
                 "EVERBELL_BUS_PORT": self.ports["8005"],
                 "CHECKOUT": str(ROOT),

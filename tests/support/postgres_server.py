@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import contextlib
 import functools
@@ -11,11 +12,13 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import asyncpg
 import psutil
 
+from everbell.stores.postgres import PostgresStore
 from support.free_ports import free_port
 
 _FAST = ("fsync=off", "full_page_writes=off", "synchronous_commit=off")
@@ -178,11 +181,25 @@ class PostgresServer:
         """Execute statements as the superuser, each in its own transaction."""
         self._run("psql", "-X", "-q", "-v", "ON_ERROR_STOP=1", "-d", self.url(database), "-c", text)
 
-    def new_database(self) -> str:
-        """Make an empty database and return its name."""
+    def new_database(self, template: str = "template1") -> str:
+        """Make an empty database, or a copy of one, and return its name."""
         self._databases += 1
         name = f"everbell_{self._databases}"
-        self.sql(f"CREATE DATABASE {name}")
+        self.sql(f"CREATE DATABASE {name} TEMPLATE {template}")
+        return name
+
+    def migrated_database(self) -> str:
+        """Make a database with an empty store, and return its name. Copying beats migrating."""
+        return self.new_database(self._migrated)
+
+    @functools.cached_property
+    def _migrated(self) -> str:
+        async def migrate() -> None:
+            await (await PostgresStore.open(self.url(name))).close()
+
+        name = self.new_database()
+        with ThreadPoolExecutor(1) as thread:  # the test may already run an event loop
+            thread.submit(asyncio.run, migrate()).result()
         return name
 
     @contextlib.asynccontextmanager

@@ -24,8 +24,15 @@ PACKAGES = ("everbell.client.sync", "everbell.client.aio", "everbell.services")
 """All functions and classes in these count. `client.jobs` and its kin are in the first two."""
 
 
-def run(line):
-    """Run a command in a forked process, and return its output."""
+def run(line, loaded):
+    """Run a command in a forked process, and return its output.
+
+    ``loaded``: a file that names the modules of the previous command. Importing them before the
+    fork saves all later commands that work.
+    """
+    loaded.seek(0)
+    for name in loaded.read().split():
+        importlib.import_module(name)
     with tempfile.TemporaryFile("w+") as output:
         if not (pid := os.fork()):
             os.dup2(output.fileno(), 1)
@@ -33,6 +40,7 @@ def run(line):
                 main(shlex.split(line))
             except SystemExit as end:
                 sys.stdout.flush()
+                print(*(it for it in sys.modules if it[:9] == "everbell."), file=loaded, flush=True)
                 os._exit(end.code or 0)
         assert os.waitpid(pid, 0)[1] == 0, line
         output.seek(0)
@@ -136,4 +144,6 @@ def interface():
 
 if __name__ == "__main__":
     lines = json.loads(sys.argv[1])
-    print(json.dumps([everbell.__file__, interface() if lines is None else [*map(run, lines)]]))
+    with tempfile.TemporaryFile("w+") as modules:
+        answer = interface() if lines is None else [run(line, modules) for line in lines]
+    print(json.dumps([everbell.__file__, answer]))

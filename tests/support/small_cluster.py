@@ -66,12 +66,15 @@ class Small:
         self.given: list[AttemptRequest] = []
         self.begun: list[tuple[str, float]] = []
         self.at_work = self.most_at_work = 0
+        self._is_alone = (len(roles) or nodes) == 1
         for slot in range(len(roles) or nodes):
             self.boot(slot)
 
     def boot(self, slot: int = 0) -> Life:
         """Start a node at a position."""
         life = self.cluster.boot(slot)
+        if self._is_alone:
+            life.poll_less()
         life.executor.run = self._perform  # type: ignore[assignment, method-assign]
         return life
 

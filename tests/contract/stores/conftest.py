@@ -17,7 +17,7 @@ from support.postgres_server import PostgresServer
 @pytest.fixture
 def url(postgres_server: PostgresServer) -> str:
     """A separate PostgreSQL database: partitions stay when rows are deleted."""
-    return postgres_server.url(postgres_server.new_database())
+    return postgres_server.url(postgres_server.migrated_database())
 
 
 @pytest.fixture

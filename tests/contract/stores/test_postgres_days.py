@@ -16,8 +16,15 @@ from everbell.stores.postgres import PostgresStore
 from everbell.stores.postgres.days import AHEAD, DAY_US
 from support.contracts.history import chunk
 from support.contracts.making import NOW, add_job, claim, decision, end, new_run
+from support.postgres_server import PostgresServer
 
 TODAY = "SELECT floor(extract(epoch FROM now()) / 86400)::bigint"
+
+
+@pytest.fixture
+def url(postgres_server: PostgresServer) -> str:
+    """A database without tables: a copy would have the partitions of the day of its original."""
+    return postgres_server.url(postgres_server.new_database())
 
 
 @pytest.fixture

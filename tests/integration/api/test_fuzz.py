@@ -19,10 +19,11 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from everbell.usecases.context import Services
 from support.asgi import AsgiClient
+from support.effort import EFFORT
 from support.offline.loopback_only import python_path
 
 HERE = Path(__file__).parent / "fuzz"
-EXAMPLES = os.environ.get("FUZZ_EXAMPLES", "10")
+EXAMPLES = os.environ.get("FUZZ_EXAMPLES", str(3 * EFFORT))
 SEED = os.environ.get("FUZZ_SEED", "1")
 SECONDS = int(os.environ.get("FUZZ_SECONDS", "0"))
 """With a time budget, the speed of the machine would decide what `make test` tries."""

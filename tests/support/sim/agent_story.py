@@ -36,6 +36,7 @@ class Story:
     async def begin(self):
         """Start the node and the agent."""
         self.node = self.cluster.boot(0)
+        self.node.poll_less()
         self.start_agent()
         await asyncio.sleep(5)
 

@@ -90,6 +90,13 @@ class Life:
         self.clock.node_us = self.engine.clock.now_us
         self.task = cluster.loop.create_task(self._live(), context=self.context)
 
+    def poll_less(self) -> None:
+        """Poll for the changes of other nodes rarely while idle, as a node with wake-ups does.
+
+        For the only node of a story: otherwise hours without runs consist mostly of such polls.
+        """
+        self.engine.watcher._has_wakeups = True
+
     async def _live(self) -> None:
         while True:
             try:
