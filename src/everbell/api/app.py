@@ -178,9 +178,11 @@ async def _perform(
     address = "" if actor is LOCAL else address_of(request)
     actor = replace(actor, address=address, request_id=request_id)
     endpoint.check_query(request)
-    services = dataclasses.replace(services, offload=context.offload(actor.caller))
+    warnings: list[str] = []
+    offload = context.offload(actor.caller)
+    services = dataclasses.replace(services, offload=offload, warn=warnings.append)
     share = context.limits.share(actor.caller)
-    call = Call(request, services, actor, context.ready, context.notices, share, held)
+    call = Call(request, services, actor, context.ready, context.notices, share, held, warnings)
     if endpoint.scope is None:
         return await endpoint.handler(call)
     held.enter_context(share.requesting())

@@ -53,7 +53,7 @@ class Call:
     """A call of a handler. ``actor`` is set unless the route needs no login.
 
     ``share`` limits what the caller uses of the node. Contexts in ``held`` end after the response
-    is sent.
+    is sent. ``warnings``: what ``services.warn`` has received.
     """
 
     request: Request
@@ -63,6 +63,7 @@ class Call:
     notices: Callable[[], Mapping[str, str]]
     share: Share
     held: AsyncExitStack
+    warnings: list[str]
     _raw: bytes | None = None
 
     @property

@@ -28,7 +28,8 @@ from everbell.shapes.ledger import (
     StepOut,
 )
 from everbell.shapes.times import iso
-from everbell.usecases.files.apply import ApplyRequest, Planned, Step, apply, plan
+from everbell.usecases.files.apply import ApplyRequest, Planned, apply, plan
+from everbell.usecases.files.steps import Step
 from everbell.usecases.jobs import job_warnings
 
 _STEP_KINDS = ("add", "change", "remove")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from starlette.responses import Response
 
 from everbell.api.call import Call, Endpoint, answer
@@ -39,7 +41,8 @@ async def change_many(call: Call) -> Response:
         end=end,
         pause_retries=given.pause_retries,
     )
-    return answer([_shown(it) for it in done])
+    extra: dict[str, Any] = {"notes": call.warnings} if call.warnings else {}
+    return answer([_shown(it) for it in done], **extra)
 
 
 def _shown(it: batches.Result) -> BatchResultOut:

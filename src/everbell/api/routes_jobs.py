@@ -461,7 +461,7 @@ async def job_answer(
     call: Call, job: Job, notes: tuple[str, ...] = (), shown: Any = None
 ) -> Response:
     """Return a job with its ETag, and warnings as notes."""
-    notes += tuple(await job_warnings.of_jobs(call.services, call.actor, [job]))
+    notes = (*call.warnings, *notes, *await job_warnings.of_jobs(call.services, call.actor, [job]))
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     shown = shown or _readable(call, await views.jobs(call.services, call.actor, [job]), [job])[0]
     return answer(shown, headers=etag(job.version), **extra)
@@ -482,7 +482,6 @@ async def _changed(call: Call, *, merge: bool) -> Response:
     changed = await jobs.change(call.services, call.actor, job.id, edit, expected)
     is_renamed = changed.name != job.name
     renamed = await referrers.rename_notes(call.services, call.actor, changed) if is_renamed else []
-    notes = await job_warnings.of_change(call.services, job, changed)
     today = day_of(call.services.clock.now_us())
     removed = removed_exclusion_notes(job.definition, changed.definition, today)
-    return await job_answer(call, changed, (*notes, *removed, *renamed))
+    return await job_answer(call, changed, (*removed, *renamed))

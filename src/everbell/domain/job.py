@@ -330,6 +330,23 @@ MACHINES = Rule(
 )
 
 
+class Pin(Record, frozen=True):
+    """An occurrence whose slot differs from its calendar (``domain.jobs.carry_over``).
+
+    ``name``: see ``schedule.occurrences``; "" = it has none. Its slot is ``at_us`` instead of
+    ``calendar_us``; None = no slot. ``is_shared``: another occurrence keeps ``calendar_us``.
+    """
+
+    name: str = ""
+    at_us: int | None = None
+    calendar_us: int | None = None
+    is_shared: bool = False
+
+
+INTERNAL = ("then_rights", "pins", "first_day")
+"""The fields of a definition that Everbell sets. No interface takes or shows them."""
+
+
 class Definition(Record, frozen=True):
     """Everything that users decide about a job.
 
@@ -342,8 +359,12 @@ class Definition(Record, frozen=True):
     can remove the job. ``check`` runs before planned runs: if there is nothing to do, the run is
     skipped. ``then`` lists jobs that follow. ``limits`` names concurrency limits shared with other
     jobs of the project. ``run_on`` selects machines, see ``domain.machines``. ``needs`` lists jobs
-    that each slot waits for. ``then_rights`` is set by Everbell, and no interface shows it: for
-    names in ``then``, the rights of the user who decided what that follower receives.
+    that each slot waits for.
+
+    The others are ``INTERNAL``. ``then_rights``: for names in ``then``, the rights of the user who
+    decided what that follower receives. ``pins``: the slots that differ from the calendar.
+    ``first_day``: the date of ``start_us`` (days since 1970) in an earlier time zone of the job,
+    from which "every 2 weeks" still counts.
     """
 
     name: Annotated[str, NAME]
@@ -381,6 +402,8 @@ class Definition(Record, frozen=True):
     on_day_off: Annotated[OnDayOff | None, ON_DAY_OFF] = None
     then_rights: dict[str, Rights] = {}
     expect: Expect | None = None
+    pins: tuple[Pin, ...] = ()
+    first_day: int | None = None
 
     @property
     def active_limit(self) -> int | None:
@@ -464,10 +487,14 @@ def compile_schedule(definition: Definition, uuid: str, created_us: int) -> Sche
     if anchor is None:
         anchor = definition.start_us if definition.start_us is not None else created_us
     schedule = _parse(definition, uuid, anchor, definition.end_us)
-    if definition.repeat:
+    if not definition.repeat and (first := schedule.next_us(created_us)) is not None:
+        schedule = _parse(definition, uuid, anchor, first)
+    if not definition.pins:
         return schedule
-    first = schedule.next_us(created_us)
-    return schedule if first is None else _parse(definition, uuid, anchor, first)
+    from everbell.domain.schedule.pinned import Exchange, PinnedSchedule
+
+    pins = (Exchange(it.at_us, it.calendar_us, it.is_shared) for it in definition.pins)
+    return PinnedSchedule(schedule, tuple(pins))
 
 
 def _parse(definition: Definition, uuid: str, anchor_us: int, end_us: int | None) -> Schedule:
@@ -487,6 +514,7 @@ def _parse(definition: Definition, uuid: str, anchor_us: int, end_us: int | None
         jitter_s=definition.jitter_s,
         exclude=definition.exclude,
         on_day_off=definition.on_day_off,
+        first_day=definition.first_day,
     )
 
 

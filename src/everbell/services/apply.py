@@ -1,14 +1,6 @@
 """Updates the stored jobs to match a file; applying the same file again changes nothing."""
 
-from everbell.usecases.files.apply import (
-    DAY_US,
-    LOAD_JOBS_MAX,
-    ApplyRequest,
-    Planned,
-    Step,
-    What,
-    apply,
-    plan,
-)
+from everbell.usecases.files.apply import ApplyRequest, Planned, apply, plan
+from everbell.usecases.files.steps import DAY_US, LOAD_JOBS_MAX, Step, What
 
 __all__ = ["DAY_US", "LOAD_JOBS_MAX", "ApplyRequest", "Planned", "Step", "What", "apply", "plan"]

@@ -9,10 +9,11 @@ import msgspec
 
 from everbell import compat
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
-from everbell.domain.job import Action, Definition, Job
+from everbell.domain.job import INTERNAL, Action, Definition, Job
 from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
 from everbell.domain.jobs.kinds import default_run_on
 from everbell.domain.run import State
+from everbell.domain.schedule.parse import zone_of_weeks
 from everbell.domain.times import parse_duration, parse_time
 from everbell.shapes.forms import In, Out, Time, show, shows, takes
 from everbell.shapes.reading import Key, as_given, convert, structs_in, unknown_field
@@ -20,7 +21,7 @@ from everbell.shapes.records import HoldOut, RunOut
 from everbell.shapes.times import TIME_HINT, zone_of
 
 
-@takes(Definition, "then_rights")
+@takes(Definition, *INTERNAL)
 class JobIn(In, frozen=True, kw_only=True):
     """A job. The field names of other schedulers are accepted too."""
 
@@ -29,7 +30,7 @@ class JobIn(In, frozen=True, kw_only=True):
 
 
 @shows(Job, "definition", "next_slot_us", "ranged_until_us", "copy_of")
-@shows(Definition, "then_rights")
+@shows(Definition, *INTERNAL)
 class JobOut(Out, frozen=True, kw_only=True):
     """A job. ``spec`` is ``schedule`` under its name in Scheduler0.
 
@@ -155,7 +156,7 @@ def _checked(body: dict[str, Any], given: dict[str, str], pointer: str) -> Draft
 
 def _draft(body: dict[str, Any], given: dict[str, str], pointer: str) -> Draft:
     job: Any = convert(_in_seconds(body, pointer), JobIn, pointer, given)
-    zone = zone_of(job.timezone)
+    zone = zone_of(zone_of_weeks(job.schedule or "") or job.timezone)
     problems: list[FieldProblem] = []
     times: dict[str, int | None] = {}
     for inner, name in _TIMES.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -55,6 +56,7 @@ class Services:
     ``stored_per_day`` and ``stored_per_second`` count the bytes of jobs that a project's own keys
     store. ``on_ping`` is called after a ping was stored. ``offload`` runs long computations;
     ``background`` returns one for a step of work that outlasts its request, see ``recent``.
+    ``warn`` receives each warning about a change: an interface shows it, or else it is logged.
     """
 
     store: Store
@@ -75,6 +77,7 @@ class Services:
     recent: Recent = field(default_factory=Recent)
     identity: IdentityProvider | None = None
     agent_desk: AgentDesk | None = None
+    warn: Callable[[str], None] = logging.getLogger(__name__).warning
 
     @property
     def keys_of_values(self) -> tuple[bytes, ...]:

@@ -152,7 +152,9 @@ class _Resource:
             limits: RateLimiter = request.app.state.limits
             limits.take(str(actor.credential_id), services.clock.monotonic())
             visit.share = limits.share(actor.caller)
-            visit.services = dataclasses.replace(services, offload=self.offload(actor.caller))
+            visit.services = dataclasses.replace(
+                services, offload=self.offload(actor.caller), warn=visit.warnings.append
+            )
         visit.held.enter_context(visit.share.requesting())
         visit.csrf = cookies.csrf_token(services.secret_key, cookie) if cookie else ""
         if "\0" in "".join((*request.query_params.values(), *request.path_params.values())):

@@ -6,12 +6,14 @@ from collections.abc import Sequence
 
 from starlette.responses import Response
 
-from everbell.domain.errors import ConflictError
+from everbell.domain.errors import ConflictError, UserError
+from everbell.domain.job import Definition, Job
 from everbell.domain.jobs.changes import FieldChange, difference, field_changes
 from everbell.domain.records import KEPT_ACTIONS
 from everbell.domain.times import duration_text
 from everbell.shapes.changes import field_out
 from everbell.usecases.history import earlier_actions, versions
+from everbell.usecases.jobs import replanning
 from everbell.usecases.rights import control
 from everbell.web.render import page
 from everbell.web.sheets import Sheet, ask, submit
@@ -75,10 +77,12 @@ async def restore_version(visit: Visit) -> Response:
         await versions.restore(services, actor, job, version, expected, with_action=with_action)
         return visit.done(f"Restored version {version}", "jobs", job.id)
 
-    async def changes(*, with_action: bool) -> tuple[FieldChange, ...]:
+    async def wanted(*, with_action: bool) -> Definition:
         earlier = await versions.restorable(services, actor, job, version, with_action=with_action)
-        new = versions.restored(job.definition, earlier, with_action=with_action)
-        return field_changes(job.definition, new)
+        return versions.restored(job.definition, earlier, with_action=with_action)
+
+    async def changes(*, with_action: bool) -> tuple[FieldChange, ...]:
+        return field_changes(job.definition, await wanted(with_action=with_action))
 
     if done := await submit(visit, restore, ()):
         return done
@@ -94,6 +98,7 @@ async def restore_version(visit: Visit) -> Response:
         title=f"Restore version {version}",
         button="Restore",
         version=version,
+        warnings=await _warnings(visit, job, await wanted(with_action=False)),
         settings=await services.offload.run(_differences, settings),
         work=work and await services.offload.run(_differences, work),
     )
@@ -120,8 +125,17 @@ async def undo_version(visit: Visit) -> Response:
         button="Undo",
         version=version,
         settings=await services.offload.run(_differences, field_changes(job.definition, new)),
+        warnings=await _warnings(visit, job, new),
         work=[],
     )
+
+
+async def _warnings(visit: Visit, job: Job, wanted: Definition) -> tuple[str, ...]:
+    """Return what a change would do to the job's runs. Saving it reports an invalid schedule."""
+    try:
+        return (await replanning.preview(visit.services, job, wanted, enabled=job.enabled)).notes
+    except UserError:
+        return ()
 
 
 @Route("GET POST", "jobs/{id}/erase-actions")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -172,8 +171,7 @@ async def edit_job(visit: Visit) -> Response:
         try:
             draft, version = _draft(visit, job), visit.number("version")
             saved = await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
-            notes = await job_warnings.of_change(visit.services, job, saved)
-            return await _done(visit, "Saved", saved, notes=notes)
+            return await _done(visit, "Saved", saved)
         except UserError as error:
             _refuse(visit, error)
             if error.code == "version_mismatch":
@@ -181,11 +179,9 @@ async def edit_job(visit: Visit) -> Response:
     return await _form(visit, job)
 
 
-async def _done(
-    visit: Visit, verb: str, job: Job, *parts: object, notes: Sequence[str] = ()
-) -> Response:
+async def _done(visit: Visit, verb: str, job: Job, *parts: object) -> Response:
     """Go to the job's page, which shows its warnings, or to another page and show them there."""
-    said = [f"{verb} {job.name}", *notes]
+    said = [f"{verb} {job.name}"]
     if parts or visit.text("back"):
         said += await job_warnings.of_jobs(visit.services, visit.actor, [job])
     return visit.done("; ".join(said).replace("`", ""), *(parts or ("jobs", job.id)))

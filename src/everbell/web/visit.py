@@ -36,6 +36,7 @@ class Visit:
     is the whole form. ``is_refresh``: a script reads the page again, to update it.
     ``is_pending``: a part of the page is still being computed, so it should do that soon.
     ``can_switch``: the access rules give the person several projects to choose from.
+    ``warnings``: what ``services.warn`` has received; ``done`` shows them.
     """
 
     request: Request
@@ -52,6 +53,7 @@ class Visit:
     has_password: bool = False
     form: MultiDict = field(default_factory=MultiDict)
     errors: dict[str, str] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
 
     @property
     def is_post(self) -> bool:
@@ -144,6 +146,7 @@ class Visit:
     def done(self, said: str, *parts: object, **query: object) -> Response:
         """Go to the form's ``back`` if it has one, or else to a page; say what was done there."""
         back = self.text("back")
+        said = "; ".join((said, *(it.replace("`", "") for it in self.warnings)))
         return self.go(self.base + back if is_page(back) else self.url(*parts, **query), said)
 
     def go(self, url: str, said: str = "") -> Response:

@@ -1,5 +1,6 @@
 """Moved slots in virtual time: outages, changed calendars, `verify` and `needs`."""
 
+import dataclasses
 import re
 from datetime import datetime
 
@@ -14,6 +15,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.ledger import backfill, explain_run, verify
 from everbell.usecases.runs import skipping
+from everbell.usecases.schedule import preview
 
 PAYDAY = {"exclude": ["--12-25"], "on_day_off": "previous"}
 
@@ -38,8 +40,10 @@ def edit(time, app, **fields):
     async def change():
         old = await app.jobs["pay"].stored()
         draft = Draft(definition=replace(old.definition, **fields))
-        new = await jobs.change(time.services, LOCAL, old.id, lambda _: draft)
-        return await job_warnings.of_change(time.services, old, new)
+        warnings = []
+        services = dataclasses.replace(time.services, warn=warnings.append)
+        await jobs.change(services, LOCAL, old.id, lambda _: draft)
+        return warnings
 
     return time.perform(change())
 
@@ -93,43 +97,40 @@ def test_backfill_needs_and_why_use_the_moved_slot():
         ("the 18th working day of the month at 09:00", {}, {"exclude": ("--12-08", "--12-25")}),
     ],
 )
-def test_a_slot_that_has_run_and_moves_ahead_warns_and_the_command_prevents_it(
-    schedule, options, change
-):
+def test_a_slot_that_has_run_stays_where_it_ran(schedule, options, change):
     app = program(schedule, **options)
     with freeze(app, "2026-12-20T00:00:00Z") as time:
         time.advance_to("2026-12-24T12:00:00Z")
         [warning] = edit(time, app, **change)
-        assert "will run twice: it ran on 2026-12-24 09:00:00 UTC" in warning
-        [slot] = re.findall(r"`everbell job skip-next pay --slot (\S+)`", warning)
-        job = time.perform(app.jobs["pay"].stored())
-        time.perform(skipping.skip(time.services, LOCAL, job, skipping.SkipRequest(us(slot))))
-        # The skipped slot moves again, which the old schedule alone wouldn't show.
+        assert "that run was already decided on 2026-12-24 09:00:00 UTC" in warning
         [again] = edit(time, app, exclude=(*change["exclude"], "--12-28"))
-        assert "2026-12-29T09:00:00Z" in again
-        assert edit(time, app, **change) == []
+        assert "doesn't run on 2026-12-29" in again
         time.advance_to("2027-01-10T00:00:00Z")
         assert days(time) == ["12-24"]
         assert_verified(time)
+        job = time.perform(app.jobs["pay"].stored())
+        why = time.perform(explain_run.why(time.services, job, us("2026-12-29T09:00Z")))
+        assert "stayed on 2026-12-24 09:00:00 UTC when the job was changed" in why.verdict.text
 
 
-def test_a_slot_that_moves_into_the_past_warns_and_the_command_runs_it_once():
+def test_a_slot_does_not_move_into_the_past_and_the_command_runs_it_once():
     app = program(**PAYDAY)
     with freeze(app, "2026-11-20T00:00:00Z") as time:
         time.advance_to("2026-12-23T12:00:00Z")
         [warning] = edit(time, app, exclude=("--12-24..--12-25",))
-        assert "loses a run: that of 2026-12-24 09:00:00 UTC has now moved to 2026-12-23" in warning
-        [ends] = re.findall(r"`everbell backfill pay --from (\S+) --to (\S+)`", warning)
-        job, request = (
-            time.perform(app.jobs["pay"].stored()),
-            backfill.BackfillRequest(*map(us, ends)),
-        )
-        for _ in range(2):
-            time.perform(backfill.backfill(time.services, LOCAL, job, request))
-            time.advance(minutes=1)
+        [slot] = re.findall(r"`everbell job run-instead pay --slot (\S+)`", warning)
+        job = time.perform(app.jobs["pay"].stored())
+        _, [coming] = time.perform(preview.job_slots(time.services, job, 1))
+        assert coming.at_us == us(slot) == us("2026-12-24T09:00Z")
+        assert "kept this time when the job was changed" in coming.note
+        wanted = backfill.BackfillRequest(us("2026-12-01T00:00Z"), to_us(time.now))
+        assert not time.perform(backfill.backfill(time.services, LOCAL, job, wanted)).slots
+        instead = skipping.SkipRequest(us(slot), instead=True)
+        time.perform(skipping.skip(time.services, LOCAL, job, instead))
+        [warning] = edit(time, app, on_day_off="next")
+        time.advance_to("2027-01-10T00:00:00Z")
         assert days(time) == ["11-25", "12-23"]
-        [warning] = edit(time, app, **PAYDAY | {"exclude": ("--12-25",)})
-        assert "will run twice: it ran on 2026-12-23" in warning
+        assert_verified(time)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
-from everbell.domain.job import NotifyAction
+from everbell.domain.job import NotifyAction, Pin
 from everbell.domain.ledger.decision import Release, ReplacementRun, UndecidedSlots
 from everbell.domain.records import Hold
 from everbell.domain.run import RunKey
@@ -68,6 +68,15 @@ class ChangesContract:
             (NOW - 3 * SEC, "skipped", "disabled", 1),
         ]
         assert (await store.get_job(job.id)).next_slot_us is None
+
+    async def test_the_cursor_guards_a_change_without_marks(self, store: Store) -> None:
+        job = await add_job(store, cursor=AHEAD)
+        with pytest.raises(StoreConflict):
+            await store.change_job(job, 1, NOW, UndecidedSlots(cursor_us=AHEAD - SEC, marks=()))
+        pinned = replace(job, definition=replace(job.definition, pins=(Pin(calendar_us=AHEAD),)))
+        await store.change_job(pinned, 1, NOW, UndecidedSlots(cursor_us=AHEAD, marks=()))
+        assert (await store.get_job(job.id)).definition == pinned.definition
+        assert (await store.job_versions(job.id))[-1].definition.pins == pinned.definition.pins
 
     async def test_a_run_in_the_place_of_a_slot_is_queued_with_its_mark(self, store: Store) -> None:
         job = await add_job(store, cursor=AHEAD)

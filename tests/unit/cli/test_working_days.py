@@ -8,6 +8,7 @@ import pytest
 
 from everbell.domain.schedule.base import to_us
 from everbell.telemetry.clock import SystemClock
+from everbell.usecases.machines import machines
 from support.interfaces import Interfaces
 
 TRUE = {"kind": "command", "argv": ["true"]}
@@ -55,8 +56,8 @@ def test_a_job_that_needs_another_gets_the_same_slots(ready, when):
     assert get(ready, "a")["next_run"] == get(ready, "b")["next_run"]
 
 
-def test_every_interface_warns_about_a_calendar_that_loses_a_run(ready):
-    closed, warning = "--12-24..--12-25", "loses a run"
+def test_every_interface_warns_about_a_run_that_stays(ready):
+    closed, warning = "--12-24..--12-25", "stays on"
     with Interfaces(ready, ()) as ways:
         for name in ("command", "file", "api", "form"):
             assert ready("job", "create", name, *PAYDAY, "--", "true") == 0
@@ -71,9 +72,40 @@ def test_every_interface_warns_about_a_calendar_that_loses_a_run(ready):
         ways.open(f"jobs/{get(ready, 'form')['id']}/edit")
         page = ways.press("Save", exclude=closed)
         assert warning in page.html
+        assert ready("export") == 0
+        assert "pins" not in ready.out + changed.text
+        # Without that holiday the pin goes, and each way back to it warns again.
+        for name in ("command", "api", "form"):
+            assert ready("job", "edit", name, "--exclude=--12-25") == 0
+            assert warning not in ready.err
+        assert (ready("job", "restore", "command", "2"), warning in ready.err) == (0, True)
+        assert warning in ways.open(f"jobs/{get(ready, 'form')['id']}/undo?version=3").text
+        assert warning in ways.press("Undo").text
+        assert ready("job", "disable", "api") == 0
+        assert ready("job", "edit", "api", f"--exclude={closed}") == 0
+        assert (ready("job", "enable", "api"), warning in ready.err) == (0, True)
         preview = {"schedule": "0 9 25 * *", "exclude": ["--12-25"], "on_day_off": "next"}
         first = ways.api("POST", "/schedules/preview", preview).data["next"][0]
         assert first["note"] == "moved from Fri 25 Dec, which is excluded"
+
+
+def test_a_job_for_each_machine_warns_for_its_copies_which_keep_their_own_pins(ready):
+    with Interfaces(ready, ()) as ways:
+        ways.start_node(roles=("worker",), labels=("host=web1",))
+        assert ready("job", "create", "pay", *PAYDAY, "--run-on", "each", "--", "true") == 0
+        ways.run(machines.update_copies(ways.services))
+        assert ready("job", "edit", "pay", "--exclude=--12-24..--12-25") == 0
+        assert "`pay@web1` stays on 2026-12-24" in ready.err
+        for _ in range(2):
+            ways.run(machines.update_copies(ways.services))
+        copy = get(ready, "pay@web1")
+        assert (copy["version"], copy["next_run"]) == (2, "2026-12-24T09:00:00Z")
+
+
+def test_the_start_of_every_two_weeks_is_a_date_in_the_zone_of_the_schedule(ready):
+    text, start = "CRON_TZ=America/Los_Angeles every 2 weeks on Sunday at 08:00", "2027-03-15"
+    assert ready("job", "create", "a", "--schedule", text, "--start-at", start, "--", "true") == 0
+    assert get(ready, "a")["next_run"].startswith("2027-03-21")
 
 
 @pytest.mark.parametrize(

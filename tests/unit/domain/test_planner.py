@@ -11,7 +11,14 @@ from msgspec.structs import replace
 from everbell.domain.errors import LimitError
 from everbell.domain.job import US, CommandAction, Definition, Misfire
 from everbell.domain.ledger.decision import DueJob, Release
-from everbell.domain.ledger.planner import QUEUE_MAX, Plan, PlannerOptions, mark_undecided, plan
+from everbell.domain.ledger.planner import (
+    QUEUE_MAX,
+    Plan,
+    PlannerOptions,
+    due_slots,
+    plan,
+    skip_marks,
+)
 from everbell.domain.schedule import parse_schedule
 from support.cpu import cpu_cost
 
@@ -333,22 +340,22 @@ def test_ten_thousand_missed_minutes_cost_little_and_make_one_range():
 def test_undecided_slots_are_marked_up_to_now():
     first = MINUTES.next_us(T0)
     now = first + 120 * US
-    behind = mark_undecided(first, MINUTES, now, "disabled", ranges=True)
-    assert behind.cursor_us == first
-    assert [(one.slot_us, one.state, one.reason) for one in behind.marks] == [
+    marks = skip_marks(due_slots(first, MINUTES, now, ranges=True), "disabled", ranges=True)
+    assert [(one.slot_us, one.state, one.reason) for one in marks] == [
         (first + minute * 60 * US, "skipped", "disabled") for minute in range(3)
     ]
     for nothing in ((first, MINUTES, first - 1), (None, MINUTES, now), (first, None, now)):
-        assert mark_undecided(*nothing, "disabled", ranges=True) is None
+        assert due_slots(*nothing, ranges=True) == []
 
 
 def test_more_slots_than_can_be_marked_are_refused():
     with pytest.raises(LimitError, match="undecided"):
-        mark_undecided(T0, EVERY_S, T0 + 2_000_000 * US, "disabled", ranges=True)
-    [whole] = mark_undecided(T0, EVERY_S, T0 + 50_000 * US, "disabled", ranges=True).marks
+        due_slots(T0, EVERY_S, T0 + 2_000_000 * US, ranges=True)
+    due = due_slots(T0, EVERY_S, T0 + 50_000 * US, ranges=True)
+    [whole] = skip_marks(due, "disabled", ranges=True)
     assert whole.count == 50_001
     with pytest.raises(LimitError, match="undecided"):
-        mark_undecided(T0, EVERY_S, T0 + 50_000 * US, "disabled", ranges=False)
+        due_slots(T0, EVERY_S, T0 + 50_000 * US, ranges=False)
 
 
 def test_a_longer_backlog_takes_several_passes_and_ends():

@@ -28,8 +28,9 @@ DEFAULTS = {
         "delivery": "at_least_once", "data": None, "check": None, "then": (), "limits": (),
         "tags": (), "owner": "", "run_on": "", "needs": None, "start_by_url": False,
         "start_url_number": 1, "then_rights": {}, "leftovers": None,
-        "on_day_off": None, "expect": None,
+        "on_day_off": None, "expect": None, "pins": (), "first_day": None,
     },
+    job.Pin: {"name": "", "at_us": None, "calendar_us": None, "is_shared": False},
     job.HttpAction: {
         "method": "POST", "headers": {}, "success": ("2xx",), "batch": False,
         "format": "everbell", "body": None,

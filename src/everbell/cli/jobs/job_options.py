@@ -556,4 +556,7 @@ def _time(text: str, given: dict[str, Any], option: str) -> str:
     """Return a relative time, such as ``tomorrow 09:00``, as an absolute one."""
     if _ISO.fullmatch(text.strip()):
         return text
-    return time_in(text, given.get("tz") or given["zone"](), option)
+    from everbell.domain.schedule.parse import zone_of_weeks  # --help can do without schedules
+
+    own = zone_of_weeks(given.get("schedule") or "")
+    return time_in(text, own or given.get("tz") or given["zone"](), option)

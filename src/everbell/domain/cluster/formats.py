@@ -172,7 +172,7 @@ def new_for_agent(definition: Definition, known: int) -> str:
         it
         for it in fields_of(Definition)
         if it.name in {"action", "check"} or it.format > FIRST_AGENT_FORMAT
-        if it.name not in {"then_rights", "on_day_off"}  # nodes start followers, and plan slots
+        if it.name not in {*job.INTERNAL, "on_day_off"}  # nodes start followers, and plan slots
     )
     return next(_new_fields(definition, fields, "", known), "")
 

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import fields, replace
 
-from everbell.domain.job import Definition, Record
+from everbell.domain.job import INTERNAL, Definition, Record
 
 R = TypeVar("R", bound=Record)
 # Compared as a whole, because its structure is up to the target.
@@ -35,7 +35,8 @@ class FieldChange(msgspec.Struct, frozen=True, kw_only=True):
 def field_changes(before: Definition, after: Definition) -> tuple[FieldChange, ...]:
     """Return the fields that differ, in the order of the definition."""
     found: list[FieldChange] = []
-    old, new = (msgspec.to_builtins(replace(it, then_rights={})) for it in (before, after))
+    internal = {name: getattr(before, name) for name in INTERNAL}
+    old, new = (msgspec.to_builtins(replace(it, **internal)) for it in (before, after))
     _compare((), old, new, found)
     return tuple(found)
 

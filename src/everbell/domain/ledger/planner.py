@@ -18,7 +18,6 @@ from everbell.domain.ledger.decision import (
     DueJob,
     Release,
     SlotDecision,
-    UndecidedSlots,
 )
 from everbell.domain.pipelines.needs import NEEDS, wait_us
 from everbell.domain.run import UNDECIDED_MAX, Trigger
@@ -187,16 +186,15 @@ def quarantine(due: DueJob, reason: str) -> Plan:
     return Plan(replace(_decision(due, None, [], []), quarantine=reason))
 
 
-def mark_undecided(
-    cursor_us: int | None, schedule: Schedule | None, now_us: int, reason: str, *, ranges: bool
-) -> UndecidedSlots | None:
-    """Return marks for the undecided slots up to ``now_us`` of a job whose cursor changes.
+def due_slots(
+    cursor_us: int | None, schedule: Schedule | None, now_us: int, *, ranges: bool
+) -> list[int]:
+    """Return the undecided slots up to ``now_us`` of a job that is being changed.
 
-    None = there are none. ``ranges`` False = one row for each slot.
-    Raises LimitError if there are more than ``UNDECIDED_MAX`` (``SLOTS_MAX`` without ranges).
+    Raises LimitError if there are more than ``UNDECIDED_MAX`` (``SLOTS_MAX`` without ``ranges``).
     """
     if schedule is None or cursor_us is None or cursor_us > now_us:
-        return None
+        return []
     most = UNDECIDED_MAX if ranges else SLOTS_MAX
     slots = [cursor_us, *schedule.slots_us(cursor_us, most, now_us)]
     if len(slots) > most:
@@ -204,8 +202,12 @@ def mark_undecided(
             f"more than {most} slots of the job are undecided",
             hint="release or resolve it first, and let a node account for them",
         )
-    marks = _marks(slots, "skipped", reason, ranges=ranges)
-    return UndecidedSlots(cursor_us=cursor_us, marks=tuple(marks))
+    return slots
+
+
+def skip_marks(slots: list[int], reason: str, *, ranges: bool) -> list[SlotDecision]:
+    """Return the rows that skip consecutive slots; ``ranges`` False = one row for each."""
+    return _marks(slots, "skipped", reason, ranges=ranges)
 
 
 def _without(slots: list[int], taken: list[int]) -> list[int]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from everbell.domain.job import Definition, Rights
+from everbell.domain.job import INTERNAL, Definition, Rights
 from everbell.domain.jobs.kinds import kinds_in
 from everbell.domain.records import Scope
 
@@ -24,7 +24,7 @@ NOT_PASSED_ON = frozenset({
     "description", "tags", "schedule", "override", "exclude", "timezone", "start_us", "end_us",
     "anchor_us", "repeat", "jitter_s", "dst", "week_start", "on_day_off", "misfire", "overlap",
     "max_running", "retry", "timeout_s", "on_failure", "delivery", "limits", "run_on", "leftovers",
-    "start_by_url", "start_url_number", "then_rights",
+    "start_by_url", "start_url_number", *INTERNAL,
 })  # fmt: skip
 """The fields whose text no follower receives. Any other can reach one, such as in an error."""
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from datetime import date
+from datetime import date, timedelta
 from functools import lru_cache
+from zoneinfo import ZoneInfo
 
 from everbell.domain.fields import WEEKDAYS
-from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, SECOND_US, Schedule
+from everbell.domain.schedule.base import DAY_S, EPOCH_ORDINAL, SECOND_US, Schedule, aware, to_us
 from everbell.domain.schedule.days import DayTable
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.fields import MONTHS
+from everbell.domain.schedule.pinned import PinnedSchedule
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.words import join_words
 from everbell.domain.schedule.working_days import MOVE_MAX, MovedDays, WorkingDays
@@ -22,13 +24,10 @@ _MONTHLY_MAX = 13
 _NAMED_MAX = 3
 
 
-def follows_working_days(schedule: Schedule) -> bool:
-    """Return whether a change of the exclusions can move the slots of a schedule."""
-    return isinstance(_days(schedule), MovedDays | WorkingDays)
-
-
 def moved_note(schedule: Schedule, slot_us: int) -> str:
     """Return from which days a slot has moved; "" = it hasn't."""
+    if isinstance(schedule, PinnedSchedule) and (note := schedule.note_at(slot_us)):
+        return note
     days = _days(schedule)
     if not isinstance(days, MovedDays):
         return ""
@@ -47,6 +46,12 @@ def moved_note(schedule: Schedule, slot_us: int) -> str:
 
 def no_slot_note(schedule: Schedule, at_us: int) -> str:
     """Return where the slots of that day have moved, or what excludes the time; "" = neither."""
+    if isinstance(schedule, PinnedSchedule):
+        midnight = aware(at_us, ZoneInfo(schedule.tz)).replace(
+            hour=0, minute=0, second=0, microsecond=0
+        )
+        note = schedule.note_between(to_us(midnight), to_us(midnight + timedelta(days=1)))
+        return note or no_slot_note(schedule.calendar, at_us)
     days, day = _days(schedule), _day(schedule, at_us)
     if isinstance(days, MovedDays) and list(days.planned(day, day + 1)):
         target = days.target(day)
@@ -112,7 +117,9 @@ def excluded_warning(schedule: Schedule, after_us: int) -> str:
     more = f" and {len(lost) - 1} more in the next year" if len(lost) > 1 else ""
     text = f"the run of {_day_text(day, year=True)}{more} won't happen"
     text += f", because of the exclusion `{schedule.calendar.entry_at(lost[0])}`"
-    can_move = _days(schedule) is not None and not follows_working_days(schedule)
+    can_move = _days(schedule) is not None and not isinstance(
+        _days(schedule), MovedDays | WorkingDays
+    )
     if can_move and schedule.calendar.covers_day(day):
         text += "; to move such runs, set on_day_off (--on-day-off previous, or next)"
     return text

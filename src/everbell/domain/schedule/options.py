@@ -26,6 +26,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     start_us: int | None = None
     exclude: tuple[str, ...] = ()
     on_day_off: str | None = None
+    first_day: int | None = None
 
     def calendar(self) -> Calendar:
         """Parse the exclusions. Raises ExclusionError."""

@@ -17,7 +17,7 @@ from everbell.domain.schedule.cron_parse import parse_cron, parse_descriptor
 from everbell.domain.schedule.excluding import ExcludingSchedule
 from everbell.domain.schedule.forms import FORMS, parse_at, parse_every
 from everbell.domain.schedule.options import Options
-from everbell.domain.schedule.phrases import parse_phrase
+from everbell.domain.schedule.phrases import counts_weeks, parse_phrase
 from everbell.domain.schedule.wall import WallSchedule
 from everbell.domain.schedule.working_days import MovedDays, WorkingDays
 from everbell.domain.schedule.zones import get_zone
@@ -45,6 +45,7 @@ def parse_schedule(  # noqa: PLR0913  (the public face: everything that decides 
     jitter_s: float = 0.0,
     exclude: Sequence[str] = (),
     on_day_off: str | None = None,
+    first_day: int | None = None,
 ) -> Schedule:
     """Parse a schedule. Equal arguments return the same object from a cache.
 
@@ -69,6 +70,7 @@ def parse_schedule(  # noqa: PLR0913  (the public face: everything that decides 
         exclude: dates, ranges and windows without slots, in the schedule's time zone:
             ``2026-12-25``, ``--12-25``, ``--12-24..--01-06``, ``sat,sun 22:00-06:00``.
         on_day_off: move slots on days off to the ``next`` or ``previous`` working day.
+        first_day: the day (since 1970) from which weeks count; ``None`` is that of ``start_us``.
 
     Raises:
         ScheduleError: with text, position and hint.
@@ -81,7 +83,7 @@ def parse_schedule(  # noqa: PLR0913  (the public face: everything that decides 
         anchor_us = None
     return _parse(
         text, tz, anchor_us, start_us, end_us, dst_gap, dst_overlap, hash_key, week_start,
-        sub_second, jitter_s, tuple(exclude), on_day_off,
+        sub_second, jitter_s, tuple(exclude), on_day_off, first_day,
     )  # fmt: skip
 
 
@@ -89,7 +91,7 @@ def parse_schedule(  # noqa: PLR0913  (the public face: everything that decides 
 def _parse(*key: Any) -> Schedule:
     # fmt: off
     (text, tz, anchor_us, start_us, end_us, gap, overlap, hash_key, week_start, sub, jitter,
-     exclude, on_day_off) = key
+     exclude, on_day_off, first_day) = key
     # fmt: on
     _check_text(text)
     _choice(gap, "dst_gap", ("run_after", "skip"))
@@ -109,6 +111,7 @@ def _parse(*key: Any) -> Schedule:
         start_us=start_us,
         exclude=exclude,
         on_day_off=on_day_off,
+        first_day=first_day,
     )
     schedule = _body(options, body, at)
     if on_day_off is not None:
@@ -145,6 +148,15 @@ def is_phrase(text: str) -> bool:
         with suppress(ScheduleError):
             return parse_phrase(options, body, 0) is not None
     return False
+
+
+def zone_of_weeks(text: str) -> str:
+    """Return the zone in the prefix of a schedule that counts weeks; "" = there is none.
+
+    The date of the job's start chooses the weeks, so it must be read in that zone.
+    """
+    match = _PREFIX.match(text.lstrip())
+    return match[1].strip("\"'") if match and counts_weeks(text) else ""
 
 
 def _body(options: Options, body: str, at: int) -> Schedule:

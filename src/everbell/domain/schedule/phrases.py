@@ -118,6 +118,7 @@ class _Phrase:
             self._fail(number, "this schedule needs start_at, to know which weeks are meant", hint)
         start_s = min(max(options.start_us // SECOND_US, MIN_S), MAX_S - DAY_S)
         start = (start_s + options.zone.offset(start_s)) // DAY_S
+        start = start if options.first_day is None else options.first_day
         days = EveryWeeks(weekly.days.rule, weeks, start, options.week_start)
         return weekly.on_days(
             days, lambda it: f"every {weeks} weeks on {it.removeprefix('every ')}"

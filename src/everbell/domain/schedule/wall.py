@@ -101,6 +101,14 @@ class WallSchedule(Schedule):
         """The days on which it has slots."""
         return self._days
 
+    def times_of_day(self, most: int) -> list[int]:
+        """Return the first of its times, in seconds after midnight."""
+        found, second = list[int](), self._times.first
+        while second >= 0 and len(found) < most:
+            found.append(second)
+            second = self._times.at_or_after(second + 1) if second + 1 < DAY_S else -1
+        return found
+
     @property
     def after_gap(self) -> bool:
         """Return whether a skipped time runs once, right after the gap."""

@@ -52,23 +52,33 @@ class _Derived(DayTable):
 class WorkingDays(_Derived):
     """The working days of a month with these ``ranks``, from 1 or ``LAST``; none = all of them."""
 
-    __slots__ = ("_calendar", "_ranks")
+    __slots__ = ("_calendar", "ranks")
 
     def __init__(self, rule: DayRule, ranks: tuple[int, ...], calendar: Calendar) -> None:
         super().__init__(rule)
-        self._ranks = ranks
+        self.ranks = ranks
         self._calendar = calendar
 
     def key(self) -> Any:
         """Return what determines the days."""
-        return ("working", self.rule, self._ranks, self._calendar.entries)
+        return ("working", self.rule, self.ranks, self._calendar.entries)
 
     def _pick(self, days: range) -> list[int]:
-        working = [day for day in days if not self._calendar.is_day_off(day)]
-        if not (self._ranks and working):
-            return working
-        ranks = (rank for rank in self._ranks if rank <= len(working))
-        return [working[LAST if rank == LAST else rank - 1] for rank in ranks]
+        if not self.ranks:
+            return self._working(days)
+        return [day for _, day in self._ranked(days) if day is not None]
+
+    def ranked(self, days: range, month: int) -> list[tuple[int, int | None]]:
+        """Return each rank with its day in a month; None = it has too few working days."""
+        return self._ranked(days) if self.rule.months >> month & 1 else []
+
+    def _ranked(self, days: range) -> list[tuple[int, int | None]]:
+        working = self._working(days)
+        by_rank = dict(enumerate(working, 1)) | ({LAST: working[-1]} if working else {})
+        return [(rank, by_rank.get(rank)) for rank in self.ranks]
+
+    def _working(self, days: range) -> list[int]:
+        return [day for day in days if not self._calendar.is_day_off(day)]
 
 
 class EveryWeeks(_Derived):

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Literal
 
 import msgspec
 
 from everbell.core.lookup import all_jobs
 from everbell.core.rights import Edit
-from everbell.domain.budget import check_budget
 from everbell.domain.cluster.formats import FORMAT, with_hidden_choices
 from everbell.domain.errors import (
     ConflictError,
@@ -23,21 +21,25 @@ from everbell.domain.errors import (
     FieldProblem,
     LimitError,
     NotFoundError,
-    ScheduleError,
     ValidationError,
 )
 from everbell.domain.fields import PLAN_DAYS
-from everbell.domain.job import US, CommandAction, Job, Record, compile_schedule, settle_override
+from everbell.domain.job import (
+    CommandAction,
+    Job,
+    Record,
+    settle_override,
+)
 from everbell.domain.jobs.changes import FieldChange, field_changes
-from everbell.domain.jobs.edits import reschedules, restarted, with_stored_parts
+from everbell.domain.jobs.edits import reschedules, with_stored_parts
 from everbell.domain.records import Project
-from everbell.domain.schedule import Schedule
-from everbell.domain.schedule.diff import PLAN_MAX, SLOTS_MAX, Load, Moves, loads, moves
+from everbell.domain.schedule.diff import Load
 from everbell.ports.store import JobFilter
 from everbell.shapes.job import Draft
 from everbell.usecases.agents import refuse_unsupported
 from everbell.usecases.cluster.formats import refuse_new_parts
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.files.steps import LOAD_JOBS_MAX, Step, in_order, with_pins, with_run_times
 from everbell.usecases.ids import uuid7
 from everbell.usecases.jobs import jobs
 from everbell.usecases.jobs.referrers import with_new_name
@@ -47,12 +49,6 @@ from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
 from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
 from everbell.usecases.secrets import refuse_unknown
-
-DAY_US = 86_400 * US
-LOAD_JOBS_MAX = 5_000
-"""If the projects have more jobs than this, the load counts only the jobs of the file."""
-
-What = Literal["add", "change", "remove"]
 
 
 class ApplyRequest(Record, frozen=True):
@@ -79,20 +75,6 @@ class ApplyRequest(Record, frozen=True):
     format: int = FORMAT
 
 
-class Step(Record, frozen=True):
-    """A change of one job: ``job`` is the stored one, ``uuid`` is for a new one."""
-
-    what: What
-    project: Project
-    name: str
-    draft: Draft | None = None
-    job: Job | None = None
-    uuid: str = ""
-    fields: tuple[FieldChange, ...] = ()
-    moves: Moves | None = None
-    next_us: int | None = None
-
-
 class Planned(Record, frozen=True):
     """All steps, and the load of the affected projects before and after them.
 
@@ -112,7 +94,7 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
     """Apply the jobs. Raises the errors of ``plan``, and ConflictError if only some are applied."""
     planned = await _plan(services, actor, wanted, is_applied=True)
     done = 0
-    steps = sorted(planned.steps, key=lambda step: ("add", "change", "remove").index(step.what))
+    steps = in_order(planned.steps)
     try:
         new = [step for step in steps if step.what == "add"]
         drafts = [step.draft for step in new if step.draft is not None]
@@ -205,9 +187,10 @@ async def _plan(
         await refuse_new_parts(services, actor, changes)
         await refuse_unsupported(services, changes)
     now_us = services.clock.now_us()
+    steps = [await with_pins(services, step) for step in steps]
     touched = {project.id for project in owners} | {step.project.id for step in steps}
     around = [job for job in stored.values() if job.project_id in touched]
-    timed, before, after = await compute(_with_run_times, steps, around, now_us, wanted.days)
+    timed, before, after = await compute(with_run_times, steps, around, now_us, wanted.days)
     unchanged = len(wanted.drafts) - sum(step.draft is not None for step in steps)
     keys = [(it.id, one.definition.name) for it, one in zip(owners, wanted.drafts, strict=True)]
     changed = {(step.project.id, step.name) for step in steps}
@@ -493,64 +476,3 @@ async def _refuse_references(services: Services, steps: Sequence[Step]) -> None:
         removed = [step.name for step in own if step.draft is None]
         await refuse_bad_needs(services, project_id, changes, removed)
         await refuse_unknown(services, project_id, pairs)
-
-
-# --- run times -----------------------------------------------------------------------------------
-
-
-def _with_run_times(
-    steps: Sequence[Step], around: Sequence[Job], now_us: int, days: int
-) -> tuple[tuple[Step, ...], Load, Load]:
-    """Return the steps with their changed run times, and the load before and after."""
-    until_us = now_us + days * DAY_US
-    pairs = [(_old(step.job), _new(step, now_us)) for step in steps]
-    most = min(SLOTS_MAX, PLAN_MAX // max(len(steps), 1))
-    timed = tuple(
-        msgspec.structs.replace(
-            step,
-            moves=_moves(step, pair, now_us, until_us, most),
-            next_us=None if pair[1] is None else pair[1].next_us(now_us),
-        )
-        for step, pair in zip(steps, pairs, strict=True)
-    )
-    planned = {step.job.id for step in steps if step.job is not None}
-    rest = [job for job in around if job.id not in planned] if len(around) < LOAD_JOBS_MAX else []
-    same = [schedule for job in rest if (schedule := _old(job)) is not None]
-    olds = [old for old, _ in pairs if old is not None]
-    news = [new for _, new in pairs if new is not None]
-    return timed, *loads([*same, *olds], [*same, *news], now_us, until_us)
-
-
-def _moves(
-    step: Step,
-    pair: tuple[Schedule | None, Schedule | None],
-    now_us: int,
-    until_us: int,
-    most: int,
-) -> Moves | None:
-    old, new = pair
-    if old is None and new is None:
-        return None
-    check_budget(f"job {step.name!r:.80}")
-    since_us = None if step.job is None else step.job.created_us
-    found = moves(old, new, now_us, until_us, since_us, most=most)
-    return found if found.gone or found.new or found.edit_gap else None
-
-
-def _old(job: Job | None) -> Schedule | None:
-    if job is None or not job.enabled or job.quarantined:
-        return None
-    try:
-        return compile_schedule(job.definition, job.uuid, job.created_us)
-    except ScheduleError:
-        return None
-
-
-def _new(step: Step, now_us: int) -> Schedule | None:
-    draft, job = step.draft, step.job
-    if draft is None or not draft.enabled:
-        return None
-    if job is None:
-        return compile_schedule(draft.definition, step.uuid, now_us)
-    definition = restarted(job, draft.definition, now_us)
-    return compile_schedule(definition, job.uuid, job.created_us)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from everbell.core.lookup import all_jobs
 from everbell.domain.job import CommandAction, Definition, ScriptAction
 from everbell.ports.store import JobFilter, Store
-from everbell.usecases.files.apply import Step
+from everbell.usecases.files.steps import Step
 
 NOTES_MAX = 20
 _IMPORTED = "crontab:"

@@ -14,17 +14,13 @@ from msgspec.structs import replace
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.pipelines.repair import blocked_by, repair_for
 from everbell.domain.errors import ScheduleError
-from everbell.domain.fields import DAY_S
-from everbell.domain.job import US, Definition, Job, compile_schedule, needed_names
-from everbell.domain.jobs import moved_slots
-from everbell.domain.jobs.edits import reschedules
+from everbell.domain.job import Definition, Job, compile_schedule, needed_names
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.pipelines.needs_warnings import warnings_of
-from everbell.domain.run import PLANNED, RunKey
+from everbell.domain.run import RunKey
 from everbell.domain.schedule.days_off import cut_off_warning, excluded_warning, too_far_warning
 from everbell.domain.secrets.shell_text import secrets_in_shell_text
-from everbell.domain.urls.job_urls import replaced_url_notes
 from everbell.ports.store import NewJob, RunFilter, Store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files.apply import Planned
@@ -62,38 +58,13 @@ async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list
     return found + await missing_followers(store, _with_outside_followers(jobs))
 
 
-async def of_change(services: Services, old: Job, new: Job) -> list[str]:
-    """Return the warnings about a change of a job, which the caller was allowed to make."""
-    notes = list(replaced_url_notes(old.definition, new.definition))
-    if not reschedules(old.definition, new.definition):
-        return notes
-    if schedules := await services.offload.run(moved_slots.comparable, old, new):
-        now_us = services.clock.now_us()
-        from_us, to_us = now_us - moved_slots.REACH_US, now_us + moved_slots.REACH_US
-        where = RunFilter(
-            job_id=old.id, triggers=(*PLANNED, "backfill"), from_us=from_us, to_us=to_us
-        )
-        rows = await services.store.list_runs(where, moved_slots.SLOTS_MAX)
-        kept_us = now_us - int(services.settings.engine.history_days * DAY_S * US)
-        job = replace(old, definition=new.definition)
-        compare = moved_slots.crossing_notes
-        notes += await services.offload.run(compare, job, schedules, rows, now_us, kept_us)
-    return notes
-
-
 async def of_plan(services: Services, actor: Actor, planned: Planned) -> list[str]:
     """Return the warnings about the jobs of a file, and about what it does to other jobs."""
     stored = [step.job for step in planned.steps if step.job is not None]
     removed = [step.job for step in planned.steps if step.job and step.what == "remove"]
-    changed, by_id = list(_changed_jobs(planned)), {job.id: job for job in stored}
     return [
-        *await of_jobs(services, actor, [*changed, *planned.kept]),
-        *[
-            note
-            for job in changed
-            if job.id in by_id
-            for note in await of_change(services, by_id[job.id], job)
-        ],
+        *await of_jobs(services, actor, [*_changed_jobs(planned), *planned.kept]),
+        *(note for step in planned.steps for note in step.notes),
         *await removal_notes(services.store, removed, stored),
         *await twin_notes(services.store, () if planned.is_part else planned.steps),
     ]
@@ -159,7 +130,7 @@ def _lost_slots(jobs: Sequence[Job], now_us: int) -> list[str]:
     for job in jobs:
         try:
             schedule = compile_schedule(
-                replace(job.definition, run_on=""), job.uuid, job.created_us
+                replace(job.definition, run_on="", pins=()), job.uuid, job.created_us
             )
         except ScheduleError:
             continue

@@ -1,4 +1,4 @@
-"""Creates, changes, enables, disables and deletes jobs, and moves their cursors."""
+"""Creates, changes, enables, disables and deletes jobs."""
 
 from __future__ import annotations
 
@@ -25,18 +25,16 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Definition, Job, settle_override
 from everbell.domain.jobs.edits import (
-    cursor_after,
     first_slot,
     reschedules,
     restarted,
-    undecided_slots,
     with_stored_parts,
+    without_pins,
 )
 from everbell.domain.jobs.job_rules import schedule_field, schedule_problem
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.records import Project
-from everbell.domain.urls.job_urls import after_versions
+from everbell.domain.urls.job_urls import after_versions, replaced_url_notes
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.shapes.job import Draft
@@ -47,6 +45,7 @@ from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch
 from everbell.usecases.history import earlier_actions
 from everbell.usecases.ids import uuid7
 from everbell.usecases.jobs.renames import follow_rename
+from everbell.usecases.jobs.replanning import carried
 from everbell.usecases.jobs.validate import job_problems
 from everbell.usecases.pipelines.chains import refuse_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
@@ -223,8 +222,8 @@ async def change(
 ) -> Job:
     """Store the job that ``edit`` returns.
 
-    The cursor is recomputed if the schedule changes. A quarantine ends, because the new definition
-    has been checked. Other jobs and alerts get the new name of a renamed job.
+    ``services.warn`` receives what this does to its slots and its URL. A quarantine ends, because
+    the new definition has been checked. Other jobs and alerts get the new name of a renamed job.
     ``checks_needs``, ``checks_rights``: see ``create``.
     Raises NotFoundError, ForbiddenError, VersionMismatch, ValidationError, ScheduleError,
     ConflictError, LimitError.
@@ -253,7 +252,9 @@ async def change(
         changed = msgspec.structs.replace(
             job, definition=definition, enabled=draft.enabled, quarantined=""
         )
-        return msgspec.structs.replace(changed, next_slot_us=cursor_after(job, changed, first))
+        # A wrong clock may have moved the cursor too far. The unique key ignores decided slots.
+        cursors = [it for it in (job.next_slot_us, first) if it is not None and draft.enabled]
+        return msgspec.structs.replace(changed, next_slot_us=min(cursors, default=None))
 
     await check(job)
     is_counted = kind_of(job.definition.action).sends_messages
@@ -301,11 +302,8 @@ async def set_enabled(
 async def _switch(
     services: Services, actor: Actor, job: Job, *, enabled: bool, expected: int | None = None
 ) -> Job:
-    def apply(job: Job, now_us: int) -> Job:
-        if job.enabled == enabled:
-            return job
-        next_us = first_slot(job, now_us) if enabled else None
-        return msgspec.structs.replace(job, enabled=enabled, next_slot_us=next_us)
+    def apply(job: Job, _now_us: int) -> Job:
+        return job if job.enabled == enabled else msgspec.structs.replace(job, enabled=enabled)
 
     what = "job.enable" if enabled else "job.disable"
     return await _swap(services, _Request(actor, what, expected), job, apply)
@@ -345,7 +343,7 @@ async def resolve(
         if not (job.parked or job.quarantined or job.failures):
             return job
         next_us = job.next_slot_us
-        if job.enabled and (next_us is None or job.quarantined):
+        if job.enabled and next_us is None:
             next_us = first_slot(job, now_us)
         return msgspec.structs.replace(
             job, parked="", quarantined="", failures=0, next_slot_us=next_us
@@ -481,8 +479,9 @@ def _duplicates(drafts: Sequence[Draft]) -> list[FieldProblem]:
 
 def _settled(draft: Draft, stored: Job | None = None) -> Draft:
     definition = settle_override(draft.definition)
-    if stored is not None:
-        definition = with_stored_parts(definition, stored)
+    definition = (
+        without_pins(definition) if stored is None else with_stored_parts(definition, stored)
+    )
     return msgspec.structs.replace(draft, definition=definition)
 
 
@@ -513,21 +512,17 @@ async def _swap(
     apply: _Apply,
     check_again: Callable[[Job], Awaitable[None]] | None = None,
 ) -> Job:
-    def compute(job: Job, was: Job, ranges: bool) -> tuple[int, Job, UndecidedSlots | None]:
-        now_us = services.clock.now_us()
-        changed = apply(job, now_us)
-        if changed is job:
-            return now_us, job, None
-        changed = msgspec.structs.replace(changed, updated_us=now_us)
-        return now_us, changed, undecided_slots(was, changed, now_us, ranges=ranges)
-
+    """Store the next version of a job. Every change by a person or a file passes through here."""
     for tried in range(TRIES):
-        was = await _readable_version(services, job)
-        now_us, changed, undecided = await services.offload.run(compute, job, was, not tried)
+        now_us = services.clock.now_us()
+        changed = await services.offload.run(apply, job, now_us)
         # Invalid fields are reported first; the expected version only matters for a valid change.
         _check_version(job, request.expected)
         if changed is job:
             return job
+        was = await _readable_version(services, job)
+        changed = msgspec.structs.replace(changed, updated_us=now_us)
+        changed, undecided, notes = await carried(services, was, changed, now_us, ranges=not tried)
         if changed.enabled or not job.enabled:  # disabling must always work
             quotas.check_bytes(services, request.actor)
         replaced = await earlier_actions.replaced(services, request.actor, job, changed.definition)
@@ -543,6 +538,8 @@ async def _swap(
             continue
         services.hints.changed(Change(jobs=(job.id,)))
         await quotas.count_bytes(services, request.actor, [stored.definition])
+        for note in (*replaced_url_notes(job.definition, stored.definition), *notes):
+            services.warn(note)
         return stored
     raise ConflictError(f"job {job.id} keeps changing", hint="try again")
 

@@ -25,6 +25,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.job import CommandAction, Definition, Job
+from everbell.domain.jobs.edits import without_pins
 from everbell.domain.jobs.job_rules import schedule_problem
 from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
 from everbell.domain.machines.no_machine import no_machine_texts
@@ -111,7 +112,10 @@ async def _update(
     services: Services, template: Job, definition: Definition, copy: Job | None, host: str
 ) -> None:
     if copy is not None:
-        if (copy.definition, copy.enabled) != (definition, template.enabled):
+        if (without_pins(copy.definition), copy.enabled) != (
+            without_pins(definition),
+            template.enabled,
+        ):
             draft = Draft(definition=definition, enabled=template.enabled)
             await jobs.change(services, MACHINES, copy.id, lambda _: draft)
         return

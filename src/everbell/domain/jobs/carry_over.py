@@ -1,0 +1,352 @@
+"""Carries the slots of a job over to its next version, so that each is decided once. Pure.
+
+A change never moves an occurrence that is decided, never puts a slot into the past, and starts
+nothing. Where that contradicts the new calendar, the new version gets a pin.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
+from itertools import count
+from shlex import quote
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import ScheduleError
+from everbell.domain.job import US, Definition, Job, JobVersion, Pin, compile_schedule
+from everbell.domain.jobs.edits import first_slot, reschedules
+from everbell.domain.ledger.decision import UndecidedSlots
+from everbell.domain.ledger.planner import due_slots, skip_marks
+from everbell.domain.schedule import Schedule
+from everbell.domain.schedule.base import DAY_S, EPOCH, MAX_US, aware
+from everbell.domain.schedule.occurrences import Month, can_move, can_name, occurrences
+from everbell.domain.schedule.phrases import counts_days, counts_weeks
+from everbell.domain.schedule.working_days import MOVE_MAX
+from everbell.domain.times import local_text, time_text
+
+DAY_US = DAY_S * US
+REACH_US = 2 * (MOVE_MAX + 1) * DAY_US
+"""How far both versions are compared on each side: one may move a slot back, the other forward."""
+PINS_MAX = 1000
+_NOTES_MAX = 3
+Times = Mapping[str, int | None]
+"""The slot of each occurrence, by name; None = it has none."""
+
+
+class Past(NamedTuple):
+    """What the store knows about the slots of a job. ``follows_days`` says when that matters.
+
+    ``rows``: the slots from ``from_us`` on that a row has decided. ``can_pin``: every live node
+    can read pins.
+    """
+
+    can_pin: bool = True
+    from_us: int = 0
+    rows: Collection[int] = ()
+    versions: Sequence[JobVersion] = ()
+
+
+class Carried(NamedTuple):
+    """A job with its pins and cursor, the rows to store with it, and what its author must know."""
+
+    job: Job
+    undecided: UndecidedSlots | None = None
+    notes: tuple[str, ...] = ()
+
+
+def replans(old: Job, new: Job) -> bool:
+    """Return whether a change can give a job other slots, or makes it lose some."""
+    is_reopened = bool(old.quarantined) and not new.quarantined
+    return is_reopened or old.enabled != new.enabled or reschedules(old.definition, new.definition)
+
+
+def follows_days(*definitions: Definition) -> bool:
+    """Return whether occurrences may have names, so that ``carry_over`` needs the whole past."""
+    return any(
+        it.on_day_off or it.pins or counts_days(it.active_schedule or "") for it in definitions
+    )
+
+
+def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = True) -> Carried:
+    """Return what to store when ``old`` becomes ``new``, for which ``replans`` holds.
+
+    ``ranges`` False = one row for each slot. Raises ScheduleError for an invalid new schedule, and
+    LimitError if too many slots are due.
+    """
+    first_day, notes = _first_day(old, new.definition), list[str]()
+    if not past.can_pin and first_day not in {None, old.definition.first_day}:
+        first_day = None
+        notes.append(f"{_the(new)} changes to the other weeks{_OLDER}; set its start again")
+    before = _readable(old)
+    if before is None and not reschedules(old.definition, new.definition):
+        return Carried(replace(new, next_slot_us=first_slot(new, now_us) if new.enabled else None))
+    new = _with(new, pins=(), first_day=first_day)
+    compiled = _schedule if new.enabled else _readable  # disabling must always work
+    calendar = compiled(new)
+    cursor_us = old.next_slot_us if old.enabled else None
+    due = due_slots(cursor_us, before, now_us, ranges=ranges)
+
+    # 1. Occurrences with a name keep their times where the calendar would repeat or lose them.
+    moved: set[int] = set()
+    is_named = (
+        before is not None and calendar is not None and _has_names(old, new, before, calendar)
+    )
+    if is_named and calendar is not None:
+        months = _months(past, now_us)
+        was, wanted = _times(old, months), occurrences(calendar, months)
+        moment = _Moment(old, past, now_us)
+        times = _decide(was, wanted, moment)
+        moved = {at for name, at in was.items() if at and times.get(name) not in {None, at}}
+        pins = _pins(times, wanted, max(past.from_us, old.created_us))
+        fresh = [it for it in pins if it not in old.definition.pins or not old.enabled]
+        notes += _limited(new, _pin_notes(new, calendar, fresh, moment))
+        notes += _other_days(new, calendar, was, wanted, now_us)
+        new = _with(new, pins=pins if past.can_pin else ())
+
+    # 2. A due slot that the new version still has stays due, and it gets no others in the past.
+    schedule, after_us = compiled(new), max(now_us, old.ranged_until_us)
+    kept: list[int] = []
+    if due and schedule is not None and new.enabled and not old.quarantined:
+        kept, extra = _still_due(due, schedule, now_us)
+        if extra and not past.can_pin:
+            kept, extra = [], []
+        new = _with(new, pins=(*new.definition.pins, *(Pin(calendar_us=it) for it in extra)))
+    next_us = kept[0] if kept else schedule and schedule.next_us(after_us)
+    new = replace(new, next_slot_us=next_us if new.enabled else None)
+
+    # 3. The other due slots get their rows.
+    gone = sorted({*due}.difference(kept))
+    reason = "rescheduled" if new.enabled else "disabled"
+    reason = "quarantined" if old.quarantined and not new.quarantined else reason
+    if reason == "rescheduled" and (dropped := [it for it in gone if it not in moved]):
+        notes.append(_dropped_note(new, before, dropped))
+    # A range can't contain a slot that stays.
+    split = bisect_left(gone, kept[0]) if kept else len(gone)
+    marks = (
+        *skip_marks(gone[:split], reason, ranges=ranges),
+        *skip_marks(gone[split:], reason, ranges=False),
+    )
+    # With the old cursor, the store refuses the change if a node has decided a slot meanwhile.
+    is_guarded = cursor_us is not None and (due or is_named)
+    undecided = UndecidedSlots(cursor_us=cursor_us or 0, marks=marks) if is_guarded else None
+    return Carried(new, undecided, tuple(notes))
+
+
+def _with(job: Job, **fields: object) -> Job:
+    return replace(job, definition=replace(job.definition, **fields))
+
+
+def _schedule(job: Job) -> Schedule | None:
+    return compile_schedule(job.definition, job.uuid, job.created_us)
+
+
+def _readable(job: Job) -> Schedule | None:
+    """Return a stored job's schedule; None also if it is quarantined, and its slots are unknown."""
+    try:
+        return _schedule(job)
+    except ScheduleError:
+        return None
+
+
+def _first_day(old: Job, new: Definition) -> int | None:
+    """Return the day that a person chose as the start, if a new time zone gives other weeks."""
+    start_us = new.start_us
+    has_weeks = counts_weeks(f"{new.schedule} {new.override}")
+    if start_us is None or start_us != old.definition.start_us or not has_weeks:
+        return None
+    # Without `run_on`, a job for each machine has the schedule of its copies.
+    before = _readable(_with(old, run_on="", pins=()))
+    day = old.definition.first_day
+    if day is None and before is not None and 0 < start_us < MAX_US:
+        day = (aware(start_us, ZoneInfo(before.tz)).date() - EPOCH.date()).days
+    job = replace(old, definition=replace(new, run_on="", pins=()))
+    plain, counted = (_readable(_with(job, first_day=it)) for it in (None, day))
+    is_same = not plain or not counted or plain.core()[0].rule() == counted.core()[0].rule()
+    return None if is_same else day
+
+
+# --- occurrences with names ----------------------------------------------------------------------
+
+
+def _has_names(old: Job, new: Job, before: Schedule, calendar: Schedule) -> bool:
+    """Return whether both versions can name their occurrences, and one of them needs to."""
+    if not (old.definition.repeat and new.definition.repeat):
+        return False
+    is_needed = can_move(before) or can_move(calendar) or any(it.name for it in old.definition.pins)
+    return is_needed and can_name(before) and can_name(calendar)
+
+
+def _months(past: Past, now_us: int) -> list[Month]:
+    """Return the months whose occurrences can meet the compared time, or a row in the future."""
+    spans = [(past.from_us, now_us + REACH_US), *((it, it) for it in past.rows if it > now_us)]
+    days = {
+        day
+        for first_us, last_us in spans
+        for day in range((first_us - REACH_US) // DAY_US, (last_us + REACH_US) // DAY_US + 14, 14)
+        if 0 <= day * DAY_US < MAX_US
+    }
+    return sorted({((at := EPOCH + timedelta(day)).year, at.month) for day in days})
+
+
+def _times(job: Job, months: Sequence[Month]) -> Times:
+    calendar = _schedule(_with(job, pins=()))
+    assert calendar is not None
+    pins = job.definition.pins
+    none = {it.calendar_us for it in pins if not it.name}
+    found = {name: None if at in none else at for name, at in occurrences(calendar, months).items()}
+    return found | {it.name: it.at_us for it in pins if it.name}
+
+
+class _Moment(NamedTuple):
+    """A job just before its change."""
+
+    job: Job
+    past: Past
+    now_us: int
+
+    def was_off(self, at_us: int) -> bool:
+        """Return whether the job was disabled at a time, or didn't exist yet."""
+        earlier = [it for it in self.past.versions if it.since_us < at_us]
+        return not (earlier and earlier[-1].enabled)
+
+    def is_decided(self, at_us: int) -> bool:
+        """Return whether a slot has a row, or had one before it was deleted for its age."""
+        cursor_us = self.job.next_slot_us if self.job.enabled else None
+        is_open = at_us > self.now_us or (cursor_us is not None and at_us >= cursor_us)
+        return at_us in self.past.rows or not (is_open or self.was_off(at_us))
+
+
+def _decide(was: Times, wanted: Times, moment: _Moment) -> Times:
+    """Return the slot that each occurrence has after a change. The first rule that fits applies."""
+    now_us, rows = moment.now_us, moment.past.rows
+    reached = {at for at in was.values() if at and (at <= now_us or at in rows)}
+    # Slots that stay only because their occurrences do, although these belong elsewhere now.
+    taken = {at for name, at in was.items() if at in reached and wanted.get(name)}
+    taken -= {at for name, at in was.items() if wanted.get(name) == at}
+    times: dict[str, int | None] = {}
+    moving: dict[str, int] = {}
+    for name in was.keys() | wanted.keys():
+        old_us, new_us = was.get(name), wanted.get(name)
+        if old_us == new_us or (old_us is not None and moment.is_decided(old_us)):
+            times[name] = old_us
+        elif new_us is None:
+            times[name] = None
+        elif (
+            new_us in reached
+            and new_us not in taken
+            and (new_us > now_us or not moment.was_off(new_us))
+        ):
+            times[name] = new_us  # it joins an occurrence that belongs there too
+        elif new_us > now_us:
+            moving[name] = new_us
+        else:
+            times[name] = old_us
+    # An occurrence that moves must not merge with one that only stays there.
+    pinned = {at for name, at in times.items() if wanted.get(name) not in {None, at}}
+    for name, new_us in moving.items():
+        times[name] = next(it for it in count(new_us, US) if it not in pinned)
+    return times
+
+
+def _pins(times: Times, wanted: Times, from_us: int) -> tuple[Pin, ...]:
+    """Return a pin for each occurrence that differs from its calendar after ``from_us``."""
+    staying = defaultdict[int | None, bool](bool)
+    for name, at_us in wanted.items():
+        staying[at_us] |= times[name] == at_us
+    found = [
+        Pin(name=name, at_us=at_us, calendar_us=new_us, is_shared=bool(new_us and staying[new_us]))
+        for name, at_us in times.items()
+        if at_us != (new_us := wanted.get(name)) and max(at_us or 0, new_us or 0) > from_us
+    ]
+    found.sort(key=lambda it: (max(it.at_us or 0, it.calendar_us or 0), it.name))
+    return tuple(found[-PINS_MAX:])
+
+
+# --- slots that are due --------------------------------------------------------------------------
+
+
+def _still_due(due: Sequence[int], schedule: Schedule, now_us: int) -> tuple[list[int], list[int]]:
+    """Return the due slots that stay, and the slots that only the new schedule has among them.
+
+    Beyond ``PINS_MAX`` differences, the older ones don't stay.
+    """
+    kept, extra, waiting, differences = list[int](), list[int](), list[int](), 0
+    index, at_us = len(due) - 1, schedule.previous_us(now_us + 1)
+    while index >= 0 and at_us is not None and differences <= PINS_MAX:
+        if at_us < due[index]:
+            index, differences = index - 1, differences + 1
+            continue
+        if at_us == due[index]:
+            kept.append(at_us)
+            extra += waiting
+            index, waiting = index - 1, []
+        else:
+            waiting.append(at_us)
+            differences += 1
+        at_us = schedule.previous_us(at_us)
+    return kept[::-1], extra[::-1]
+
+
+# --- warnings ------------------------------------------------------------------------------------
+
+_OLDER = ", because a node of an earlier version is running"
+
+
+def _the(job: Job) -> str:
+    return f"job `{job.name:.80}`"
+
+
+def _limited(job: Job, notes: Iterable[str]) -> list[str]:
+    found = list(notes)
+    if (more := len(found) - _NOTES_MAX) > 1:
+        found[_NOTES_MAX:] = [f"the same goes for {more} more runs of {_the(job)}"]
+    return found
+
+
+def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Moment) -> Iterator[str]:
+    """Yield a warning for each pin that changes which runs are still to come."""
+    zone, name, (_, past, now_us) = ZoneInfo(calendar.tz), quote(job.name), moment
+    for it in pins:
+        if it.at_us is None or it.calendar_us is None:
+            continue
+        stays, other = local_text(it.at_us, zone), local_text(it.calendar_us, zone)
+        if it.at_us == it.calendar_us + US:
+            continue
+        if it.at_us <= now_us and moment.was_off(it.at_us) and it.at_us not in past.rows:
+            continue
+        if moment.is_decided(it.at_us):
+            if it.calendar_us <= now_us or it.is_shared:
+                continue
+            if past.can_pin:
+                yield f"{_the(job)} doesn't run on {other}: that run was already decided on {stays}"
+            else:
+                skip = f"everbell job skip-next {name} --slot {time_text(it.calendar_us)}"
+                yield f"{_the(job)} repeats the run of {stays} on {other}{_OLDER}; see `{skip}`"
+        elif not past.can_pin:
+            yield f"{_the(job)} loses the run of {stays}{_OLDER}; see `everbell job run {name}`"
+        else:
+            now = f"everbell job run-instead {name} --slot {time_text(it.at_us)}"
+            advice = f"; to run it now: `{now}`" if it.at_us > now_us else ""
+            yield f"the run of {_the(job)} stays on {stays}, because {other} has passed{advice}"
+
+
+def _other_days(job: Job, calendar: Schedule, was: Times, wanted: Times, now_us: int) -> list[str]:
+    """Return a warning if the next run is a new occurrence, such as the 26th after the 24th."""
+    coming = min(((at, name) for name, at in wanted.items() if at and at > now_us), default=None)
+    last_us = max((at for at in was.values() if at and job.created_us < at <= now_us), default=0)
+    if coming is None or coming[1] in was or not last_us:
+        return []
+    last, following = (local_text(it, ZoneInfo(calendar.tz)) for it in (last_us, coming[0]))
+    return [f"{_the(job)} gets other days or times: after {last}, its next run is {following}"]
+
+
+def _dropped_note(job: Job, before: Schedule | None, dropped: Sequence[int]) -> str:
+    last = local_text(dropped[-1], ZoneInfo("UTC" if before is None else before.tz))
+    runs = f"run of {last}" if len(dropped) == 1 else f"{len(dropped):,} runs up to {last}"
+    verb = "is" if len(dropped) == 1 else "are"
+    return f"the due {runs} of {_the(job)} {verb} skipped, because its schedule has changed"

@@ -1,0 +1,87 @@
+"""Names the occurrences of a schedule, so that they are recognized when a change moves them.
+
+An occurrence is a date before its move off a day off, or the rank of a working day in its month.
+With several times a day, its local time joins the name. The calendar, the time zone, jitter and a
+single time of day don't.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from datetime import date, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+from everbell.domain.budget import check_budget
+from everbell.domain.schedule.base import EPOCH_ORDINAL, SECOND_US, Schedule
+from everbell.domain.schedule.days import month_length
+from everbell.domain.schedule.wall import WallSchedule
+from everbell.domain.schedule.working_days import MovedDays, WorkingDays
+
+TIMES_MAX = 24
+"""With more times of day, a slot doesn't stand for a period of its own."""
+Month = tuple[int, int]
+"""A year and a month."""
+
+
+def can_name(schedule: Schedule) -> bool:
+    """Return whether a schedule has dates or ranks, and a few times of day."""
+    core = schedule.core()[0]
+    if not isinstance(core, WallSchedule) or len(core.times_of_day(TIMES_MAX + 1)) > TIMES_MAX:
+        return False
+    return not isinstance(core.days, WorkingDays) or bool(core.days.ranks)
+
+
+def can_move(schedule: Schedule) -> bool:
+    """Return whether a change of the exclusions can move an occurrence to another day."""
+    core = schedule.core()[0]
+    return isinstance(core, WallSchedule) and isinstance(core.days, MovedDays | WorkingDays)
+
+
+def occurrences(schedule: Schedule, months: Iterable[Month]) -> dict[str, int | None]:
+    """Return the slot (us) of each occurrence of these months, by name; None = it has none.
+
+    The schedule has no pins, and ``can_name`` holds for it.
+    """
+    core, shift_us = schedule.core()
+    assert isinstance(core, WallSchedule)
+    seconds, zone = core.times_of_day(TIMES_MAX), ZoneInfo(schedule.tz)
+    found: dict[str, int | None] = {}
+    for month in months:
+        check_budget()
+        for name, day in _days(core, *month):
+            for second in seconds:
+                at_us = None if day is None else _slot(core, zone, day, second)
+                at_us = None if at_us is None else at_us + shift_us
+                is_slot = at_us is not None and schedule.next_us(at_us - 1) == at_us
+                found[f"{name} {second}" if len(seconds) > 1 else name] = at_us if is_slot else None
+    return found
+
+
+def _days(core: WallSchedule, year: int, month: int) -> Iterator[tuple[str, int | None]]:
+    """Yield the name of each day that a month has in the schedule, and the day on which it runs."""
+    days, first = core.days, date(year, month, 1).toordinal() - EPOCH_ORDINAL
+    every = range(first, first + month_length(year, month))
+    if isinstance(days, WorkingDays):
+        yield from ((f"{year}-{month} #{rank}", day) for rank, day in days.ranked(every, month))
+    elif isinstance(days, MovedDays):
+        for day in days.planned(every.start, every.stop):
+            yield f"{year}-{month}-{day - first + 1}", days.target(day)
+    else:
+        window = days.window(first)
+        for day in every:
+            if window.mask >> (day - window.first) & 1:
+                yield f"{year}-{month}-{day - first + 1}", day
+
+
+def _slot(core: WallSchedule, zone: ZoneInfo, day: int, second: int) -> int | None:
+    """Return the slot of a local time; a clock change may skip it, or offer two."""
+    local = datetime(1970, 1, 1, tzinfo=zone) + timedelta(days=day, seconds=second)
+    first_us, second_us = (int(local.replace(fold=it).timestamp()) * SECOND_US for it in (0, 1))
+    if first_us > second_us:  # in a gap: it runs when the gap ends, or not at all
+        at_us = core.next_us(second_us)
+        while at_us is not None and at_us <= first_us:
+            if datetime.fromtimestamp(at_us // SECOND_US, zone).utcoffset() != local.utcoffset():
+                return at_us if core.after_gap else None
+            at_us = core.next_us(at_us)
+        return None
+    return next((it for it in (first_us, second_us) if core.next_us(it - 1) == it), None)

@@ -1,0 +1,80 @@
+"""A schedule with a few slots that differ from its calendar, because the job was changed."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+from everbell.domain.schedule.base import LINT_FROM_US, Schedule
+from everbell.domain.times import local_text
+
+
+class Exchange(NamedTuple):
+    """A slot at ``at_us`` instead of ``calendar_us``, which stays too if it ``is_shared``."""
+
+    at_us: int | None
+    calendar_us: int | None
+    is_shared: bool
+
+
+class PinnedSchedule(Schedule):
+    """The slots of ``calendar``, with each pinned occurrence at its own time instead."""
+
+    __slots__ = ("_added", "_gone", "_pins", "calendar")
+
+    def __init__(self, calendar: Schedule, pins: tuple[Exchange, ...]) -> None:
+        super().__init__(calendar.text, calendar.tz, (*calendar.key, pins))
+        self.calendar = calendar
+        self._pins = pins
+        self._added = sorted({it.at_us for it in pins if it.at_us is not None})
+        self._gone = {it.calendar_us for it in pins if not it.is_shared} - {None}
+
+    def core(self) -> tuple[Schedule, int]:
+        """Return the schedule without pins, bounds and exclusions, and its shift (us)."""
+        return self.calendar.core()
+
+    def next_us(self, after_us: int) -> int | None:
+        """Return the first slot after a point in time, or None if there is none."""
+        at = self.calendar.next_us(after_us)
+        while at is not None and at in self._gone:
+            at = self.calendar.next_us(at)
+        index = bisect_right(self._added, after_us)
+        return min(self._added[index : index + 1] + ([] if at is None else [at]), default=None)
+
+    def previous_us(self, before_us: int) -> int | None:
+        """Return the last slot before a point in time, or None if there was none."""
+        at = self.calendar.previous_us(before_us)
+        while at is not None and at in self._gone:
+            at = self.calendar.previous_us(at)
+        index = bisect_left(self._added, before_us)
+        return max(self._added[:index][-1:] + ([] if at is None else [at]), default=None)
+
+    def describe(self) -> str:
+        """Return the schedule in words."""
+        return self.calendar.describe()
+
+    def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
+        """Return the warnings of the calendar."""
+        return self.calendar.lint(after_us)
+
+    def note_at(self, slot_us: int) -> str:
+        """Return why a slot differs from the calendar; "" = it doesn't."""
+        for it in self._pins:
+            if it.at_us == slot_us:
+                other = "no run" if it.calendar_us is None else self._text_of(it.calendar_us)
+                return f"kept this time when the job was changed; its calendar now says {other}"
+        return ""
+
+    def note_between(self, first_us: int, end_us: int) -> str:
+        """Return why a slot of the calendar in ``[first, end)`` is none; "" = there is no such."""
+        for it in self._pins:
+            if it.calendar_us is not None and first_us <= it.calendar_us < end_us:
+                run = f"the run of {self._text_of(it.calendar_us)}"
+                if it.at_us is None:
+                    return f"the time of {run} had passed when the job got this schedule"
+                return f"{run} stayed on {self._text_of(it.at_us)} when the job was changed"
+        return ""
+
+    def _text_of(self, at_us: int) -> str:
+        return local_text(at_us, ZoneInfo(self.tz))

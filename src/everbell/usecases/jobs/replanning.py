@@ -1,0 +1,75 @@
+"""Reads what ``domain.jobs.carry_over`` needs to know about the past of a job."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.job import Definition, Job
+from everbell.domain.jobs.carry_over import (
+    DAY_US,
+    REACH_US,
+    Carried,
+    Past,
+    carry_over,
+    follows_days,
+    replans,
+)
+from everbell.domain.jobs.edits import restarted, with_stored_parts
+from everbell.domain.run import PLANNED
+from everbell.ports.store import JobFilter, Page, RunFilter
+from everbell.usecases.context import Services
+
+READS_PINS = 3
+"""The first format whose nodes can read a job with pins."""
+_ROWS = 5000
+_BACK_DAYS_MAX = 400
+"""Pins of the past only keep `backfill` and `needs` from seeing slots that never were."""
+_COPIES = 20
+"""How many copies of a job for each machine are asked for their warnings."""
+
+
+async def carried(
+    services: Services, old: Job, new: Job, now_us: int, *, ranges: bool = True
+) -> Carried:
+    """Return a changed job with its pins and cursor, and its warnings. It stores nothing.
+
+    Raises ScheduleError, LimitError, StoreError.
+    """
+    if not replans(old, new):
+        return Carried(new)
+    can_pin = not older_nodes(await services.store.list_nodes(), now_us, READS_PINS)
+
+    async def one(old: Job, new: Job) -> Carried:
+        past = await _past(services, old, new, now_us, can_pin=can_pin)
+        return await services.offload.run(lambda: carry_over(old, new, past, now_us, ranges=ranges))
+
+    found = await one(old, new)
+    if old.definition.on_each and new.definition.on_each and new.enabled:
+        # The copies have the slots. A node changes them soon, and logs all their warnings.
+        copies, _ = await services.store.list_jobs(JobFilter(copy_of=old.id), Page(limit=_COPIES))
+        for copy in copies:
+            wanted = replace(new.definition, name=copy.name, run_on=copy.definition.run_on)
+            if notes := (await one(copy, replace(copy, definition=wanted, enabled=True))).notes:
+                return found._replace(notes=(*found.notes, *notes))
+    return found
+
+
+async def preview(services: Services, job: Job, wanted: Definition, *, enabled: bool) -> Carried:
+    """Return what storing a definition would do to the slots of a job. Raises as ``carried``."""
+    now_us = services.clock.now_us()
+    definition = restarted(job, with_stored_parts(wanted, job), now_us)
+    new = replace(job, definition=definition, enabled=enabled, quarantined="")
+    return await carried(services, job, new, now_us)
+
+
+async def _past(services: Services, old: Job, new: Job, now_us: int, *, can_pin: bool) -> Past:
+    if not follows_days(old.definition, new.definition):
+        return Past(can_pin)
+    kept_us = int(min(services.settings.engine.history_days, _BACK_DAYS_MAX) * DAY_US)
+    from_us = min(now_us, old.next_slot_us or now_us) - max(REACH_US, kept_us)
+    where = RunFilter(job_id=old.id, triggers=(*PLANNED, "backfill"), from_us=from_us)
+    runs = await services.store.list_runs(where, _ROWS)
+    # The occurrence of a slot that was rescheduled has moved, or is gone.
+    rows = {it.key.slot_us for it in runs if (it.state, it.reason) != ("skipped", "rescheduled")}
+    return Past(can_pin, from_us, rows, await services.store.job_versions(old.id))

@@ -1,0 +1,221 @@
+"""Each occurrence is decided once, however the calendar of its job changes."""
+
+import random
+from datetime import date, datetime, timedelta
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.domain.job import US, Job, JobVersion, compile_schedule
+from everbell.domain.jobs.carry_over import DAY_US, PINS_MAX, REACH_US, Past, carry_over, replans
+from everbell.domain.schedule.base import to_us
+from everbell.domain.times import time_text
+from support.contracts import making
+from support.effort import EFFORT
+
+ZONES = ("Europe/Berlin", "Europe/London", "Asia/Tokyo", "America/New_York")
+MONTHLY = [
+    ("0 9 24 * *", "next", 1),
+    ("0 9 24 * *", "previous", 1),
+    ("0 9 1 * *", "previous", 1),
+    ("30 2,17 28 * *", "next", 2),
+    ("the 3rd working day of the month at 09:00", None, 1),
+    ("the last working day of the month at 18:00", None, 1),
+    ("the 1st and 2nd working day of the month at 09:00", None, 2),
+]
+"""Schedules whose occurrences never share a slot, and how many each month has."""
+
+
+def us(text):
+    return to_us(datetime.fromisoformat(f"{text}+00:00"))
+
+
+class Model:
+    """A job, and a ledger in which every due slot gets its row unless the job is held."""
+
+    def __init__(self, schedule, at="2027-01-10T00:00", **fields):
+        self.now, self.rows, self.is_held, self.can_pin = us(at), {}, False, True
+        definition = making.definition("pay", schedule=schedule, **fields)
+        job = Job(1, "u", 1, definition, 1, True, self.now, self.now, None)
+        self.job, self.versions = job, [JobVersion(1, 1, self.now, True, definition)]
+        self.job = replace(job, next_slot_us=self.schedule.next_us(self.now))
+
+    @property
+    def schedule(self):
+        return compile_schedule(self.job.definition, "u", self.job.created_us)
+
+    @property
+    def ran(self):
+        return [time_text(at)[5:16] for at, why in sorted(self.rows.items()) if why == "ran"]
+
+    def advance(self, to):
+        self.now = us(to) if isinstance(to, str) else to
+        while not self.is_held and (at := self.job.next_slot_us) and at <= self.now:
+            self.rows.setdefault(at, "ran")
+            self.job = replace(self.job, next_slot_us=self.schedule.next_us(at))
+        return self
+
+    def skip_next(self):
+        self.rows.setdefault(self.schedule.next_us(self.now), "by hand")
+
+    def change(self, enabled=None, **fields):
+        old, enabled = self.job, self.job.enabled if enabled is None else enabled
+        new = replace(old, definition=replace(old.definition, **fields), enabled=enabled)
+        if not replans(old, new):
+            return ()
+        decided = {at for at, why in self.rows.items() if why != "rescheduled"}
+        from_us = min(self.now, old.next_slot_us or self.now) - REACH_US
+        past = Past(self.can_pin, from_us, decided, self.versions)
+        self.job, left, notes = carry_over(old, new, past, self.now, ranges=False)
+        for mark in left.marks if left else ():
+            assert mark.slot_us not in self.rows or self.rows[mark.slot_us] == "by hand"
+            self.rows.setdefault(mark.slot_us, mark.reason)
+        # It starts nothing: only what was due before can be due.
+        cursor = self.job.next_slot_us
+        assert cursor is None or cursor > self.now or cursor >= old.next_slot_us
+        self.versions.append(JobVersion(1, 1, self.now, enabled, self.job.definition))
+        return notes
+
+
+@pytest.mark.parametrize("seed", sorted({*range(len(MONTHLY) * EFFORT), 104}))
+def test_a_year_of_changes_has_each_months_runs_once(seed):
+    rng, (text, way, per_month) = random.Random(seed), MONTHLY[seed % len(MONTHLY)]
+    it = Model(text, on_day_off=way, timezone=ZONES[0], jitter_s=seed % 3 * 600.0)
+    near, earlier = it.schedule.slots_us(us("2027-02-10T00:00"), 11 * per_month), [()]
+    for at in sorted(rng.choice(near) + rng.randrange(-4 * DAY_US, 4 * DAY_US) for _ in range(30)):
+        it.advance(at)
+        day = date(1970, 1, 1) + timedelta(at // DAY_US + rng.randint(-4, 4))
+        days = {str(day + timedelta(n)) for n in range(rng.choice([1, 1, 2, 5]))}
+        earlier.append(tuple(sorted(days ^ {*it.job.definition.exclude})))
+        fields = rng.choice(
+            [{"exclude": rng.choice(earlier[-3:])}] * 4
+            + [{"timezone": rng.choice(ZONES)}, {"jitter_s": rng.choice([0.0, 7200.0])}]
+            + [{"on_day_off": way and rng.choice(["next", "previous"])}]
+        )
+        match rng.randrange(8):
+            case 0:
+                it.skip_next()
+            case 1:
+                it.is_held = not it.is_held
+            case 2 if not it.is_held:
+                it.change(enabled=False)
+                it.change(**fields)
+                it.change(enabled=True)
+            case _:
+                it.change(**fields)
+        slots = it.schedule.slots_us(it.now - 40 * DAY_US, 6)
+        assert [it.schedule.previous_us(at) for at in slots[1:]] == slots[:-1]
+    it.is_held = False
+    it.advance("2028-06-10T00:00")
+    assert sum(why != "rescheduled" for why in it.rows.values()) == 17 * per_month
+
+
+def payday(at, **fields):
+    return Model("0 9 24 * *", "2027-03-01T00:00", **{"on_day_off": "next"} | fields).advance(at)
+
+
+def test_a_run_that_has_happened_does_not_move_and_an_undo_removes_its_pin():
+    it = payday("2027-03-24T12:00")
+    [note] = it.change(exclude=("2027-03-24",))
+    assert note == (
+        "job `pay` doesn't run on 2027-03-25 09:00:00 UTC: that run was already decided on"
+        " 2027-03-24 09:00:00 UTC"
+    )
+    assert it.change(exclude=("2027-03-24", "2027-12-25")) == (), "it has said that already"
+    assert (it.change(exclude=()), it.job.definition.pins) == ((), ())
+    assert it.advance("2027-05-01T00:00").ran == ["03-24T09:00", "04-26T09:00"]
+
+
+def test_a_run_stays_if_its_new_time_has_passed():
+    it = payday("2027-03-23T12:00", on_day_off="previous")
+    [note] = it.change(exclude=("2027-03-24",))
+    assert note == (
+        "the run of job `pay` stays on 2027-03-24 09:00:00 UTC, because 2027-03-23 09:00:00 UTC"
+        " has passed; to run it now: `everbell job run-instead pay --slot 2027-03-24T09:00:00Z`"
+    )
+    assert it.advance("2027-04-01T00:00").ran == ["03-24T09:00"]
+
+
+def test_enabling_decides_again_about_a_run_that_passed_while_the_job_was_disabled():
+    it = payday("2027-03-23T12:00", on_day_off="previous")
+    it.change(enabled=False, exclude=("2027-03-24",))
+    it.advance("2027-03-24T12:00").change(on_day_off="next")
+    it.change(enabled=True)
+    assert it.advance("2027-04-01T00:00").ran == ["03-25T09:00"]
+
+
+def test_other_days_are_new_occurrences_from_now_on():
+    it = payday("2027-03-25T12:00")
+    [note] = it.change(schedule="0 9 22,26 * *")
+    assert note.endswith("after 2027-03-24 09:00:00 UTC, its next run is 2027-03-26 09:00:00 UTC")
+    assert it.schedule.slots_us(us("2027-03-01T00:00"), 1) == [us("2027-03-24T09:00")]
+    assert it.advance("2027-04-01T00:00").ran == ["03-24T09:00", "03-26T09:00"]
+
+
+def test_occurrences_on_one_day_share_a_slot_but_not_that_of_one_that_only_stays():
+    it = Model("0 9 24,25 * *", "2027-03-01T00:00", on_day_off="previous")
+    it.advance("2027-03-24T12:00").change(exclude=("2027-03-25",))
+    assert it.advance("2027-04-01T00:00").ran == ["03-24T09:00"]
+    it = Model("the 1st and 2nd working day of the month at 09:00", "2027-03-20T00:00")
+    it.rows[us("2027-04-02T09:00")] = "by hand"
+    it.change(exclude=("2027-04-01",))
+    assert it.advance("2027-04-30T00:00").ran == ["04-02T09:00"]
+    assert us("2027-04-02T09:00") + US in it.rows
+
+
+@pytest.mark.parametrize(
+    ("change", "ran", "skipped"),
+    [
+        ({"exclude": ("2027-12-25",)}, "01 02 03", 0),
+        ({"schedule": "0 */2 * * *"}, "02", 2),
+        ({"schedule": "*/30 * * * *"}, "01 02 03", 0),
+        ({"schedule": "0,30 1,3 * * *"}, "01 03", 1),
+        ({"schedule": "30 * * * *"}, "", 3),
+        ({"schedule": None}, "", 3),
+    ],
+)
+def test_a_due_slot_that_the_new_schedule_has_stays_due(change, ran, skipped):
+    it = Model("0 * * * *", "2027-01-10T00:10")
+    it.is_held = True
+    notes = it.advance("2027-01-10T03:40").change(**change)
+    assert bool(it.job.definition.pins) is ("30" in str(change) and bool(ran))
+    it.is_held = False
+    assert it.advance(it.now).ran == [f"01-10T{hour}:00" for hour in ran.split()]
+    assert [*it.rows.values()].count("rescheduled") == skipped
+    assert ["is skipped" in it or "are skipped" in it for it in notes] == [True] * bool(skipped)
+
+
+def test_beyond_the_limit_of_pins_the_oldest_due_slots_are_dropped():
+    it = Model("*/2 * * * *")
+    it.is_held = True
+    [note] = it.advance(it.now + 2 * DAY_US).change(schedule="* * * * *")
+    assert len(it.job.definition.pins) == PINS_MAX
+    assert note.startswith("the due 439 runs up to 2027-01-10 14:38:00 UTC of job `pay` are")
+
+
+@pytest.mark.parametrize("start", range(7, 14))
+def test_a_new_time_zone_keeps_the_weeks(start):
+    text, start_us = "every 2 weeks on Monday at 09:00", us(f"2026-12-{start:02}T23:00")
+    it = Model(text, timezone="Europe/Berlin", start_us=start_us)
+    days = [at // DAY_US for at in it.schedule.slots_us(it.now, 3)]
+    for zone in ("Europe/London", "America/New_York", "Europe/Berlin"):
+        assert it.change(timezone=zone) == ()
+        assert [at // DAY_US for at in it.schedule.slots_us(it.now, 3)] == days
+    assert it.job.definition.first_day is None
+
+
+@pytest.mark.parametrize(
+    ("at", "way", "said"),
+    [
+        ("2027-03-24T12:00", "next", "repeats the run"),
+        ("2027-03-23T12:00", "previous", "loses the"),
+    ],
+)
+def test_beside_an_older_node_a_change_has_no_pins_and_says_what_that_does(at, way, said):
+    it = payday(at, on_day_off=way)
+    it.can_pin = False
+    [note] = it.change(exclude=("2027-03-24",))
+    assert said in note
+    assert "a node of an earlier version is running" in note
+    assert it.job.definition.pins == ()
+    assert len(it.advance("2027-04-01T00:00").ran) == (2 if way == "next" else 0)
