@@ -27,6 +27,7 @@ Prefix = Literal[
     "events",  # alert id, job id: the job's failures and recoveries
     "spell",  # job id: what each alert last reported about its health
     "resumed",  # the labels of machines whose drain has ended
+    "finishing",  # node id: when it stepped aside, and began to start no more runs
     "users",  # project id, or 0 for all: the scopes that its limited users have ever had
 ]
 """What a topic is about, with the parts that follow it."""

@@ -20,7 +20,6 @@ from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey
-from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.run_rules import cancel_reason, kill_scope, may_start
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.finisher import Finisher
@@ -143,13 +142,10 @@ class Claims:
         self._inflight.move(local, "gone")
 
     async def cancel_older_runs(self, job_id: int, limit: int) -> None:
-        """Cancel all active runs of a job except the newest. Runs for a time wait their turn."""
-        now_us = self._clock.now_us()
-        where = RunFilter(job_id=job_id, states=UNFINISHED, future=False, now_us=now_us)
-        runs = await self._store.list_runs(where, limit)
-        runs = [it for it in runs if it.state != "queued" or not is_later(it.key)]
-        runs.sort(key=lambda it: is_later(it.key))  # the slot comes first, even if it is late
-        for run in runs[1:]:
+        """Cancel all active runs of a job except the newest. Runs for a time take turns instead."""
+        # At the time 0, every run that was requested for a time is a future run.
+        where = RunFilter(job_id=job_id, states=UNFINISHED, future=False, now_us=0)
+        for run in (await self._store.list_runs(where, limit))[1:]:
             try:
                 await self._store.request_cancel(run.key, self._clock.now_us())
             except NotFoundError:

@@ -19,7 +19,7 @@ from everbell.engine.node_clock import STEP_S, NodeClock
 from everbell.engine.placement import Placement
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
-from everbell.engine.waits import extend_after_outage
+from everbell.engine.waits import extend_after_outage, note_finishing
 from everbell.ports.cluster import UNSEEN_MAX_S
 
 log = logging.getLogger(__name__)
@@ -209,6 +209,8 @@ class Heartbeat(Service):
         is_back = now_us - self._stored_us > self._settings.lease * US
         if is_back and (self._run_loop.is_scheduler or self._run_loop.is_worker):
             await extend_after_outage(self._store, self._settings, now_us)
+        if self.is_finishing and not (self.last_sent and self.last_sent.is_finishing):
+            await note_finishing(self._store, self.node_id, now_us)
         rss, cpu = self._load.rss_bytes(), self._load.cpu_percent()
         self._check_load(rss, cpu)
         begun_s = self.clock.monotonic()

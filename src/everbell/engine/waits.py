@@ -8,12 +8,15 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from everbell.config.schema import NodeSettings
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.ledger.outage import Outage
 from everbell.domain.pipelines.needs import wait_us
-from everbell.domain.records import LIVING
+from everbell.domain.records import LIVING, Node
+from everbell.domain.remembered import topic
 from everbell.domain.run import RunKey
 from everbell.domain.times import duration_text
 from everbell.ports.needs import MovedWait, WaitingRun
@@ -36,7 +39,8 @@ async def extend_after_outage(store: Store, settings: NodeSettings, now_us: int)
     """
     nodes = [it for it in await store.list_nodes() if not it.is_agent]
     working = (it for it in nodes if {"scheduler", "worker"}.intersection(it.roles))
-    last = max(working, key=lambda it: it.heartbeat_us, default=None)
+    ended = [await _as_last_working(store, it) for it in working]
+    last = max(ended, key=lambda it: it.heartbeat_us, default=None)
     if last is None or now_us - last.heartbeat_us <= MISSED_HEARTBEATS * settings.heartbeat * US:
         return
     takeover_us = int(TAKEOVER_LEASES * settings.lease * US) if last.state in LIVING else 0
@@ -48,6 +52,17 @@ async def extend_after_outage(store: Store, settings: NodeSettings, now_us: int)
     if count := sum([await _move(store, page, now_us, outage) for page in pages]):
         down = duration_text((now_us - outage.from_us) // US)
         log.info("no node was running for %s; runs that get more time to wait: %d", down, count)
+
+
+async def note_finishing(store: Store, node_id: str, now_us: int) -> None:
+    """Record that a node starts no more runs, although its heartbeats continue."""
+    await store.remember(topic("finishing", node_id), "", str(now_us).encode(), now_us)
+
+
+async def _as_last_working(store: Store, node: Node) -> Node:
+    """Return a node as if it had left when it stepped aside. Nodes of 1.1 don't record that."""
+    found = await store.recall([topic("finishing", node.id)]) if node.is_finishing else []
+    return replace(node, heartbeat_us=int(found[0][2]), state="left") if found else node
 
 
 async def follow_changes(store: Store, runs: Sequence[WaitingRun], now_us: int) -> int:

@@ -96,6 +96,16 @@ def test_restore_says_what_happens_to_the_slots_since_the_backup(ready, monkeypa
     assert "--hold" in cli.err
 
 
+def test_restore_names_the_requested_runs_that_would_start_again(ready, monkeypatch):
+    cli, now = ready, SystemClock().now_us()
+    assert cli("job", "run", "hello", "--at", "in 1h") == 0, cli.err
+    assert cli("backup", "later.db") == 0
+    monkeypatch.setattr(SystemClock, "now_us", lambda self: now + 7200_000_000)
+    assert cli("restore", "later.db", "--dry-run") == 0
+    assert "1 requested run that hadn't started" in cli.err
+    assert "its ledger is empty" in cli.err
+
+
 def test_a_restored_database_can_start_held(ready):
     cli = ready
     for _ in range(2):

@@ -67,6 +67,18 @@ def test_each_starts_at_its_time_and_the_slots_of_the_job_continue(overlap):
     story(tell)
 
 
+def test_a_slot_does_not_replace_it_but_waits_its_turn():
+    async def tell(small):
+        small.script["a", "work"] = [(20, DONE), (0, DONE)]
+        job = await small.job("a", schedule="30 0 8 * * *", overlap="replace")
+        run = await later(small, job, 20)
+        await passes(60)
+        assert (await now(small, run)).state == "succeeded"
+        assert [it.state for it in await small.rows(job)] == ["succeeded"] * 2
+
+    story(tell)
+
+
 @pytest.mark.parametrize("how", ["disabled", "on hold"])
 def test_it_waits_for_a_job_that_a_person_has_stopped_without_an_alarm(how):
     async def tell(small):

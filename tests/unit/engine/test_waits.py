@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from msgspec.structs import replace
 
@@ -74,6 +76,23 @@ def test_only_the_rest_of_the_wait_follows_an_outage(how):
         await passes(60)
         await outage(small, how, 200)
         assert 300 <= await waited_s(small, bill) < 320
+
+    story(tell)
+
+
+def test_the_time_in_which_a_node_only_finishes_its_runs_is_an_outage():
+    async def tell(small):
+        small.script["backup", "work"] = [(200, DONE)]
+        await small.start(await small.job("backup"))
+        bill = await pipeline(small, 45, (0, FAILED))
+        await passes(10)
+        engine = small.cluster.lives[0].engine
+        engine.step_aside(4711)
+        finishing = asyncio.create_task(engine.finish_runs())
+        await passes(75)
+        small.boot(1)
+        assert 120 <= await waited_s(small, bill) < 125
+        await finishing
 
     story(tell)
 

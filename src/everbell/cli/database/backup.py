@@ -235,6 +235,10 @@ def _show_plan(content: database_copies.Content, *, held: bool) -> None:
         say(f"  {count(jobs, 'job')} with runs missed since then: {then}")
     if content.active:
         say(f"  {count(content.active, 'active run')}: restarted, or lost if `at_most_once`")
+    if content.requested:
+        waiting = f"{count(content.requested, 'requested run')} that hadn't started"
+        say(f"  {waiting}: each starts, even if it has run or was cancelled since")
+        say("hint: with --hold, you can cancel them first: `everbell run list --state queued`")
     say("keys, people, sessions and URLs return to their state in the backup, also revoked ones")
     if content.waiting and not held:
         say("hint: with --hold, nothing starts until you release it")

@@ -45,7 +45,8 @@ class Content(Record, frozen=True):
     """The content of a database. ``last_slot_us``: the newest slot that has a run.
 
     ``waiting``: jobs with undecided slots before the given time, by misfire policy.
-    ``active``: runs that were claimed or running. ``secret_check``: see domain.secrets.
+    ``active``: runs that were claimed or running. ``requested``: manual runs that were queued.
+    ``secret_check``: see domain.secrets.
     """
 
     size_bytes: int
@@ -53,6 +54,7 @@ class Content(Record, frozen=True):
     jobs: int
     runs: int
     active: int
+    requested: int
     last_slot_us: int | None
     secret_check: str
     waiting: dict[str, int]
@@ -104,7 +106,11 @@ def examine(path: Path, now_us: int = 0) -> Content:
         raise NotFoundError(f"no file {path}", hint="`everbell backup FILE` creates a backup")
     with _opened(path) as db, translated(str(path)):
         _check(db, path)
-        slot = "SELECT max(coalesce(until_us, slot_us)) FROM runs WHERE slot_us <= ?"
+        slot = (
+            "SELECT max(coalesce(until_us, slot_us)) FROM runs WHERE slot_us <= ?"
+            f" AND (started_us IS NOT NULL OR NOT {rows.IS_LATER})"
+        )
+        requested = "SELECT count(*) FROM runs WHERE state = 'queued' AND cause = 'manual'"
         active = f"SELECT count(*) FROM runs WHERE state IN {rows.ACTIVE_STATES}"
         return Content(
             size_bytes=path.stat().st_size,
@@ -112,6 +118,7 @@ def examine(path: Path, now_us: int = 0) -> Content:
             jobs=db.execute("SELECT count(*) FROM jobs").get,
             runs=db.execute("SELECT count(*) FROM runs").get,
             active=db.execute(active).get,
+            requested=db.execute(requested).get,
             last_slot_us=db.execute(slot, (now_us or (1 << 62),)).get,
             secret_check=_meta(db, "secret_check"),
             waiting=_waiting(db, now_us),
