@@ -39,7 +39,7 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis screenshots sim sim-soak cluster-soak fuzz schema docs site release lock clean
+.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis screenshots sim sim-soak cluster-soak fuzz mutants schema docs site release lock clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -136,6 +136,10 @@ fuzz: setup ## fuzz the API for longer: make fuzz EXAMPLES=500 SEED=7
 	FUZZ_EXAMPLES=$(or $(EXAMPLES),200) FUZZ_SEED=$(SEED) FUZZ_SECONDS=3000 \
 		$(BIN)/python -m pytest $(PYTEST_FLAGS) tests/integration/api/test_fuzz.py
 
+mutants: setup ## plant bugs in the pure rules, and count how many the tests catch (ARGS="'*rights*'")
+	$(BIN)/python -m pip install --quiet -c requirements/dev.lock -r requirements/mutants.lock
+	WORKERS=$(WORKERS) $(BIN)/python scripts/mutants.py $(ARGS)
+
 schema: test-setup ## write stores/postgres/schema.sql again, after a new migration
 	$(BIN)/python -m support.postgres_schema
 
@@ -159,6 +163,6 @@ lock: setup ## write requirements/dev.lock from the environment
 	@sh scripts/lock.sh
 
 clean: ## remove caches, the environment and the demo node's data
-	rm -rf dist site $(VENV) $(RUN_VENV) $(PUBLISH_VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .everbell-run
+	rm -rf dist site .mutants $(VENV) $(RUN_VENV) $(PUBLISH_VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .everbell-run
 	rm -rf tests/*/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -4,8 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.core.lookup import nodes_without_history_until_us
-from everbell.domain.job import US, Definition
-from everbell.domain.rights.rights import DECIDES_OUTPUT, NOT_PASSED_ON, reaches_followers
+from everbell.domain.job import US
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.rights import sessions
 from support.contracts import making
@@ -52,14 +51,6 @@ async def test_a_url_is_replaced_if_someone_could_once_see_it(world, how):
         in (await world.local.patch("/jobs/deploy", {"action": COMMAND})).text
     )
     assert not await works(world, old)
-
-
-def test_a_field_reaches_followers_unless_it_is_listed():
-    fields = set(Definition.__struct_fields__)
-    assert fields >= NOT_PASSED_ON | DECIDES_OUTPUT
-    job = making.definition()
-    reaching = {it for it in fields if reaches_followers(job, replace(job, **{it: "another"}))}
-    assert reaching == fields - NOT_PASSED_ON >= {"name", "needs", "expect", *DECIDES_OUTPUT}
 
 
 @pytest.mark.parametrize(

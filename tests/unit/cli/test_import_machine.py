@@ -6,6 +6,7 @@ import os
 import pwd
 import shutil
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 
@@ -270,6 +271,19 @@ def test_nothing_is_switched_around_the_start_of_a_minute(monkeypatch, second, w
     monkeypatch.setattr(originals.time, "sleep", slept.append)
     originals.wait_for_quiet()
     assert slept == waits
+
+
+def test_a_timer_that_gets_its_job_back_does_not_catch_up_on_its_runs(cron_root, monkeypatch):
+    stamp = cron_root / "var/lib/systemd/timers/stamp-report.timer"
+    stamp.parent.mkdir(parents=True)
+    stamp.touch()
+    os.utime(stamp, (1, 1))
+    seen = []
+    monkeypatch.setattr(
+        originals, "_systemctl", lambda *_: seen.append(stamp.stat().st_mtime) or ""
+    )
+    originals.switch_on(SimpleNamespace(path="", user="", timer="report.timer", links={}), ["job"])
+    assert min(seen) > 1
 
 
 def test_restoring_keeps_later_edits_and_doubles_no_line():

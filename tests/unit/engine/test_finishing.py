@@ -4,10 +4,10 @@ import asyncio
 
 from msgspec.structs import replace
 
-from everbell.domain.job import US
+from everbell.domain.job import US, Retry
 from everbell.usecases.health.doctor import check_nodes, check_work
 from support.engine_bench import passes
-from support.small_cluster import DONE, story
+from support.small_cluster import DONE, FAILED, story
 
 
 def test_doctor_does_not_count_a_finishing_node_and_warns_of_it_after_a_day():
@@ -33,5 +33,26 @@ def test_doctor_does_not_count_a_finishing_node_and_warns_of_it_after_a_day():
         assert f"run cancel {run.id}" in found.hint
         await finishing
         assert [it.state for it in await small.ended(job)] == ["succeeded"]
+
+    story(tell)
+
+
+def test_a_finishing_node_leaves_the_retry_of_its_run_to_the_new_node():
+    async def tell(small):
+        small.script["backup", "work"] = [(10, FAILED), (0, DONE)]
+        small.script["long", "work"] = [(100, DONE)]
+        job = await small.job("backup", retry=Retry(max=1, delay_s=20))
+        await small.start(job)
+        await small.start(await small.job("long"))
+        await passes(2)
+        engine = small.cluster.lives[0].engine
+        engine.step_aside(4711)
+        finishing = asyncio.create_task(engine.finish_runs())
+        await passes(20)
+        assert [(it.state, it.attempt) for it in await small.rows(job)] == [("queued", 2)]
+        small.boot(1)
+        [run] = await small.ended(job)
+        assert (run.state, run.node != engine.heartbeat.node_id) == ("succeeded", True)
+        await finishing
 
     story(tell)

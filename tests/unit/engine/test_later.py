@@ -7,6 +7,7 @@ from everbell.core.health.health import Examiner
 from everbell.domain.errors import ConflictError, ForbiddenError
 from everbell.domain.job import US, CommandAction, Definition, HttpAction, NotifyAction
 from everbell.domain.run_input import NO_INPUT, RunInput
+from everbell.ports.store import RunFilter
 from everbell.shapes.job import Draft
 from everbell.usecases import holds
 from everbell.usecases.alerts.alerts import report_runs
@@ -161,6 +162,19 @@ def test_parameters_that_the_job_no_longer_takes_are_not_dropped_in_silence():
         await edit(small, job, action=HttpAction(url="http://a.test/"))
         await passes(35)
         assert "`args` can't be used with http jobs" in (await now(small, run)).error
+
+    story(tell)
+
+
+def test_a_key_of_one_project_counts_and_lists_only_its_own_future_runs():
+    async def tell(small):
+        job = await small.job("a")
+        run = await later(small, job, 4000)
+        for project_id, own in ((job.project_id, [run]), (job.project_id + 1, [])):
+            actor = replace(USER, project_id=project_id)
+            for where in (RunFilter(), RunFilter(project_ids=(job.project_id,))):
+                assert await future_runs.count(small.services, actor, where) == len(own)
+                assert await future_runs.soonest(small.services, actor, where, 9) == own
 
     story(tell)
 

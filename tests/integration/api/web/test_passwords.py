@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from everbell.domain.errors import AuthenticationError
 from everbell.domain.rights import passwords
 from everbell.serving import guesses
 from everbell.serving.limits import RateLimited
@@ -141,6 +142,22 @@ async def test_guessing_is_slowed_but_not_for_the_owners_browser(world, site):
         assert statuses == [401] * 5 + [429] * 2
     assert (await sign_in(other)).status == 429
     assert (await sign_in(ann)).status == 200
+
+
+async def test_guessing_one_name_from_many_addresses_is_slowed_too():
+    counts = guesses.Guesses(HandClock())
+
+    async def guess(name, address):
+        async with counts.attempt(name, address):
+            raise AuthenticationError("the name or the password is wrong")
+
+    for number in range(guesses.FREE_PER_NAME):
+        with pytest.raises(AuthenticationError):
+            await guess("Ann", f"address {number}")
+    with pytest.raises(RateLimited):
+        await guess("Ann", "a new address")
+    with pytest.raises(AuthenticationError):
+        await guess("Bo", "a new address")
 
 
 async def test_a_flood_computes_one_hash_at_a_time_and_leaves_known_browsers_their_queue():

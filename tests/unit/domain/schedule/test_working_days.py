@@ -65,7 +65,7 @@ def within(days):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_working_days_of_a_month_are_those_of_numpy(seed):
     rng = random.Random(seed)
-    (exclude, off), rank = calendar(rng), rng.choice([1, 3, 12, 17])
+    (exclude, off), rank = calendar(rng), rng.choice([1, 3, 12, *range(17, 24)])
     nth = np.busday_offset(MONTHS, rank - 1, roll="forward", busdaycal=off)
     last = np.busday_offset(MONTHS + np.timedelta64(1, "M"), -1, roll="forward", busdaycal=off)
     text = f"the {ordinal(rank)} and last working day of the month at 09:00"
