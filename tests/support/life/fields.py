@@ -52,6 +52,8 @@ class Draw:
     def action(self, kinds=None, suffix=""):
         """Return an action that the user may mostly store."""
         kinds = kinds or self.life.plan.kinds
+        if self.job and self.job.body["run_on"] and self.maybe(0.8):
+            kinds = ["command"]  # agents run nothing else
         allowed = [it for it in kinds if it in ORDINARY or self.user.level or self.maybe(0.1)]
         kind = self.pick(*allowed or ["http"])
         return {"kind": kind, **ACTIONS[kind](self, self.marker() + suffix)}
@@ -190,7 +192,7 @@ FIELDS = {
     "start_url_number": lambda d: (d.job.body["start_url_number"] if d.job else 1) + 1,
     "needs": lambda d: {"jobs": [d.other()], "wait": d.pick(45, 3600)} if d.maybe(0.8) else None,
     "leftovers": lambda d: d.pick("wait", "stop"),
-    "on_day_off": lambda d: d.pick(None, "next", "next", "previous", "previous"),
+    "on_day_off": lambda d: d.pick(None, *["next", "previous"] * 3),
     "expect": _expect,
 }
 EXCUSES = {

@@ -23,6 +23,8 @@ from support.life.world import Loop, World
 
 CROSSING = (126, 110, 64, 48, 32, 8)
 """Seconds before a look at which time stops: enough for two checks of health and their messages."""
+LONGEST_S = 75 * DAY
+"""No step is taken later than this."""
 CALM_S = 7
 """No request is sent this close before a slot; other simulations have those races."""
 
@@ -51,7 +53,8 @@ async def _play(plan):
     try:
         await life.begin()
         for planned in plan.steps:
-            await life.take(planned)
+            if life.world.now() < plan.begin + LONGEST_S:
+                await life.take(planned)
         await life.until(life.world.now() + plan.pace.tail_s)
         await life.until(life.look_after(REPORTED) + 1)
         life.record.end = life.world.now()
@@ -146,8 +149,6 @@ class Life:
 
     async def calm(self):
         while near := [at for at in self._slots.values() if 0 <= at - self.world.now() < CALM_S]:
-            if self.plan.pace.is_dense:
-                return
             await self._pass(max(near) + 1.5)
 
     # --- time ------------------------------------------------------------------------------------

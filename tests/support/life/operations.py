@@ -19,11 +19,14 @@ CHOICES = ("skip", "once", "each")
 
 
 def _values(step, share):
-    return {name: FIELDS[name](step) for name in step.life.plan.fields if step.maybe(share)}
+    """Return some fields. A favoured one is in the plan several times, and so has more chances."""
+    names = dict.fromkeys(it for it in step.life.plan.fields if step.maybe(share / 2))
+    return {name: FIELDS[name](step) for name in names}
 
 
 def _whole(step, name, share=0.5):
-    body = {"schedule": schedule(step), **_values(step, share), "action": step.action()}
+    body = {"schedule": schedule(step), **_values(step, share)}
+    body["action"] = step.action(["command", "script"] if body.get("run_on") else None)
     return {key: it for key, it in body.items() if it is not None} | {
         "name": name,
         "project": PROJECT,
@@ -84,7 +87,8 @@ async def create(step, route):
 async def edit(step, route):
     name = step.pick(*step.life.plan.fields)
     patch = {name: FIELDS[name](step)}
-    if is_web(route) and (typed := _typed(name, patch[name])) is not None:
+    has_form = step.job.body["action"]["kind"] != "notify"
+    if is_web(route) and has_form and (typed := _typed(name, patch[name])) is not None:
         done = await _fill_in(step, route, f"jobs/{step.job.id}/edit", "Save", typed)
     elif is_web(route) or step.maybe(0.6):
         route = step.route("PATCH /jobs/{id}")
@@ -156,8 +160,6 @@ async def restore(step, route):
     if await step.send(route, job.id, body, query=query) and "undo" not in route:
         kept = {"owner", "start_by_url", "start_url_number", *(() if with_action else WORK)}
         fields = {name: it for name, it in _definition(earlier).items() if name not in kept}
-        if fields.get("action", {}).get("kind") == "external":  # an old URL doesn't come back
-            fields["action"] = {"kind": "external", "grace": fields["action"]["grace"]}
         step.expect(job, route, fields, is_generated=False)
 
 
@@ -246,8 +248,10 @@ def _parameters(step, route):
     "POST /jobs/{id}/runs", "POST /batch/runs", "POST /ui/jobs/{id}/run", "POST /ui/jobs", weight=4
 )
 async def run(step, route):
-    key = step.runner().id
-    body = {"POST /batch/runs": {"jobs": [key]}, "POST /ui/jobs": {"run": key}}.get(route)
+    key, keys = step.runner().id, [it.id for it in step.life.jobs()]
+    body = {"POST /batch/runs": {"jobs": keys}, "POST /ui/jobs": {"do": "run", "job": keys}}.get(
+        route
+    )
     await step.send(route, key, body or {"reason": step.marker(), **_parameters(step, route)})
 
 
@@ -363,13 +367,15 @@ async def admit(step, role, project, route):
             client.key = _key_in(answer.text)
 
 
-@operation(
+_ADMISSIONS = (
     "POST /people",
     "POST /ui/people/new",
     "POST /credentials",
     "POST /ui/credentials/new",
-    needs_job=False,
 )
+
+
+@operation(*_ADMISSIONS, needs_job=False)
 async def add_user(step, route):
     step.as_root()
     if sum(not it.is_removed for it in step.life.users) < 3:
@@ -397,19 +403,30 @@ _RENEWALS += ("POST /credentials/{id}/rotate", "POST /ui/credentials/{id}/rotate
 
 @operation(*_ROLES, needs_job=False)
 async def change_role(step, _):
+    """Give a user another role for a while."""
     client, route = _about_user(step, _ROLES)
-    role = step.pick("viewer", "operator", "operator", "developer")
-    if client and await step.send(
-        route, client.id, {"scopes": ROLES[role]} if client.key else {"role": role}
-    ):
-        client.role, client.cookies = role, {}
+
+    async def give(it, role):
+        if await it.send(
+            route, client.id, {"scopes": ROLES[role]} if client.key else {"role": role}
+        ):
+            client.role, client.cookies = role, {}
+
+    if client:
+        await give(step, step.pick("viewer", "viewer", "developer"))
+        step.afterwards(step.duration(), lambda it: give(it, "operator"))
 
 
 @operation(*_REMOVALS, needs_job=False)
 async def remove_user(step, _):
+    """Remove a user. After a while, another one takes their place."""
     client, route = _about_user(step, _REMOVALS)
     if client and await step.send(route, client.id):
         client.is_removed = True
+        ways = [it for it in _ADMISSIONS if ("people" in it) == (not client.key)]
+        step.afterwards(
+            step.duration(), lambda it: admit(it, client.role, client.project, it.route(*ways))
+        )
 
 
 @operation(*_RENEWALS, needs_job=False)

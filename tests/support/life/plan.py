@@ -20,6 +20,7 @@ class Pace(NamedTuple):
     ``soon``: the share of steps that follow within seconds. ``offsets``: from a slot to a step,
     which waits for at most ``patience_s``. ``durations``: of faults, holds and pauses.
     ``limited``: the share of steps by users with fewer rights. ``looks``: of those with a look.
+    ``operations``, ``fields``: those that meet each other at this pace; each seed favours them.
     """
 
     name: str
@@ -32,23 +33,34 @@ class Pace(NamedTuple):
     tail_s: float
     limited: float
     looks: float
-    is_dense: bool = False
+    operations: str
+    fields: str
 
 
+_MONTHS = Pace(
+    name="months",
+    steps=50,
+    soon=0.45,
+    offsets=(-DAY, -3600, -60, 20, 420, 3600),
+    patience_s=20 * DAY,
+    durations=(420, 3600, 30 * 3600, 4 * DAY),
+    intervals=(),
+    tail_s=35 * DAY,
+    limited=0.1,
+    looks=0.4,
+    operations="fail hang run run_later cancel hold outage lose_agent",
+    fields="overlap needs delivery run_on",
+)
 PACES = (
-    Pace(
-        name="months",
-        steps=60,
-        soon=0.45,
-        offsets=(-DAY, -3600, -60, 20, 420, 3600),
-        patience_s=20 * DAY,
-        durations=(420, 3600, 30 * 3600, 4 * DAY),
-        intervals=(),
-        tail_s=35 * DAY,
-        limited=0.1,
-        looks=0.5,
+    _MONTHS,
+    _MONTHS._replace(
+        name="calendars",
+        patience_s=32 * DAY,
+        looks=0.1,
+        operations="edit restore disable hold skip",
+        fields="exclude exclude on_day_off",
     ),
-    Pace(
+    _MONTHS._replace(
         name="hours",
         steps=40,
         soon=0.3,
@@ -57,20 +69,21 @@ PACES = (
         durations=(75, 420, 800, 1800),
         intervals=("* * * * *", "*/2 * * * *", "*/5 * * * *", "*/10 * * * *", None),
         tail_s=900,
-        limited=0.1,
-        looks=0.5,
+        fields="overlap run_on",
     ),
     Pace(
         name="requests",
-        steps=250,
+        steps=200,
         soon=0.95,
         offsets=(20,),
         patience_s=0,
-        durations=(5, 30, 120, 3 * 3600),
+        durations=(5, 30, 300, 3 * 3600),
         intervals=(None, None, None, "0 9 * * *"),
         tail_s=60,
-        limited=0.6,
-        looks=0.02,
+        limited=0.5,
+        looks=0.01,
+        operations="edit replace restore run use_urls read change_role remove_user",
+        fields="action then start_by_url expect check",
     ),
 )
 
@@ -111,8 +124,11 @@ def draw(seed: int) -> Plan:
     def third(values):
         return [it for it in values if chance.random() < 1 / 3]
 
-    chosen = [OPERATIONS["edit"], *third(OPERATIONS.values())]
-    fields = ["action", *third(FIELDS)]
+    def favoured(names):
+        return [it for it in names.split() if chance.random() < 0.8] * 3
+
+    chosen = [OPERATIONS[it] for it in ("edit", *third(OPERATIONS), *favoured(pace.operations))]
+    fields = ["action", *third(FIELDS), *favoured(pace.fields) * 2]
     steps = [Planned(it + 1, OPERATIONS["create"], it, 0) for it in range(PLACES)]
     for number in range(PLACES + 1, pace.steps + 1):
         [one] = chance.choices(chosen, [it.weight for it in chosen])
@@ -129,6 +145,6 @@ def draw(seed: int) -> Plan:
         history_days=chance.choice([30, 30, 3]),
         users=users,
         fields=fields,
-        kinds=["http", "command", *third(ACTIONS)],
+        kinds=["http", "http", "http", "command", *third(ACTIONS)],
         steps=steps,
     )

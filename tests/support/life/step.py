@@ -93,7 +93,7 @@ class Step(Draw):
         method, path = route.replace("{id}", str(key)).split()
         path += f"?{query}" if query else ""
         if is_web(route):
-            if self.user.level < 2:
+            if self.user.level < 2 and self.maybe(0.3):
                 await self.client.page(path.removeprefix("/ui/"))
             answer = await self.client.form(path.removeprefix("/ui/"), body or {})
         else:
@@ -114,9 +114,13 @@ class Step(Draw):
         """Record that a job must have these values now."""
         self.world.used |= paths_of(fields) if is_generated else set()
         stored = {name: it for name, it in fields.items() if it is not None}
-        # An override that equals the schedule is dropped, and a job in a container gets a machine.
-        for name in ("override", *["run_on"] * (stored.get("run_on") == "")):
+        # An override that equals the schedule is dropped, and old numbers of URLs never come back.
+        for name in ("override", "start_url_number"):
             stored.pop(name, None)
+        if "action" in stored:
+            stored["action"] = {k: it for k, it in stored["action"].items() if k != "url_number"}
+        # For these, nothing can mean that of the kind, or that of the stored job.
+        stored = {name: it for name, it in stored.items() if it or name not in {"run_on", "owner"}}
         self.life.record.edits.append(Edit(self.world.now(), job.id, route, stored))
 
     def family(self):

@@ -101,7 +101,8 @@ class Client:
         if answer.status >= 500 and not path.startswith("/readyz"):
             detail = f"{request}: {text[:300]}"
             world.record.errors.append(Violation(world.now(), "server error", detail))
-        world.record.seen.append(Seen(world.now(), user, request, frozenset(MARKER.findall(text))))
+        markers = frozenset(MARKER.findall(text)) - set(MARKER.findall(path))
+        world.record.seen.append(Seen(world.now(), user, request, markers))
         for url in _URL.findall(text):
             self.urls[url] = max(self.urls.get(url, user), user, key=lambda it: it.level)
         return answer

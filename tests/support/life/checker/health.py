@@ -279,8 +279,10 @@ class Health:
         if event == "recovered":
             if not spell:
                 return "recovery without an alert"
-            is_bad = self._failed(now - RECOVERED) and self._failed(now)
-            lasting = {what for _, what in self._stalls(now)}
+            is_bad = set(map(id, self._failed(now - RECOVERED))) & set(
+                map(id, self._failed(now + 2))
+            )
+            lasting = {what for _, what in self._stalls(now + 2)}
             lasting &= {what for _, what in self._stalls(now - 30)}
             return "false recovery" if is_prompt and (is_bad or lasting) else ""
         if event not in BAD:

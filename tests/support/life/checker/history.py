@@ -76,7 +76,12 @@ def _check_calls(job: Job) -> Iterator[Violation]:
             if low <= call.at and begin - (3600 if body["check"] else 6) <= high
         ]
         received = set(MARKER.findall(str(call.action)))
-        if not any(it and set(MARKER.findall(str(it))) <= received for it in actions):
+        if not any(it and _markers(it) <= received for it in actions):
             yield job.broken(
                 call.at, "target received another action", f"{call.run}: {call.action}"
             )
+
+
+def _markers(action: Body) -> set[str]:
+    """Return the markers that a target must receive. A run's data replaces that of a message."""
+    return set(MARKER.findall(str(action | {"data": None})))

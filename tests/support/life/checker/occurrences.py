@@ -81,9 +81,10 @@ class Account:
         for era in eras:
             for begin, calendar in era.versions:
                 ahead = 3600 if calendar.days[0] == "interval" else 125 * DAY
+                newest = max([era.end + ahead, *(it.slot for it in self.rows[-1:])])
                 first = self.job.versions[0].at if calendar.days[0] != "interval" else era.begin
                 oldest = min([first, *(it.slot for it in self.rows[:1])])
-                era.plans.append((begin, occurrences(calendar, oldest, era.end + ahead)))
+                era.plans.append((begin, occurrences(calendar, oldest, newest)))
                 for name, at in era.plans[-1][1].items():
                     era.names_at[at].append(name)
         return eras
