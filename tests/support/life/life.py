@@ -13,6 +13,7 @@ from support.life.checker import check
 from support.life.checker.calendar import calendar_of, occurrences
 from support.life.checker.health import REPORTED
 from support.life.checker.record import DAY, NEVER, UNFINISHED, Record, Violation
+from support.life.checker.rights import level_of
 from support.life.fields import AGENTS, PROJECT
 from support.life.observer import Observer, noting_store
 from support.life.plan import PLACES, Plan
@@ -87,6 +88,7 @@ class Life:
         root.key = (key["api_key"], key["api_secret"])
         step = Step(self, random.Random(self.plan.seed), 0, 0, root)
         await root.api("POST", "/projects", {"name": PROJECT})
+        await operations.set_secret(step, "PUT /secrets/{id}")
         alert = {"kind": "notify", "to": [ALERT_URL], "per_hour": 3600}
         other = {"kind": "http", "url": f"https://x.example/{step.marker(project='default')}"}
         jobs = [
@@ -116,14 +118,15 @@ class Life:
         await self.calm()
         users = [it for it in self.users if not it.is_removed]
         is_limited = users and chance.random() < planned.limited
-        step = Step(
-            self,
-            chance,
-            planned.number,
-            planned.place,
-            chance.choice(users) if is_limited else self.root,
-        )
+        client, place = chance.choice(users) if is_limited else self.root, planned.place
+        # Users mostly try what they may do.
+        own = [it.id for it in self.jobs() if level_of(it.body["action"]) <= client.user.level]
+        if is_limited and own and self.places[place] not in own and chance.random() < 0.7:
+            place = self.places.index(chance.choice(own))
+        step = Step(self, chance, planned.number, place, client)
         await step.perform(planned.operation)
+        if step.has_edited and chance.random() < self.plan.pace.tries:
+            await operations.try_out(step)
 
     def _moment(self, chance, planned):
         """Return when a step is taken: soon, around a slot of its job, or at any time."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from urllib.parse import urlencode
 
@@ -14,6 +15,7 @@ from support.life.users import ROLES, Client
 from support.visitor import Shown
 
 CHOICES = ("skip", "once", "each")
+ABSENCES = (20, 60)
 
 # --- definitions ---------------------------------------------------------------------------------
 
@@ -113,6 +115,10 @@ def _typed(name, value):
         return {name: "\n".join(value)}
     if name == "expect" and value and "text" in value:
         return {"expect_text": value["text"][0]}
+    if name == "data":
+        return {name: json.dumps(value)}
+    if name == "then":
+        return {name: "".join(f"{it['job']} on {it['on']} after {it['delay']}s" for it in value)}
     if name == "schedule":
         return {"when": "cron" if value else "none", "cron": value or ""}
     return None
@@ -248,7 +254,7 @@ def _parameters(step, route):
     "POST /jobs/{id}/runs", "POST /batch/runs", "POST /ui/jobs/{id}/run", "POST /ui/jobs", weight=4
 )
 async def run(step, route):
-    key, keys = step.runner().id, [it.id for it in step.life.jobs()]
+    key, keys = step.job and step.runner().id, [it.id for it in step.life.jobs()]
     body = {"POST /batch/runs": {"jobs": keys}, "POST /ui/jobs": {"do": "run", "job": keys}}.get(
         route
     )
@@ -308,6 +314,13 @@ async def use_urls(step, _):
         step.tell(f"{client.name}: {method} {path} {text.decode()} -> {answer.status}")
         if answer.status < 300:
             step.world.used.add(route)
+
+
+async def try_out(step):
+    """Run all jobs, and call their URLs, as users do after a change."""
+    await use_urls(step, "")
+    step.as_root()
+    await run(step, "POST /batch/runs")
 
 
 @operation("GET", weight=3)
@@ -412,9 +425,10 @@ async def change_role(step, _):
         ):
             client.role, client.cookies = role, {}
 
-    if client:
+    if client and client.role == client.usual_role:
+        usual = client.role
         await give(step, step.pick("viewer", "viewer", "developer"))
-        step.afterwards(step.duration(), lambda it: give(it, "operator"))
+        step.afterwards(step.pick(*ABSENCES), lambda it: give(it, usual))
 
 
 @operation(*_REMOVALS, needs_job=False)
@@ -424,8 +438,10 @@ async def remove_user(step, _):
     if client and await step.send(route, client.id):
         client.is_removed = True
         ways = [it for it in _ADMISSIONS if ("people" in it) == (not client.key)]
+        await step.life.until(step.now + step.pick(0, 3700))  # nodes clean up hourly
         step.afterwards(
-            step.duration(), lambda it: admit(it, client.role, client.project, it.route(*ways))
+            step.pick(*ABSENCES),
+            lambda it: admit(it, client.usual_role, client.project, it.route(*ways)),
         )
 
 

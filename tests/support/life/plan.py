@@ -20,6 +20,7 @@ class Pace(NamedTuple):
     ``soon``: the share of steps that follow within seconds. ``offsets``: from a slot to a step,
     which waits for at most ``patience_s``. ``durations``: of faults, holds and pauses.
     ``limited``: the share of steps by users with fewer rights. ``looks``: of those with a look.
+    ``tries``: of the edits after which all jobs are run.
     ``operations``, ``fields``: those that meet each other at this pace; each seed favours them.
     """
 
@@ -33,6 +34,7 @@ class Pace(NamedTuple):
     tail_s: float
     limited: float
     looks: float
+    tries: float
     operations: str
     fields: str
 
@@ -48,6 +50,7 @@ _MONTHS = Pace(
     tail_s=35 * DAY,
     limited=0.1,
     looks=0.4,
+    tries=0,
     operations="fail hang run run_later cancel hold outage lose_agent",
     fields="overlap needs delivery run_on",
 )
@@ -82,8 +85,9 @@ PACES = (
         tail_s=60,
         limited=0.5,
         looks=0.01,
-        operations="edit replace restore run use_urls read change_role remove_user",
-        fields="action then start_by_url expect check",
+        tries=0.7,
+        operations="edit edit restore read change_role remove_user",
+        fields="action action then start_by_url expect check",
     ),
 )
 
@@ -134,8 +138,8 @@ def draw(seed: int) -> Plan:
         [one] = chance.choices(chosen, [it.weight for it in chosen])
         place = steps[-1].place if chance.random() < 0.6 else chance.randrange(PLACES)
         steps.append(Planned(number, one, place, pace.limited))
-    users = [("operator", None, chance.random() < 0.5)]
-    users += [("developer", PROJECT, False)] * (chance.random() < 0.4)
+    users = [("operator", None, chance.random() < 0.3)]
+    users += [("developer", PROJECT, False)] * (chance.random() < 0.5)
     return Plan(
         seed=seed,
         pace=pace,

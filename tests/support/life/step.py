@@ -53,7 +53,7 @@ class Step(Draw):
         job = life.record.jobs.get(life.places[place])
         super().__init__(life, chance, client.user, job if job and job.deleted == NEVER else None)
         self.number, self.place, self.client, self.world = number, place, client, life.world
-        self.changed = []
+        self.changed, self.has_edited = [], False
 
     async def perform(self, it):
         if it.needs_job and self.job is None:
@@ -112,6 +112,7 @@ class Step(Draw):
 
     def expect(self, job, route, fields, *, is_generated=True):
         """Record that a job must have these values now."""
+        self.has_edited = True
         self.world.used |= paths_of(fields) if is_generated else set()
         stored = {name: it for name, it in fields.items() if it is not None}
         # An override that equals the schedule is dropped, and old numbers of URLs never come back.

@@ -27,6 +27,7 @@ class Client:
 
     def __init__(self, world, name, role, project=None):
         self.world, self.name, self.role, self.project = world, name, role, project
+        self.usual_role = role
         self.id, self.key, self.is_removed = 0, None, False
         self.cookies, self.urls = {}, {}
 

@@ -22,8 +22,10 @@ LEVELS = {
     **dict.fromkeys(("command", "script", "python", "queue"), 1),
     "container": 2,
 }
-ADOPTING = frozenset({"action", "check", "data", "then", "owner", "expect"})
+ADOPTING = frozenset({"action", "check", "data", "then", "owner"})
 """A user who changes one of these answers for all texts in the job."""
+QUOTED = frozenset({"name", "needs", "expect"})
+"""A user who changes one of these lowers the links of the job to their own level."""
 
 
 def level_of(action: Body | None) -> int:
@@ -68,6 +70,8 @@ class _Rights:
             if author and changed_fields(old, new) & ADOPTING:
                 self.links[job.id] = author.level
                 self._vouch(set(MARKER.findall(str(new))), author)
+            elif author and changed_fields(old, new) & QUOTED:
+                self.links[job.id] = min(author.level, self.links.get(job.id, 2))
             for name in self._hidden(new) - self._hidden(old) if author else ():
                 if name in self.record.marks and self._is_hidden(name, author):
                     yield job.broken(version.at, "hidden value taken", f"{author.name}: {name}")
