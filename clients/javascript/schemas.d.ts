@@ -335,7 +335,7 @@ export interface ExpectIn {
   no_text?: Array<string> | null
 }
 
-/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status. */
+/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status; `attention`, why the job needs it, or null. */
 export interface JobOut {
   id: number
   uuid: string
@@ -364,6 +364,7 @@ export interface JobOut {
   usual_s?: number | null
   held_by?: Array<HoldOut>
   overdue?: boolean
+  attention?: StallOut | null
   description: string
   schedule: string | null
   override: string | null
@@ -501,6 +502,20 @@ export interface HoldOut {
   created_at: string
   until: string | null
   pause_retries: boolean
+}
+
+/** A job that needs attention from `since` on. That of a stalled job is when its work was due. `cause`: the reason in words, and `code` for programs. `hint`: a command that helps. `last_line`: that of the failed run's error output, at most 200 characters. */
+export interface StallOut {
+  job_id: number
+  job: string
+  project: string
+  timezone: string
+  /** ISO 8601, UTC, ends with Z */
+  since: string
+  cause: string
+  hint: string
+  code?: string
+  last_line?: string
 }
 
 /** Why the job is on hold, and until when; `then` decides on missed runs. With `pause_retries`, retries of runs that have started wait too. */
@@ -776,20 +791,6 @@ export interface LongRunOut {
   running_s: number
   usual_s: number | null
   blocked: number
-}
-
-/** A job that needs attention from `since` on. That of a stalled job is when its work was due. `cause`: the reason in words, and `code` for programs. `hint`: a command that helps. `last_line`: that of the failed run's error output, at most 200 characters. */
-export interface StallOut {
-  job_id: number
-  job: string
-  project: string
-  timezone: string
-  /** ISO 8601, UTC, ends with Z */
-  since: string
-  cause: string
-  hint: string
-  code?: string
-  last_line?: string
 }
 
 /** The machines that keep a copy of the database, by name. `leader` is empty if there is none. `may_fail`: how many more of them may fail before the cluster stops. */

@@ -68,7 +68,7 @@ async def test_jobs_runs_and_nodes_are_looked_into(everbell, url):
         await store.close()
     said = found(everbell("doctor", "--json"))
     jobs = " ".join(text for _, what, text in said if what == "jobs")
-    assert "1 more than a minute overdue: late" in jobs
+    assert "2 failing: late, off" in jobs
     assert "1 without a run in the past or the future: never" in jobs
     assert "1 on hold: never" in jobs
     assert any(what == "nodes" and "gone" in text for _, what, text in said)

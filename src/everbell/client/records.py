@@ -372,7 +372,8 @@ class Job(Record, frozen=True, kw_only=True):
     machine.
 
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
-    median of the last ten successful runs; ``held_by``; ``overdue``, as in the status.
+    median of the last ten successful runs; ``held_by``; ``overdue``, as in the status;
+    ``attention``, why the job needs it, or null.
     """
 
     id: int
@@ -401,6 +402,7 @@ class Job(Record, frozen=True, kw_only=True):
     usual_s: float | None = None
     held_by: tuple[Hold, ...] = ()
     overdue: bool | None = None
+    attention: Stall | None = None
     description: str = ""
     schedule: str | None = None
     override: str | None = None
@@ -560,6 +562,25 @@ class Hold(Record, frozen=True, kw_only=True):
     created_at: datetime
     until: datetime | None = None
     pause_retries: bool = False
+
+
+class Stall(Record, frozen=True, kw_only=True):
+    """A job that needs attention from ``since`` on. That of a stalled job is when its work was
+    due.
+
+    ``cause``: the reason in words, and ``code`` for programs. ``hint``: a command that helps.
+    ``last_line``: that of the failed run's error output, at most 200 characters.
+    """
+
+    job_id: int = 0
+    job: str = ""
+    project: str = ""
+    timezone: str = ""
+    since: datetime
+    cause: str = ""
+    hint: str = ""
+    code: str = ""
+    last_line: str = ""
 
 
 class Slot(Record, frozen=True, kw_only=True):
@@ -798,25 +819,6 @@ class LongRun(Record, frozen=True, kw_only=True):
     running_s: float = 0.0
     usual_s: float | None = None
     blocked: int = 0
-
-
-class Stall(Record, frozen=True, kw_only=True):
-    """A job that needs attention from ``since`` on. That of a stalled job is when its work was
-    due.
-
-    ``cause``: the reason in words, and ``code`` for programs. ``hint``: a command that helps.
-    ``last_line``: that of the failed run's error output, at most 200 characters.
-    """
-
-    job_id: int = 0
-    job: str = ""
-    project: str = ""
-    timezone: str = ""
-    since: datetime
-    cause: str = ""
-    hint: str = ""
-    code: str = ""
-    last_line: str = ""
 
 
 class Replication(Record, frozen=True, kw_only=True):

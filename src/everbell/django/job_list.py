@@ -18,6 +18,7 @@ from django.http import HttpRequest
 from django.utils.module_loading import import_string
 from msgspec.structs import replace
 
+from everbell.client.errors import BadRequest, Invalid
 from everbell.client.records import FINAL_STATES, PythonAction, Run
 from everbell.client.records import Job as Record
 from everbell.client.sync.client import Client
@@ -95,9 +96,16 @@ def _app_of(record: Record) -> str:
     return str(config.verbose_name) if config is not None else module.partition(".")[0]
 
 
+def _records(client: Client) -> list[Record]:
+    try:
+        return list_jobs(client, ("held_by", "overdue", "attention"))
+    except (BadRequest, Invalid):  # a server of release 1.1 doesn't know the last one
+        return list_jobs(client, ("held_by", "overdue"))
+
+
 def read_jobs(client: Client) -> JobList:
     """Return the jobs of this project, with all attributes of the model."""
-    jobs = JobList(as_model(record) for record in list_jobs(client, ("held_by", "overdue")))
+    jobs = JobList(as_model(record) for record in _records(client))
     before: dict[str, list[Job]] = {}
     for job in jobs:
         for then in job.record.then:
@@ -129,8 +137,8 @@ class AppFilter(admin.SimpleListFilter):
 
 
 def is_failing(job: Job) -> bool:
-    """Return whether a job needs attention: its last run failed, or it was stopped."""
-    return bool(job.record.failures or job.record.parked or job.record.quarantined)
+    """Return whether the server says that a job needs attention, or counts failures of it."""
+    return bool(job.record.attention or job.record.failures)
 
 
 _STATES: dict[str, tuple[str, Callable[[Job], bool]]] = {

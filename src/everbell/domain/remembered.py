@@ -36,7 +36,7 @@ FOREVER_US = 253_402_300_799_000_000
 """The end of the year 9999. No release deletes what is remembered with this time."""
 
 ATTENTION = Topic("attention")
-"""Its keys are the ids of jobs that may need attention."""
+"""Its keys are the ids of jobs that may need attention; values are empty, or their records."""
 
 
 def topic(prefix: Prefix | AlertOn, *parts: int | str) -> Topic:

@@ -135,7 +135,7 @@ class Quarantine(Service):
         if answer.outcome != "done":
             return
         log.error("quarantined job %s: %s", job.name, entry.problem, extra={"job_id": job.id})
-        await keep_in_view(self._store, job.id, now_us)
+        await keep_in_view(self._store, job.id)
         run = RunKey(due.next_slot_us, job.id).id
         event = AlertEvent(
             on="parked", run=run, job_id=job.id, job=job.name, at_us=now_us, failures=0

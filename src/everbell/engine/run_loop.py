@@ -506,7 +506,7 @@ class RunLoop(Service):
         settlement = self.attempts.settle(attempt, outcome, job, now_us)
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
-        if is_followed and job is not None and self.successors.may_follow(job, settlement):
+        if is_followed and job is not None and self.successors.may_follow(run, job, settlement):
             find = until_available(self.clock, run, self.successors.find)
             started = replace(run, started_us=outcome.started_us or attempt.started_us)
             with self.finisher.expecting(run):

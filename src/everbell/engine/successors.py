@@ -7,12 +7,15 @@ import math
 from collections.abc import Iterable, Sequence
 from itertools import chain
 
+from msgspec.structs import replace
+
 from everbell.core.alerts.alerts import enqueue, is_first_late, messages, read_alerts
 from everbell.core.alerts.spells import Spells
 from everbell.core.health.durations import ShortRuns
-from everbell.core.health.health import Examiner, keep_in_view
+from everbell.core.health.health import Examiner, keep_in_view, note_end, read_record
 from everbell.core.pipelines.chains import followers
 from everbell.domain.alerts.alerts import AlertEvent, has_event, output_event, reports
+from everbell.domain.health.health import OVERDUE_US, HealthRecord
 from everbell.domain.job import AlertOn, Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Decision, SlotDecision
@@ -24,6 +27,17 @@ from everbell.ports.store import Store
 
 CACHED_S = 5.0
 """How long alerts are cached for successful runs. After a failed run, they are read."""
+
+
+def _is_old(run: Run, now_us: int) -> bool:
+    """Return whether a run may no longer be among the latest of its job when it ends."""
+    return run.trigger in {"backfill", "retry"} or run.key.slot_us < now_us - OVERDUE_US
+
+
+def _is_last_for_long(decision: Decision, now_us: int) -> bool:
+    """Return whether no run follows a decision's missed slots before they are overdue."""
+    has_run = decision.claims or any(mark.state == "queued" for mark in decision.marks)
+    return not has_run and (decision.next_slot_us or math.inf) > now_us + OVERDUE_US
 
 
 class Successors(Service):
@@ -56,11 +70,12 @@ class Successors(Service):
             self._has_claimed = False
         return IDLE_S
 
-    def may_follow(self, job: Job, settlement: Settlement) -> bool:
+    def may_follow(self, run: Run, job: Job, settlement: Settlement) -> bool:
         """Return whether something may follow: for most successful runs, only this is computed."""
         return settlement.next_due_us is None and (
             bool(job.definition.then)
             or settlement.state in FAILED
+            or _is_old(run, self.clock.now_us())
             or job.project_id in self._alerts
             or self.clock.monotonic() >= self._read_again_s
         )
@@ -73,8 +88,8 @@ class Successors(Service):
         then = await followers(store, run, job, state, now_us)
         if kind_of(job.definition.action).sends_messages:
             return then
-        if state in FAILED and settlement.failures == "keep":
-            await keep_in_view(store, job.id, now_us)  # the job's own count doesn't show it
+        if await self._may_be_overlooked(run, settlement, now_us):
+            await note_end(store, run.key)
         alerts = [it for it in await self._alerts_of(job.project_id, state) if reports(it, job)]
         if not alerts:
             return then
@@ -101,6 +116,15 @@ class Successors(Service):
                     why = f"after {run.id} {state}"
                     then += await messages(store, self.clock, alert, event, why)
         return then
+
+    async def _may_be_overlooked(self, run: Run, end: Settlement, now_us: int) -> bool:
+        """Return whether an end changes a job's health, unseen by its count or its latest runs."""
+        if end.state in FAILED:
+            return end.failures == "keep" or _is_old(run, now_us)
+        if end.state != "succeeded" or not _is_old(run, now_us):
+            return False
+        _, stored = await read_record(self._store, run.key.job_id)
+        return stored is not None
 
     async def _alerts_of(self, project_id: int, state: State) -> list[Job]:
         """Return the alerts of a project, from the cache if the run succeeded."""
@@ -132,23 +156,49 @@ class Successors(Service):
         If this node dies before they are stored, the next decision queues the same messages.
         """
         missed = {
-            decision.job_id: [mark for mark in decision.marks if mark.state == "missed"]
-            for decision in decisions
-            if decision.marks and any(mark.state == "missed" for mark in decision.marks)
+            it.job_id: it
+            for it in decisions
+            if it.marks and any(mark.state == "missed" for mark in it.marks)
         }
-        # After an outage, thousands of jobs can have missed runs: one query finds all alerts.
-        alerts = await read_alerts(self._store, None, "missed") if missed else []
-        if not alerts:
+        if not missed:
             return
-        examiner = Examiner(self._store, self.clock.now_us())
-        found = await asyncio.gather(
-            *[
-                self._missed_messages(job, missed[job.id], alerts)
-                for job in await self._store.get_jobs(list(missed))
-                if any(reports(it, job) for it in alerts) and not await examiner.is_drained(job)
-            ]
-        )
-        await enqueue(self._store, self.clock, chain.from_iterable(found))
+        store, now_us = self._store, self.clock.now_us()
+        # After an outage, thousands of jobs can have missed runs: one query finds all alerts.
+        alerts, examiner = await read_alerts(store, None, "missed"), Examiner(store, now_us)
+        rare = {key for key, it in missed.items() if _is_last_for_long(it, now_us)}
+        notes, reported = [], []
+        for job in await store.get_jobs(list(missed if alerts else rare)) if alerts or rare else ():
+            marks = [mark for mark in missed[job.id].marks if mark.state == "missed"]
+            is_drained = await examiner.is_drained(job)
+            if job.id in rare and (is_drained or marks[-1].slot_us < now_us - OVERDUE_US):
+                notes.append((job, marks, is_drained))
+            if not is_drained and any(reports(it, job) for it in alerts):
+                reported.append((job, marks, alerts))
+        await asyncio.gather(*[self._note_missed(*it) for it in notes])
+        found = await asyncio.gather(*[self._missed_messages(*it) for it in reported])
+        await enqueue(store, self.clock, chain.from_iterable(found))
+
+    async def _note_missed(self, job: Job, marks: Sequence[SlotDecision], is_silent: bool) -> None:
+        """Remember missed slots, which may be too old for a search, or even for the history."""
+        runs = {
+            RunKey(it.slot_us, job.id): Run(
+                key=RunKey(it.slot_us, job.id),
+                project_id=job.project_id,
+                version=job.version,
+                state="missed",
+                reason=it.reason,
+                until_us=it.until_us,
+                count=it.count,
+                finished_us=self.clock.now_us(),
+            )
+            for it in (marks[0], marks[-1])
+        }
+
+        def add(record: HealthRecord) -> HealthRecord:
+            others = (it for it in record.runs if it.key not in runs)
+            return replace(record, runs=(*others, *runs.values()), has_unreported=is_silent)
+
+        await keep_in_view(self._store, job.id, add)
 
     async def _missed_messages(
         self, job: Job, marks: Sequence[SlotDecision], alerts: Sequence[Job]
@@ -160,7 +210,8 @@ class Successors(Service):
             on="missed", run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=count
         )
         spells, found = await Spells.read(self._store, job, now_us), list[NewRun]()
+        until_us = marks[-1].until_us or marks[-1].slot_us
         for alert in (it for it in alerts if reports(it, job)):
-            if await spells.on_missed(alert, run_id, marks[0].slot_us):
+            if await spells.on_missed(alert, run_id, marks[0].slot_us, until_us):
                 found += await messages(self._store, self.clock, alert, event, "missed")
         return found

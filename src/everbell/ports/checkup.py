@@ -24,8 +24,7 @@ class Checkup(Record, frozen=True):
     ``spare_bytes``: about how much smaller the file could be.
     ``locked_by``: processes that have the file open while it can't be written; None = it can be.
     ``orphans``: active runs without a live node. ``never``: enabled jobs that never ran and whose
-    schedule has no more slots. ``overdue``: jobs that should have been decided a minute ago,
-    without those whose machine is off.
+    schedule has no more slots.
     ``ahead``: jobs with slots that a clock that was ahead recorded as missed, skipped or waiting;
     ``early``: jobs that ran for a slot in the future. ``without_exec``: credentials of one
     project that lost the right to store some of its jobs when the scope ``exec`` was introduced.
@@ -46,7 +45,6 @@ class Checkup(Record, frozen=True):
     parked: Names = Names()
     quarantined: Names = Names()
     never: Names = Names()
-    overdue: Names = Names()
     ahead: Names = Names()
     early: Names = Names()
     holds: Names = Names()

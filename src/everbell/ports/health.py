@@ -29,10 +29,14 @@ class HealthStore(Protocol):
         - among the ``RECENT_ROWS`` rows up to ``now_us``, and without a success of a later slot: a
           run that gave up, was lost, missed, cancelled, or skipped against a person's intention
         - ``run_on: each``, and no enabled copy although the job is enabled
-        - their id as a key of the topic ``attention``
+        - their id as a key of the topic ``attention``, unless the job runs and counts failures
 
         It reads neither all jobs nor all runs.
         """
+        ...
+
+    async def last_release_us(self, job_id: int, before_us: int) -> int:
+        """Return when a hold of a job was last released, up to ``before_us``; 0 = never."""
         ...
 
     async def revise(

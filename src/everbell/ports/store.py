@@ -288,9 +288,12 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         ...
 
     async def recall(
-        self, scopes: Collection[Topic], since_us: int = 0
+        self, scopes: Collection[Topic], since_us: int = 0, *, key: str | None = None
     ) -> list[tuple[str, str, bytes]]:
-        """Return what was remembered from ``since_us`` on: scope, key and value, sorted."""
+        """Return what was remembered from ``since_us`` on: scope, key and value, sorted.
+
+        With ``key``, only the entries that have it.
+        """
         ...
 
     async def meta(self, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
@@ -552,7 +555,10 @@ class RunStore(Protocol):
         ...
 
     async def purge(self, before_us: int, limit: int) -> int:
-        """Delete old ended runs."""
+        """Delete ended runs with a slot before ``before_us``, and what was remembered before it.
+
+        A run that succeeded or failed more than a day after ``before_us`` stays.
+        """
         ...
 
 

@@ -5,7 +5,6 @@ from everbell.usecases.alerts.alerts import (
     CONFIRM_S,
     OF_SETTINGS,
     ON_TIME,
-    OVERDUE_US,
     PERIOD_S,
     SKIPPED_US,
     STOPPED_EVERY,
@@ -17,6 +16,9 @@ from everbell.usecases.alerts.alerts import (
     sync_configured_alert,
     unsent,
     watch,
+)
+from everbell.usecases.alerts.alerts import (
+    ON_TIME_US as OVERDUE_US,
 )
 
 __all__ = [

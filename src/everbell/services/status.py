@@ -3,11 +3,13 @@
 from everbell.usecases.health.status import (
     EXPLAINED,
     JOBS,
-    OVERDUE_US,
     RUNS,
     SEARCHED,
     overdue,
     status,
+)
+from everbell.usecases.health.status import (
+    UNSTARTED_US as OVERDUE_US,
 )
 
 __all__ = ["EXPLAINED", "JOBS", "OVERDUE_US", "RUNS", "SEARCHED", "overdue", "status"]

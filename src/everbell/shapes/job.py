@@ -17,7 +17,7 @@ from everbell.domain.schedule.parse import zone_of_weeks
 from everbell.domain.times import parse_duration, parse_time
 from everbell.shapes.forms import In, Out, Time, show, shows, takes
 from everbell.shapes.reading import Key, as_given, convert, structs_in, unknown_field
-from everbell.shapes.records import HoldOut, RunOut
+from everbell.shapes.records import HoldOut, RunOut, StallOut
 from everbell.shapes.times import TIME_HINT, zone_of
 
 
@@ -38,7 +38,8 @@ class JobOut(Out, frozen=True, kw_only=True):
     which a POST starts the job. ``copy_of``: the id of the job that this one runs on one machine.
 
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
-    median of the last ten successful runs; ``held_by``; ``overdue``, as in the status.
+    median of the last ten successful runs; ``held_by``; ``overdue``, as in the status;
+    ``attention``, why the job needs it, or null.
     """
 
     id: int
@@ -66,6 +67,7 @@ class JobOut(Out, frozen=True, kw_only=True):
     usual_s: float | msgspec.UnsetType | None = msgspec.UNSET
     held_by: tuple[HoldOut, ...] | msgspec.UnsetType = msgspec.UNSET
     overdue: bool | msgspec.UnsetType = msgspec.UNSET
+    attention: StallOut | msgspec.UnsetType | None = msgspec.UNSET
 
 
 _FIELDS = [field.encode_name for field in msgspec.structs.fields(JobIn)]

@@ -15,6 +15,12 @@ _IS_ODD = (
     f" AND reason NOT IN {INTENDED!r} AND NOT {has_code(BY_HAND)}))"
 )
 
+LAST_RELEASE = (
+    f"SELECT coalesce(max(until_us), 0) FROM jobs JOIN releases ON {rows.IN_SCOPE}"
+    " WHERE jobs.id = {0}1 AND until_us <= {0}2"
+)
+"""The query of ``last_release_us``; format it with the character that begins a parameter."""
+
 
 def suspects_query(project_ids: tuple[int, ...] | None, *, is_sqlite: bool) -> str:
     """Return the query of ``suspects``; its parameters are now, before, after and limit."""
@@ -54,7 +60,12 @@ def suspects_query(project_ids: tuple[int, ...] | None, *, is_sqlite: bool) -> s
                 " AND (run_on = 'each' OR run_on LIKE 'each %') AND NOT EXISTS"
                 " (SELECT 1 FROM jobs c WHERE c.copy_of = j.id AND c.copy_of <> 0 AND c.enabled)"
             ),
-            f"SELECT CAST(key AS bigint) FROM remembered WHERE scope = '{ATTENTION}'",
+            (  # The limit keeps the database from casting the keys of other topics.
+                "SELECT job FROM (SELECT CAST(key AS bigint) AS job FROM remembered"
+                f" WHERE scope = '{ATTENTION}' LIMIT {RECENT_ROWS * 100}) a"
+                " WHERE (SELECT 1 FROM jobs WHERE id = job AND failures > 0"
+                f" AND {enabled} AND parked = '' AND quarantined = '') IS NULL"
+            ),
         )
     )
     of_projects = ""

@@ -25,6 +25,8 @@ log = logging.getLogger(__name__)
 REST = 50
 WAIT_S = 0.1
 """Callers wait for a new result until this long after its start, unless it is known to be slow."""
+EXPIRED_WAIT_S = 2.0
+"""The same, if the last result is too old to be returned."""
 FULL_SPEED_S = 0.5
 """A computation pauses only after it has worked for this long."""
 FIRST_PAUSES, LATER_PAUSES = 3, 30
@@ -43,6 +45,7 @@ class _Entry:
     value: Any = None
     cost_s: float = 0.0
     started_s: float = 0.0
+    ended_s: float = 0.0
     fresh_until_s: float = float("-inf")
     task: asyncio.Task[None] | None = None
 
@@ -54,28 +57,38 @@ class Recent:
         self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
 
     async def get(
-        self, clock: Clock, key: Hashable, compute: Callable[[Pause], Awaitable[T]]
+        self,
+        clock: Clock,
+        key: Hashable,
+        compute: Callable[[Pause], Awaitable[T]],
+        *,
+        max_age_s: float = float("inf"),
     ) -> T | None:
-        """Return the latest result; None = the first one isn't ready. Raises as ``compute``."""
+        """Return the latest result; None = none is ready. Raises as ``compute``.
+
+        A result that is older than ``max_age_s`` is never returned.
+        """
         now_s = clock.monotonic()
         entry = self._entries.setdefault(key, _Entry(now_s))
         entry.wanted_s = now_s
         self._entries.move_to_end(key)
         if len(self._entries) > KEPT and (oldest := self._entries.popitem(last=False)[1].task):
             oldest.cancel()
-        if entry.task is None and now_s >= entry.fresh_until_s:
+        is_expired = entry.value is not None and now_s - entry.ended_s > max_age_s
+        if entry.task is None and (is_expired or now_s >= entry.fresh_until_s):
             entry.started_s = now_s
             entry.task = asyncio.get_running_loop().create_task(
                 self._refresh(entry, clock, compute)
             )
             entry.task.add_done_callback(_log_failure)
-        left_s = entry.started_s + WAIT_S - now_s
-        if (task := entry.task) is not None and left_s > 0 and entry.cost_s <= WAIT_S:
+        wait_s = EXPIRED_WAIT_S if is_expired else WAIT_S
+        left_s = entry.started_s + wait_s - now_s
+        if (task := entry.task) is not None and left_s > 0 and entry.cost_s <= wait_s:
             await asyncio.wait([task], timeout=left_s)
             if task.done() and not task.cancelled():
                 task.result()
         value: T | None = entry.value
-        return value
+        return value if now_s - entry.ended_s <= max_age_s else None
 
     def expire(self) -> None:
         """Compute quick results again when they are next wanted, because something has changed."""
@@ -102,7 +115,7 @@ class Recent:
 
         try:
             entry.value = await compute(pause)
-            now_s = clock.monotonic()
+            entry.ended_s = now_s = clock.monotonic()
             entry.cost_s = worked_s + now_s - began_s
             entry.fresh_until_s = now_s + REST * entry.cost_s
         finally:

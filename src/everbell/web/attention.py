@@ -79,6 +79,8 @@ def _button(visit: Visit, problem: Problem, link: str) -> Button:
     job, run, may_run = problem.job, problem.run, visit.actor.has("run")
     if problem.code == "parked" and visit.actor.has("write"):
         return Button("Resume", visit.url("jobs", job.id, "resolve"), "post")
+    if problem.code == "container_gone" and visit.actor.has("write"):
+        return Button("Leave it disabled", visit.url("jobs", job.id, "resolve"), "post")
     if problem.blocker is not None and may_run:
         return Button("Cancel the run…", visit.url("runs", problem.blocker.id, "cancel"), "dialog")
     if problem.code in _OF_MACHINES:

@@ -157,7 +157,8 @@ async def test_runs_of_long_ago_are_treated_like_others(store: PostgresStore, co
     given = decision(await store.get_job(job.id), claims=(claim(long_ago),), next_us=NOW)
     [again] = await store.decide("n1", [given], NOW)
     assert again.runs == (), "the slot ran"
-    assert await store.purge(long_ago + 1, 9) == 1
+    assert await store.purge(long_ago + 1, 9) == 0, "it has only just ended"
+    assert await store.purge(NOW, 9) == 1
     assert await store.list_runs(RunFilter(), 9) == []
     assert await con.fetchval("SELECT count(*) FROM output") == 0
 

@@ -295,7 +295,7 @@ def test_overdue_jobs_are_counted_except_those_on_hold(monkeypatch):
 
     monkeypatch.setattr(job_pages, "runners", lambda _: ["one"])
     monkeypatch.setattr(
-        "everbell.usecases.health.status.OVERDUE_US", -2 * 86_400 * 10**6
+        "everbell.usecases.health.status.UNSTARTED_US", -2 * 86_400 * 10**6
     )  # what runs until then
 
     def overdue():
@@ -309,6 +309,18 @@ def test_overdue_jobs_are_counted_except_those_on_hold(monkeypatch):
     admin.post(f"{HOME}release/?job={number}", {"missed": "skip"})
     admin.post(f"{HOME}{job('count_async').id}/run/")
     assert overdue() == before + 1, "it has no schedule, but its run waits for a worker"
+
+
+def test_the_server_decides_which_jobs_are_failing(monkeypatch):
+    def failing():
+        return "Report" in text(admin.get(f"{HOME}?state=failed"))
+
+    admin = visitor()
+    assert not failing()
+    for module in ("core", "domain"):  # its next run is overdue
+        monkeypatch.setattr(f"everbell.{module}.health.health.OVERDUE_US", -40 * 86_400 * 10**6)
+    assert failing()
+    assert not job("report").failures
 
 
 def test_the_pages_work_in_a_project_without_time_zones():

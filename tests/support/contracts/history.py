@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Rights
-from everbell.domain.remembered import ATTENTION
+from everbell.domain.remembered import ATTENTION, FOREVER_US, topic
 from everbell.domain.run import RunKey
 from everbell.domain.runs.keys import later_key
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter, Store
@@ -97,6 +97,26 @@ class HistoryContract:
         assert await store.recall([ATTENTION], NOW + 1) == [(ATTENTION, str(job.id), b"b")]
         assert await store.revise(ATTENTION, str(job.id), NOW, old=b"b", new=None)
         assert await store.suspects(0, 0, 10) == []
+
+    async def test_a_remembered_job_that_counts_failures_is_no_suspect(self, store: Store) -> None:
+        job = await add_job(store)
+        await store.remember(topic("spell", job.id), "no number", b"", NOW)
+        for key in (job.id, job.id + 1):
+            await store.remember(ATTENTION, str(key), b"a", FOREVER_US)
+        await store.purge(NOW, 10)
+        assert await store.recall([ATTENTION], key=str(job.id)) == [(ATTENTION, str(job.id), b"a")]
+        job = await store.change_job(replace(job, failures=1), job.version, NOW)
+        assert await store.suspects(0, 0, 10) == []
+        await store.change_job(replace(job, parked="1 failed run"), job.version, NOW)
+        assert await store.suspects(0, 0, 10) == [job.id]
+
+    async def test_the_last_release_of_a_job_is_found(self, store: Store) -> None:
+        a, b = [await add_job(store, name) for name in ("a", "b")]
+        for at_us, one in ((NOW + 1, hold("all", 0)), (NOW + 2, hold("job", a.id))):
+            await store.release((await store.add_hold(one)).id, "once", at_us)
+        wanted = {(a.id, NOW): 0, (a.id, NOW + 1): NOW + 1, (a.id, NOW + 9): NOW + 2}
+        for given, at_us in (wanted | {(b.id, NOW + 9): NOW + 1}).items():
+            assert await store.last_release_us(*given) == at_us
 
     async def test_output_comes_back_by_offset_of_the_attempt_given(self, store: Store) -> None:
         key = (await claimed(store, await add_job(store))).key
@@ -279,6 +299,17 @@ class HistoryContract:
         left = [run.key for run in await store.list_runs(RunFilter(), 10)]
         assert left == [runs[3].key, runs[2].key]
         assert len(await store.read_output(runs[3].key, 1, 0, 9)) == 1
+
+    async def test_purge_keeps_a_run_that_ended_long_after_its_slot(self, store: Store) -> None:
+        job, day_us = await add_job(store), 86_400 * SEC
+        late, usual = [await claimed(store, job) for _ in range(2)]
+        await store.append_output([chunk(late.key, 0, b"x")])
+        ended = replace(end(late, state="failed"), finished_us=NOW + 40 * day_us)
+        await store.finish([ended, end(usual)], NOW + 40 * day_us)
+        assert await store.purge(NOW + 10 * day_us, 10) == 1
+        assert [run.key for run in await store.list_runs(RunFilter(), 10)] == [late.key]
+        assert len(await store.read_output(late.key, 1, 0, 9)) == 1
+        assert await store.purge(NOW + 40 * day_us, 10) == 1
 
     async def test_attempts_of_no_run_are_none(self, store: Store) -> None:
         assert await store.attempts(RunKey(1, 2, "x")) == []

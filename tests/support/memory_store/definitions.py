@@ -366,13 +366,13 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         return None
 
     async def recall(
-        self, scopes: Collection[str], since_us: int = 0
+        self, scopes: Collection[str], since_us: int = 0, *, key: str | None = None
     ) -> list[tuple[str, str, bytes]]:
         """See DefinitionStore."""
         return sorted(
-            (scope, key, value)
-            for (scope, key), (value, at_us) in self._data.remembered.items()
-            if scope in scopes and at_us >= since_us
+            (scope, name, value)
+            for (scope, name), (value, at_us) in self._data.remembered.items()
+            if scope in scopes and at_us >= since_us and key in {None, name}
         )
 
     async def meta(self, key: str, value: str | None = None, *, overwrite: bool = False) -> str:

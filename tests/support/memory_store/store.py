@@ -140,8 +140,17 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
             )
             or any(good_us <= it.key.slot_us <= now_us and _is_odd(it) for it in runs)
             or (job.enabled and job.definition.on_each and not has_copy)
-            or (ATTENTION, str(job.id)) in data.remembered
+            or (
+                (ATTENTION, str(job.id)) in data.remembered
+                and (not job.failures or bool(job.parked or job.quarantined) or not job.enabled)
+            )
         )
+
+    async def last_release_us(self, job_id: int, before_us: int) -> int:
+        """See HealthStore."""
+        job = self._data.jobs.get(job_id)
+        ends = (it.until_us for hold, it in self._data.releases if job and hold.covers(job))
+        return max((at for at in ends if at <= before_us), default=0)
 
     async def revise(
         self, scope: str, key: str, now_us: int, *, old: bytes, new: bytes | None
@@ -176,7 +185,11 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
         """See RunStore."""
         data = self._data
         old = sorted(
-            run.key for run in data.all_runs() if run.state in FINAL and run.key.slot_us < before_us
+            run.key
+            for run in data.all_runs()
+            if run.state in FINAL and run.key.slot_us < before_us
+            if run.state in {"skipped", "missed", "cancelled"}
+            or (run.finished_us or 0) <= before_us + 86_400_000_000
         )[:limit]
         for key in old:
             data.forget(key)

@@ -111,7 +111,7 @@ ORPHAN = (
     [
         ("UPDATE jobs SET quarantined = 'torn'", "quarantine", "bad"),
         ("UPDATE jobs SET parked = '3 failures'", "parked", "warn"),
-        ("UPDATE jobs SET next_slot_us = 1", "overdue", "warn"),
+        ("UPDATE jobs SET next_slot_us = 1", "failing", "warn"),
         ("UPDATE jobs SET next_slot_us = NULL", "without a run", "warn"),
         (
             ORPHAN,
@@ -338,7 +338,7 @@ def test_the_encryption_of_the_api(ready, monkeypatch):
     assert levels(cli, "tls", code=1) == ["bad"]
 
 
-def test_a_job_whose_machine_is_off_is_not_overdue(ready):
+def test_a_job_is_stalled_by_a_bad_server_only_if_its_machine_is_up(ready):
     async def start_node():
         store = await SqliteStore.open(Path("everbell.db"))
         lease = SystemClock().now_us() + 60_000_000
@@ -350,9 +350,11 @@ def test_a_job_whose_machine_is_off_is_not_overdue(ready):
         assert ready("job", "create", f"on-{host}", *options, "--", "true") == 0
     asyncio.run(start_node())
     change("UPDATE jobs SET next_slot_us = 1")
-    found = [one for one in findings(ready, code=1) if one[1] in {"jobs", "machines"}]
+    said = findings(ready, code=1)
+    stalled = [(level, text.split("`")[1]) for level, what, text in said if what == "stalled"]
+    assert stalled == [("bad", "on-web1"), ("warn", "on-laptop")]
+    found = [one for one in said if one[1] in {"jobs", "machines"}]
     assert found == [
-        ("bad", "jobs", "1 more than a minute overdue: on-web1"),
         ("warn", "jobs", "2 failing: on-web1, on-laptop"),
         (
             "warn",

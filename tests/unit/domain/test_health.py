@@ -118,6 +118,22 @@ def test_work_is_overdue_at_the_stated_time(runs, overdue):
     assert codes(runs, overdue)
 
 
+CANCELLED = run(18, "cancelled", None, 19, trigger="manual")
+
+
+@pytest.mark.parametrize(
+    ("runs", "code"),
+    [
+        ([run(-1500, "running", -1500), CANCELLED], "hanging"),
+        ([run(-1500, "running", -1500), good(15), run(19.9, "running", 19.9)], "hanging"),
+        ([*(run(it, "running", it) for it in (0, 4, 8)), good(2), good(6), good(15)], "hanging"),
+        ([run(0, "queued", trigger="manual"), CANCELLED], "waiting"),
+    ],
+)
+def test_the_end_of_another_run_hides_none_that_hangs_or_waits(runs, code):
+    assert codes(runs, 20, overlap="allow") == [code]
+
+
 def test_the_hint_shows_the_run_that_failed_also_if_a_later_one_ended_first():
     failed = run(0, "failed", 0, 9)
     [problem] = found([failed, good(5)], 20, failures=1, overlap="allow")

@@ -16,8 +16,9 @@ from everbell.domain.machines.containers import Container, ContainerList
 from everbell.domain.secrets.references import has_references
 from everbell.ports.store import JobFilter
 from everbell.shapes.job import to_draft
+from everbell.usecases.alerts import health_alerts
 from everbell.usecases.context import LOCAL
-from everbell.usecases.health import doctor
+from everbell.usecases.health import doctor, job_health
 from everbell.usecases.jobs import jobs
 from everbell.usecases.machines import container_labels
 from support.contracts.making import node
@@ -134,6 +135,26 @@ async def test_a_job_is_disabled_after_five_minutes_and_returns_unless_a_person_
         name: (it.id, it.definition) for name, it in before.items()
     }
     assert [name for name, it in after.items() if it.enabled] == ["shop-db-vacuum"]
+
+
+@pytest.mark.parametrize("ends", ["it returns", "resolve"])
+async def test_a_job_whose_container_is_gone_needs_attention(services, ends):
+    async def causes():
+        found = await job_health.search(services.store, services.clock.now_us())
+        return found.total, [(it.code, it.is_stall, "shop/db" in it.cause) for it in found.problems]
+
+    await update(services, db(VACUUM))
+    await update(services)
+    await update(services, after_s=300)
+    await update(services, after_s=60)
+    await health_alerts.report_health(services)
+    await services.store.purge(services.clock.now_us() + 1, 100)
+    assert await causes() == (1, [("container_gone", True, True)])
+    if ends == "resolve":
+        assert not (await jobs.resolve(services, LOCAL, "shop-db-vacuum")).enabled
+    else:
+        await update(services, db(VACUUM))
+    assert await causes() == (0, [])
 
 
 @pytest.mark.parametrize(

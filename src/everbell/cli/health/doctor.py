@@ -318,8 +318,6 @@ def _jobs(found: Checkup, *, up: bool) -> Iterable[Finding]:
     rows = (
         (found.quarantined, BAD, "quarantined: no live node can read the definition",
          "`everbell job get NAME` shows why; upgrade Everbell or tzdata, or edit the job"),
-        (found.overdue, BAD if up else WARN, "more than a minute overdue",
-         "check the node's log" if up else "no node is up; start one"),
         (found.ahead, BAD if up else WARN, "planned too far ahead, by a clock that was wrong",
          "check the node's log" if up else "start a node, which corrects them"),
         (found.early, WARN, "started too early, because a clock was ahead",

@@ -235,7 +235,7 @@ def disable(key: str, project: str | None) -> None:
 @job_argument
 @project_option
 def resolve(key: str, project: str | None) -> None:
-    """Let a parked job run again."""
+    """Let a parked job run again; accept failed and missed runs."""
     _call("jobs_resolve", key, project, "resolved")
 
 

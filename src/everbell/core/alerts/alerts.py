@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from msgspec import msgpack
 
-from everbell.core.health.health import Examiner
+from everbell.core.health.health import RESULTS, Examiner
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import (
     FIRST,
@@ -34,7 +34,8 @@ from everbell.domain.alerts.alerts import (
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, AlertOn, Job, NotifyAction
 from everbell.domain.remembered import Topic, topic
-from everbell.domain.run import PLANNED, NewRun, Run, RunKey
+from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
+from everbell.domain.runs.keys import is_later
 from everbell.ports.clock import Clock
 from everbell.ports.store import DefinitionStore, JobFilter, RunFilter, Store
 
@@ -51,13 +52,31 @@ async def read_alerts(
 async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: int) -> bool:
     """Return whether an alert is to report a run as late.
 
-    A job that stays late is reported once, like one that keeps failing. A drain is no news.
+    A job that stays late is reported once, like one that keeps failing. Holds and drains are
+    no news.
     """
     if not is_late(run, job, now_us) or await store.recall([reported_scope(alert, "late", run)]):
         return False
-    if any(is_late(one, job, now_us) for one in await runs_before(store, run, 1)):
+    examiner = Examiner(store, now_us)
+    if not is_late(run, job, now_us, await examiner.late_since_us(job, run)):
         return False
-    return not await Examiner(store, now_us).is_drained(job)
+    for one in await _previous_turn(store, run):
+        if is_late(one, job, now_us, await examiner.late_since_us(job, one)):
+            return False
+    return not await examiner.is_drained(job)
+
+
+async def _previous_turn(store: Store, run: Run) -> list[Run]:
+    """Return the planned run before a planned one, or the requested run that was in its way."""
+    if not is_later(run.key):
+        return await runs_before(store, run, 1)
+    where = RunFilter(job_id=run.key.job_id, triggers=("manual",), future=None)
+    return [
+        it
+        for it in await store.list_runs(where, RESULTS, run.key)
+        if is_later(it.key)
+        and (it.state in UNFINISHED or (it.started_us and (it.finished_us or 0) > run.key.slot_us))
+    ][:1]
 
 
 async def runs_before(store: Store, run: Run, count: int) -> list[Run]:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from msgspec.structs import replace
 
-from everbell.core.health.health import read_results
+from everbell.core.health.health import RESULTS, Examiner, note_end, read_results
 from everbell.domain.alerts.alerts import has_event, reported_scope
 from everbell.domain.alerts.spells import (
     Spell,
@@ -16,9 +14,17 @@ from everbell.domain.alerts.spells import (
     knows_stall,
     spell_scope,
 )
-from everbell.domain.health.health import failed_runs, failures_in_a_row, last_success
+from everbell.domain.health.health import (
+    Facts,
+    acted_us,
+    failed_runs,
+    failures_in_a_row,
+    last_success,
+    problems,
+)
 from everbell.domain.job import AlertOn, Job, NotifyAction
 from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import Run, Settlement
 from everbell.ports.store import Store
 
@@ -32,18 +38,20 @@ def after_of(alert: Job) -> int:
 class Spells:
     """What the alerts have said about one job. Methods raise StoreError."""
 
-    def __init__(self, store: Store, job: Job, stored: dict[str, bytes], now_us: int) -> None:
+    def __init__(
+        self, store: Store, job: Job, stored: dict[str, bytes], now_us: int, facts: Facts | None
+    ) -> None:
         self._store = store
         self._job = job
         self._stored = stored
         self._now_us = now_us
-        self._results: Sequence[Run] = ()
+        self._facts = facts
 
     @classmethod
-    async def read(cls, store: Store, job: Job, now_us: int) -> Spells:
-        """Read the spells of a job."""
+    async def read(cls, store: Store, job: Job, now_us: int, facts: Facts | None = None) -> Spells:
+        """Read the spells of a job. Without ``facts``, these are read if they are needed."""
         found = await store.recall([spell_scope(job.id)])
-        return cls(store, job, {key: value for _, key, value in found}, now_us)
+        return cls(store, job, {key: value for _, key, value in found}, now_us, facts)
 
     def of(self, alert: Job) -> Spell | None:
         """Return the latest spell that an alert reported."""
@@ -61,33 +69,58 @@ class Spells:
             return await self._store.remember(scope, key, new, self._now_us) is None
         return await self._store.revise(scope, key, self._now_us, old=old, new=new)
 
-    async def _read_results(self, alert: Job) -> Sequence[Run]:
-        if len(self._results) < after_of(alert):
-            self._results = await read_results(
-                self._store, self._job.id, self._now_us, after_of(alert)
-            )
-        return self._results
+    async def keep(self, *, forever: bool) -> None:
+        """Protect the open spells from retention, or end that."""
+        scope = spell_scope(self._job.id)
+        wanted = {key for key, it in self._stored.items() if forever and decode_spell(it).is_open}
+        found = await self._store.recall([scope], FOREVER_US) if self._stored else ()
+        for key in sorted(wanted ^ {key for _, key, _ in found if key in self._stored}):
+            at_us, value = FOREVER_US if key in wanted else self._now_us, self._stored[key]
+            await self._store.revise(scope, key, at_us, old=value, new=value)
 
-    async def _success_us(self, alert: Job) -> int:
-        success = last_success(await self._read_results(alert))
+    async def _read_facts(self) -> Facts:
+        if self._facts is None:
+            # The first of many failures makes no difference here.
+            self._facts = await Examiner(self._store, self._now_us, read_back=0).facts(self._job)
+        return self._facts
+
+    async def _results(self, alert: Job) -> tuple[list[Run], int]:
+        """Return enough results for the alert's ``after``, and when the job was last resolved."""
+        facts, found = await self._read_facts(), list[Run]()
+        if after_of(alert) > RESULTS:
+            found = await read_results(self._store, self._job.id, self._now_us, after_of(alert))
+        results = {run.key: run for run in (*facts.results, *found)}
+        return list(results.values()), facts.record.resolved_us
+
+    async def _success_us(self) -> int:
+        success = last_success((await self._read_facts()).results)
         return (success.finished_us or 0) if success else 0
 
     async def knows_failure(self, alert: Job) -> bool:
         """Return whether an alert has reported the job's present failure, on any release."""
-        if knows_failure(self.of(alert), self._job, await self._success_us(alert)):
+        results, resolved_us = await self._results(alert)
+        if knows_failure(self.of(alert), self._job, await self._success_us(), resolved_us):
             return True
-        failed = failed_runs(self._job, await self._read_results(alert))
-        scopes = [reported_scope(alert, "failure", run) for run in failed]
+        failed = failed_runs(self._job, results, resolved_us)
+        scopes = [reported_scope(alert, "failure", run) for run in failed[:RESULTS]]
         return bool(scopes and await self._store.recall(scopes))
 
     async def knows_stall(self, alert: Job, since_us: int) -> bool:
-        """Return whether an alert has reported the job since that time, or as failing."""
-        success_us = await self._success_us(alert) if self.is_open(alert) else 0
-        return knows_stall(self.of(alert), self._job, success_us, since_us)
-
-    async def on_missed(self, alert: Job, run_id: str, since_us: int) -> bool:
-        """Return whether missed slots, from ``since_us`` to that of ``run_id``, are news."""
+        """Return whether an alert has reported the job since that time, or for a lasting reason."""
         spell = self.of(alert)
+        if spell is None or not spell.is_open:
+            return False
+        if spell.at_us >= since_us:
+            return True
+        facts, success_us = await self._read_facts(), await self._success_us()
+        is_failing = knows_failure(spell, self._job, success_us, facts.record.resolved_us)
+        return is_failing or knows_stall(spell, success_us, acted_us(facts))
+
+    async def on_missed(self, alert: Job, run_id: str, since_us: int, until_us: int) -> bool:
+        """Return whether the missed slots of a period are news; ``run_id`` is their last row."""
+        spell = self.of(alert)
+        if spell is not None and not spell.is_open and until_us < spell.at_us:
+            return False  # the job has recovered since
         if spell is not None and (spell.on, spell.run, spell.is_recorded) == (
             "missed",
             run_id,
@@ -113,23 +146,39 @@ class Spells:
         is_open = spell is not None and spell.is_open and not spell.is_lasting
         if not (is_open or is_repeated or job.failures >= after_of(alert)):
             return None
-        results = await self._read_results(alert)
+        results, resolved_us = await self._results(alert)
         if spell is not None and not is_repeated and job.failures < after_of(alert):
-            is_new = not spell.is_counted or await self._success_us(alert) < spell.at_us
+            is_new = not spell.is_counted or await self._success_us() < spell.at_us
         else:
-            failed = failed_runs(job, results)
+            failed = failed_runs(job, results, resolved_us)
             last_us = (failed[0].finished_us or 0) if failed else self._now_us
             is_new = spell is None or spell.is_open or is_repeated or spell.at_us < last_us
+        if is_new and not is_repeated and await self._stays_stalled(run):
+            if spell is None or not spell.is_open:
+                spell = Spell(on="failure", run=run.id, at_us=self._now_us)
+            await note_end(self._store, run.key)
+            await self.note(alert, replace(spell, is_counted=False, is_lasting=True))
+            return None
         ended = Spell(on="recovered", run=run.id, at_us=self._now_us)
         if await self.note(alert, ended) and is_new and has_event(alert, "recovered"):
-            return "recovered", failures_in_a_row(job, results)
+            return "recovered", failures_in_a_row(job, results, resolved_us)
         return None
+
+    async def _stays_stalled(self, run: Run) -> bool:
+        """Return whether other work of the job is still overdue once a run has succeeded."""
+        facts, now_us = await self._read_facts(), self._now_us
+        after = replace(
+            facts,
+            results=[*facts.results, replace(run, state="succeeded", finished_us=now_us)],
+            unfinished=[it for it in facts.unfinished if it.key != run.key],
+        )
+        return any(it.is_stall for it in problems(after, now_us))
 
     async def _on_failure(
         self, alert: Job, run: Run, end: Settlement
     ) -> tuple[AlertOn, int] | None:
         job, spell, after = self._job, self.of(alert), after_of(alert)
-        count = failures_in_a_row(job, await self._read_results(alert)) + 1
+        count = failures_in_a_row(job, *await self._results(alert)) + 1
         counted = job.failures + (end.failures == "count")
         new = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=counted >= after)
         if 0 < end.park_after <= counted and has_event(alert, "parked"):

@@ -2,11 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
+import msgspec
 from msgspec.structs import replace
 
-from everbell.domain.health.health import OVERDUE_US, Facts, Problem, is_usual, problems
+from everbell.domain.errors import NotFoundError
+from everbell.domain.health.health import (
+    OVERDUE_US,
+    Facts,
+    HealthRecord,
+    Problem,
+    failed_runs,
+    is_counted,
+    is_usual,
+    last_success,
+    problems,
+)
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.job_rules import read_schedule
 from everbell.domain.ledger.why import no_node_text
@@ -14,7 +27,7 @@ from everbell.domain.machines.machines import matches
 from everbell.domain.machines.no_machine import is_drained, no_machine_texts
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.records import Hold, Node
-from everbell.domain.remembered import ATTENTION, topic
+from everbell.domain.remembered import ATTENTION, FOREVER_US, topic
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, State
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 
@@ -28,8 +41,13 @@ RETURNED = 10
 """For how many waiting runs of a job the earlier attempts are read."""
 RESUMED_US = 120 * US
 """How long a machine still counts as drained after that has ended: it is catching up."""
+NOTED = 20
+"""How many runs a record can name between two checks."""
+READ_BACK = 200
+"""How many failed runs a view reads to find the first one, if no check has recorded it yet."""
 _PAGE = 100
 _RESULTS: tuple[State, ...] = ("succeeded", *sorted(FAILED))
+_PASSED: tuple[State, ...] = ("skipped", "missed", "cancelled")
 
 
 async def read_results(store: Store, job_id: int, now_us: int, count: int = RESULTS) -> list[Run]:
@@ -38,9 +56,72 @@ async def read_results(store: Store, job_id: int, now_us: int, count: int = RESU
     return await store.list_runs(where, max(count, RESULTS))
 
 
-async def keep_in_view(store: Store, job_id: int, now_us: int) -> None:
-    """Make searches check a job until it is healthy, however many newer runs there are."""
-    await store.remember(ATTENTION, str(job_id), b"", now_us)
+async def read_record(store: Store, job_id: int) -> tuple[HealthRecord, bytes | None]:
+    """Return what is remembered about a job, and its stored form; None = nothing is."""
+    for _, _, stored in await store.recall([ATTENTION], key=str(job_id)):
+        try:
+            return msgspec.msgpack.decode(stored, type=HealthRecord), stored
+        except msgspec.DecodeError:  # release 1.1 leaves it empty
+            return HealthRecord(), stored
+    return HealthRecord(), None
+
+
+async def store_record(
+    store: Store, job_id: int, old: bytes | None, record: HealthRecord | None
+) -> bool:
+    """Store or delete a job's record; return False if another process has changed it first."""
+    new = None if record is None else msgspec.msgpack.encode(record)
+    if new == old:
+        return True
+    if old is None:
+        return await store.remember(ATTENTION, str(job_id), new or b"", FOREVER_US) is None
+    return await store.revise(ATTENTION, str(job_id), FOREVER_US, old=old, new=new)
+
+
+async def keep_in_view(
+    store: Store, job_id: int, change: Callable[[HealthRecord], HealthRecord] = lambda it: it
+) -> None:
+    """Make searches check a job until it is healthy, and change its record."""
+    while True:
+        record, stored = await read_record(store, job_id)
+        if await store_record(store, job_id, stored, change(record)):
+            return
+
+
+async def note_end(store: Store, key: RunKey) -> None:
+    """Note a run that is about to end, so that it counts however many newer runs there are."""
+
+    def add(record: HealthRecord) -> HealthRecord:
+        return replace(record, noted=tuple(dict.fromkeys((*record.noted, key)))[-NOTED:])
+
+    await keep_in_view(store, key.job_id, add)
+
+
+async def note_resolved(store: Store, job_id: int, now_us: int) -> None:
+    """Note that a person has ended a job's failures, and accepted its missed runs."""
+    await keep_in_view(store, job_id, lambda it: replace(it, resolved_us=now_us, gone_us=0))
+
+
+async def with_record(store: Store, facts: Facts, record: HealthRecord) -> Facts:
+    """Return facts with the runs that a record remembers or names. The ledger's rows come first."""
+    known = {run.key: run for run in (*facts.results, *facts.passed, *facts.unfinished)}
+    latest, deleted = set(known), set()
+    failed = failed_runs(facts.job, [*facts.results, *record.runs], record.resolved_us)
+    for key in sorted({*record.noted, *(run.key for run in failed[:1])} - latest):
+        deleted.add(key)
+        with suppress(NotFoundError):
+            known[key] = await store.get_run(key)
+            deleted.remove(key)
+    noted = tuple(key for key in record.noted if key in known and known[key].state in UNFINISHED)
+    more = {run.key: run for run in (*record.runs, *known.values()) if run.key not in latest}
+    return replace(
+        facts,
+        record=replace(record, noted=noted),
+        remembered=frozenset(more),
+        deleted=frozenset(deleted),
+        results=[*facts.results, *(run for run in more.values() if run.state in _RESULTS)],
+        passed=[*facts.passed, *(run for run in more.values() if run.state in _PASSED)],
+    )
 
 
 async def note_resumed(store: Store, node: Node, now_us: int) -> None:
@@ -52,8 +133,9 @@ async def note_resumed(store: Store, node: Node, now_us: int) -> None:
 class Examiner:
     """Checks jobs at one moment, and reads what they share only once. Methods raise StoreError."""
 
-    def __init__(self, store: Store, now_us: int) -> None:
+    def __init__(self, store: Store, now_us: int, *, read_back: int = READ_BACK) -> None:
         self._store = store
+        self._read_back = read_back
         self._now_us = now_us
         self._nodes: list[Node] | None = None
         self._holds: list[Hold] | None = None
@@ -76,25 +158,31 @@ class Examiner:
             found += await self._store.get_jobs(ids[at : at + _PAGE])
         return found, ids[-1] if len(ids) == JUDGED else 0
 
+    async def search(self, project_ids: tuple[int, ...] | None) -> dict[int, Problem]:
+        """Return the most pressing problem of each suspect that has one, by the id of its job."""
+        found, _ = await self.suspects(project_ids)
+        return {job.id: all_[0] for job in found if (all_ := await self.problems(job))}
+
     async def problems(self, job: Job) -> list[Problem]:
         """Return why a job needs attention, the most pressing reason first."""
         return problems(await self.facts(job), self._now_us)
 
-    async def facts(self, job: Job) -> Facts:
-        """Read what the rule needs to know about a job."""
+    async def facts(self, job: Job, record: HealthRecord | None = None) -> Facts:
+        """Read what the rule needs to know about a job, and its record unless that is given."""
         store, now_us = self._store, self._now_us
+        if record is None:
+            record, _ = await read_record(store, job.id)
         if job.definition.on_each:
-            return await self._facts_of_each(job)
+            return replace(await self._facts_of_each(job), record=replace(record, noted=()))
         results = await read_results(store, job.id, now_us)
         since_us = results[0].key.slot_us if results else None
         where = RunFilter(job_id=job.id, states=UNFINISHED, to_us=now_us)
         unfinished = await store.list_runs(where, ROWS)
-        where = replace(where, states=("skipped", "missed", "cancelled"), from_us=since_us)
-        passed = await store.list_runs(where, ROWS)
+        passed = await store.list_runs(replace(where, states=_PASSED, from_us=since_us), ROWS)
         heard_us = {node.id: node.heartbeat_us for node in await self._all_nodes()}
-        return Facts(
+        facts = Facts(
             job=job,
-            results=results,
+            results=[*results, *await self._earlier(job, results, record)],
             passed=passed,
             unfinished=unfinished,
             is_cut=ROWS in {len(passed), len(unfinished)},
@@ -109,6 +197,26 @@ class Examiner:
             no_machine=await self._no_machine(job),
             has_busy_limit=bool(unfinished) and await self._has_busy_limit(job),
         )
+        return await with_record(store, facts, record)
+
+    async def _earlier(self, job: Job, latest: Sequence[Run], record: HealthRecord) -> list[Run]:
+        """Return the results before the latest ones, as far as a series of failures goes back."""
+        if len(failed_runs(job, latest, record.resolved_us)) < RESULTS:
+            return []
+        where, before = RunFilter(job_id=job.id, states=_RESULTS), latest[-1].key
+        if known := failed_runs(job, record.runs, record.resolved_us):
+            since = replace(where, states=("succeeded",), from_us=known[0].key.slot_us)
+            if not await self._store.list_runs(since, 1, before):
+                return []  # the recorded series continues
+        found: list[Run] = []
+        while len(found) < self._read_back:
+            page = await self._store.list_runs(where, READ_BACK, before)
+            found += page
+            is_whole = last_success(page) or sum(map(is_counted, found)) > job.failures
+            if is_whole or len(page) < READ_BACK:
+                break
+            before = page[-1].key
+        return found
 
     async def _facts_of_each(self, job: Job) -> Facts:
         """Return the facts of a job that runs on each machine. It only lacks a machine at times."""
@@ -132,6 +240,12 @@ class Examiner:
         if self._holds is None:
             self._holds = await self._store.list_holds()
         return any(hold.covers(job) for hold in self._holds) or await self.is_drained(job)
+
+    async def late_since_us(self, job: Job, run: Run) -> int:
+        """Return from when a run's delay counts: the release of its hold. 0 = nothing held it."""
+        if run.started_us is None and await self.is_paused(job):
+            return self._now_us
+        return await self._store.last_release_us(job.id, run.started_us or self._now_us)
 
     async def is_drained(self, job: Job) -> bool:
         """Return whether the machines that could run a job are drained, or were just now."""
@@ -182,7 +296,5 @@ async def with_problems(store: Store, where: JobFilter, now_us: int) -> JobFilte
     """Return a filter whose ``failing`` selects every job that needs attention."""
     if not where.failing:
         return where
-    examiner = Examiner(store, now_us)
-    found, _ = await examiner.suspects(where.project_ids)
-    ids = [job.id for job in found if not job.failures and await examiner.problems(job)]
-    return replace(where, also_failing=tuple(ids))
+    found = await Examiner(store, now_us).search(where.project_ids)
+    return replace(where, also_failing=tuple(found))

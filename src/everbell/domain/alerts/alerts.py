@@ -105,10 +105,10 @@ def output_event(alert: Job, state: State) -> AlertOn | None:
     return "output" if state == "succeeded" else None
 
 
-def is_late(run: Run, job: Job, now_us: int) -> bool:
+def is_late(run: Run, job: Job, now_us: int, since_us: int = 0) -> bool:
     """Return whether a run with a time started late, or is late and still waits.
 
-    Jobs that run elsewhere have their own limit, the grace.
+    Time before ``since_us`` doesn't count. Jobs that run elsewhere have their own limit, the grace.
     """
     if not (run.trigger in PLANNED or is_later(run.key)) or run.attempt > 1:
         return False
@@ -117,7 +117,7 @@ def is_late(run: Run, job: Job, now_us: int) -> bool:
     if run.started_us is None and run.state in FINAL:
         return False
     begun_us = now_us if run.started_us is None else run.started_us
-    return begun_us - planned_us(run) > LATE_US
+    return begun_us - max(planned_us(run), since_us) > LATE_US
 
 
 def is_crowded_out(run: Run) -> bool:

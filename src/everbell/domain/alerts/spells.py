@@ -16,7 +16,7 @@ class Spell(Record, frozen=True):
     """The last event that an alert reported about a job's health, and the run that caused it.
 
     ``is_counted``: the job's own count of failures is enough for the alert, so a node of release
-    1.0 reports the recovery too. ``is_lasting``: the success of another run doesn't end it.
+    1.0 reports the recovery too. ``is_lasting``: only the periodic check can end it.
     ``is_recorded``: the run is a slot that is recorded as missed.
     """
 
@@ -48,17 +48,19 @@ def decode_spell(value: bytes) -> Spell:
     return msgspec.msgpack.decode(value, type=Spell)
 
 
-def knows_failure(spell: Spell | None, job: Job, success_us: int) -> bool:
+def knows_failure(spell: Spell | None, job: Job, success_us: int, resolved_us: int) -> bool:
     """Return whether an alert has reported the present failure of a job.
 
     ``success_us``: the end of its last success. After ``job resolve``, a failure is new again.
     """
-    if spell is None or spell.on not in {"failure", "parked"} or success_us > spell.at_us:
+    if spell is None or spell.on not in {"failure", "parked"} or resolved_us > spell.at_us:
         return False
+    if success_us > spell.at_us and not spell.is_lasting:
+        return False
+    # Earlier releases only reset the count when they resolve a job.
     return not (spell.is_counted and not job.failures and job.updated_us > spell.at_us)
 
 
-def knows_stall(spell: Spell | None, job: Job, success_us: int, since_us: int) -> bool:
-    """Return whether an alert has reported a job since its work became overdue, or as failing."""
-    is_reported = spell is not None and spell.is_open and spell.at_us >= since_us
-    return is_reported or knows_failure(spell, job, success_us)
+def knows_stall(spell: Spell, success_us: int, acted_us: int) -> bool:
+    """Return whether an open spell still stands: no success and no person has ended its problem."""
+    return spell.at_us >= max(acted_us, 0 if spell.is_lasting else success_us)

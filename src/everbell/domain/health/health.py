@@ -1,8 +1,9 @@
 """Decides whether a job needs attention. Pure.
 
 A job is healthy only if nothing is overdue, and its latest finished work succeeded, had nothing to
-do, or was skipped or stopped as a person chose. Only a success ends a failure. The rule lists what
-is fine, so a state or a reason that it doesn't know needs attention.
+do, or was skipped or stopped as a person chose. Only a success or a person ends a failure, so the
+runs that show it are remembered beyond their history. The rule lists what is fine, so a state or a
+reason that it doesn't know needs attention.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from typing import Literal
 from msgspec.structs import replace
 
 from everbell.domain.health.long_run import WITHOUT_HISTORY_S, is_long
-from everbell.domain.job import US, Job, Record
+from everbell.domain.job import US, ContainerAction, Job, Record
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import blocked_text, reason_text
+from everbell.domain.machines.containers import GONE_TAG
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.reasons import NEEDS
@@ -32,6 +34,10 @@ PILE = 3
 """This many runs that don't end are a problem, even if the job allows them to overlap."""
 USUAL_RUNS = 10
 """How many successful runs tell a job's usual duration."""
+REMEMBERED_FAILURES, REMEMBERED_ERROR = 10, 500
+"""A job's record has this many failed runs that the job doesn't count, and characters of errors."""
+SETTLED_US = 10 * US
+"""What was noted less than this long ago may be about a change that isn't stored yet."""
 
 Code = Literal[
     "parked",
@@ -45,6 +51,7 @@ Code = Literal[
     "hanging",
     "replaced",
     "missed",
+    "container_gone",
 ]
 
 
@@ -84,6 +91,22 @@ class Problem(Record, frozen=True):
         return f"is stalled since {time_text(self.since_us)}: {self.cause}"
 
 
+class HealthRecord(Record, frozen=True, omit_defaults=True, forbid_unknown_fields=False):
+    """What is remembered about a job until it is healthy again, and its alerts have said so.
+
+    ``runs``: copies of the finished runs that decide. ``noted``: runs that were about to end, and
+    that a search may not find. ``resolved_us``: when a person ended its failures. ``gone_us``: when
+    Everbell disabled it, because its container was gone. ``has_unreported``: no alert was sent when
+    its latest slots were recorded as missed.
+    """
+
+    runs: tuple[Run, ...] = ()
+    noted: tuple[RunKey, ...] = ()
+    resolved_us: int = 0
+    gone_us: int = 0
+    has_unreported: bool = False
+
+
 class Facts(Record, frozen=True):
     """What the rule knows about a job.
 
@@ -93,9 +116,14 @@ class Facts(Record, frozen=True):
     runs were last heard. ``undecided_us``: the first slot without a row. ``is_paused``: a person
     holds the job, or drains its machines. ``no_machine``: why nothing can take its runs.
     ``has_busy_limit``: a run within its usual duration uses one of its shared limits.
+    ``remembered``: the runs that are only known from ``record``; ``deleted``: those of them that
+    are known to have left the history.
     """
 
     job: Job
+    record: HealthRecord = HealthRecord()
+    remembered: frozenset[RunKey] = frozenset()
+    deleted: frozenset[RunKey] = frozenset()
     results: Sequence[Run] = ()
     passed: Sequence[Run] = ()
     unfinished: Sequence[Run] = ()
@@ -109,9 +137,12 @@ class Facts(Record, frozen=True):
 
 
 def problems(facts: Facts, now_us: int) -> list[Problem]:
-    """Return why a job needs attention: its stall, its failure, or both. Empty = it is healthy."""
+    """Return why a job needs attention: its stall, its failure, or both. Empty = it is healthy.
+
+    A disabled job only needs attention for work that it still owes, or if no person disabled it.
+    """
     stall = min(_stalls(facts, now_us), key=_rank, default=None)
-    failure = _failure(facts)
+    failure = _failure(facts) if facts.job.enabled else None
     if stall is not None and failure is not None:
         return [replace(stall, failures=failure.failures), failure]
     return [it for it in (stall, failure) if it is not None]
@@ -119,6 +150,45 @@ def problems(facts: Facts, now_us: int) -> list[Problem]:
 
 def _rank(stall: Problem) -> tuple[bool, int]:
     return stall.code != "no_contact", stall.since_us
+
+
+# --- what is remembered --------------------------------------------------------------------------
+
+
+def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord | None:
+    """Return a job's next record; None = it needs none. ``is_reported``: an alert is open."""
+    job, record = facts.job, facts.record
+    failed = [] if job.definition.on_each else failed_runs(job, facts.results, record.resolved_us)
+    uncounted = [run for run in failed if not is_counted(run)][:REMEMBERED_FAILURES]
+    replaced = _replaced(facts)
+    dropped = _dropped(facts, replaced, now_us) if _expects_slots(job) else []
+    dropped = [replace(it, reason="replaced") if it.key in replaced else it for it in dropped]
+    success = None if job.definition.on_each else last_success(facts.results)
+    runs = [*failed[:1], *failed[-1:], *uncounted, *dropped[:2], *dropped[-1:], success]
+    kept = {it.key: replace(it, error=it.error[:REMEMBERED_ERROR]) for it in runs if it}
+    is_gone = _is_gone(facts) or record.gone_us > now_us - SETTLED_US
+    new = replace(
+        record,
+        runs=tuple(kept.values()),
+        gone_us=record.gone_us if is_gone else 0,
+        has_unreported=record.has_unreported and bool(dropped),
+    )
+    is_pending = bool(failed or record.noted or (dropped and record.runs)) or is_gone
+    # The latest rows alone may show a problem that an old slot's success or a person has ended.
+    latest = replace(
+        facts,
+        record=HealthRecord(),
+        results=[run for run in facts.results if run.key not in facts.remembered],
+    )
+    is_ended_here = bool(_failure(latest) or problems(latest, now_us))
+    return new if is_reported or is_pending or is_ended_here or problems(facts, now_us) else None
+
+
+def acted_us(facts: Facts) -> int:
+    """Return when a person last resolved or changed a job, or skipped or cancelled its work."""
+    job, replaced = facts.job, _replaced(facts)
+    ends = (_end_us(run) for run in facts.passed if _is_intended(run, replaced))
+    return max(facts.record.resolved_us, 0 if job.parked else job.updated_us, *ends)
 
 
 # --- the latest finished work --------------------------------------------------------------------
@@ -129,19 +199,21 @@ def is_counted(run: Run) -> bool:
     return run.state in FAILED and run.state != "lost" and not has_given_up(run)
 
 
-def failed_runs(job: Job, results: Iterable[Run]) -> list[Run]:
+def failed_runs(job: Job, results: Iterable[Run], resolved_us: int = 0) -> list[Run]:
     """Return the runs that failed since the last success or ``job resolve``, the latest first."""
-    found = []
+    found, counted = [], 0
     for run in sorted(results, key=_end_us, reverse=True):
-        if run.state == "succeeded" or (is_counted(run) and not job.failures):
+        counted += is_counted(run)
+        # Earlier releases only reset the count when they resolve a job.
+        if run.state == "succeeded" or _end_us(run) <= resolved_us or counted > job.failures:
             break
         found.append(run)
     return found
 
 
-def failures_in_a_row(job: Job, results: Iterable[Run]) -> int:
+def failures_in_a_row(job: Job, results: Iterable[Run], resolved_us: int = 0) -> int:
     """Return how many runs failed in a row, including those that don't park the job."""
-    return job.failures + sum(not is_counted(run) for run in failed_runs(job, results))
+    return job.failures + sum(not is_counted(run) for run in failed_runs(job, results, resolved_us))
 
 
 def last_success(results: Iterable[Run]) -> Run | None:
@@ -150,8 +222,9 @@ def last_success(results: Iterable[Run]) -> Run | None:
 
 
 def _failure(facts: Facts) -> Problem | None:
-    job, failed = facts.job, failed_runs(facts.job, facts.results)
-    count, last = failures_in_a_row(job, facts.results), failed[0] if failed else None
+    job, resolved_us = facts.job, facts.record.resolved_us
+    failed = failed_runs(job, facts.results, resolved_us)
+    count, last = failures_in_a_row(job, facts.results, resolved_us), next(iter(failed), None)
     if not (count or job.parked or job.quarantined):
         return None
     found = Problem(
@@ -162,13 +235,15 @@ def _failure(facts: Facts) -> Problem | None:
         hint=f"everbell logs {quote(job.name)}",
         is_stall=False,
         failures=count,
-        run=last,
+        run=None if last is None or last.key in facts.deleted else last,
     )
     if job.parked or job.quarantined:
         return _stopped(found)
     if last is None:
         return found
-    if any(run.key > last.key for run in facts.results):  # `logs` would show that one
+    if last.key in facts.deleted:
+        found = replace(found, hint=f"everbell job run {quote(job.name)}")
+    elif any(run.key > last.key for run in facts.results):  # `logs` would show that one
         found = replace(found, hint=f"everbell run logs {last.id}")
     if is_counted(last):
         return replace(found, cause=": ".join(filter(None, (found.cause, reason_text(last)))))
@@ -205,6 +280,12 @@ def _durations_s(results: Iterable[Run]) -> list[float]:
 def _stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
     """Yield each kind of work that is overdue."""
     job = facts.job
+    if _is_gone(facts):
+        action = job.definition.action
+        name = action.container or action.service if isinstance(action, ContainerAction) else "?"
+        cause = f"it was disabled, because the container `{name}` or its label is gone"
+        stall = _stall(job, "container_gone", facts.record.gone_us, cause)
+        yield replace(stall, hint=f"everbell job resolve {quote(job.name)}")
     if kind_of(job.definition.action).runs_elsewhere:
         return  # its runs wait for a report, and fail without one
     found = [*_silent(facts)]
@@ -215,6 +296,11 @@ def _stalls(facts: Facts, now_us: int) -> Iterator[Problem]:
             yield _stopped(stall) if job.parked or job.quarantined else stall
 
 
+def _is_gone(facts: Facts) -> bool:
+    job = facts.job
+    return bool(facts.record.gone_us) and not job.enabled and GONE_TAG in job.definition.tags
+
+
 def _silent(facts: Facts) -> Iterator[Problem]:
     for run in facts.unfinished:
         if run.state in ACTIVE and (heard_us := facts.silent_us.get(run.node)) is not None:
@@ -223,46 +309,60 @@ def _silent(facts: Facts) -> Iterator[Problem]:
 
 
 def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
-    """Yield the work that has been due since the job last got anything done."""
+    """Yield the work that is due and not done. Each run has its own clock."""
     job, code = facts.job, _waiting_code(facts)
     if job.enabled and facts.undecided_us is not None:
         yield _stall(job, code, facts.undecided_us, facts.no_machine or "no node plans its runs")
     replaced = _replaced(facts)
-    ended = [*facts.results, *(run for run in facts.passed if _is_intended(run, replaced))]
-    done_us = max((_end_us(run) for run in ended if _end_us(run) <= now_us), default=0)
-    dropped = sorted(
-        (it for it in facts.passed if not _is_intended(it, replaced) and _end_us(it) > done_us),
-        key=_end_us,
-    )
-    running = sorted((it for it in facts.unfinished if it.started_us), key=lambda it: it.key)
+    done_us, dropped = _done_us(facts, replaced, now_us), _dropped(facts, replaced, now_us)
     again = [run for run in dropped if run.key in replaced and run.started_us is not None]
     if job.enabled and len(again) > 1:
         cause = f"its last {len(again)} runs were replaced before they ended"
         yield _stall(
             job, "replaced", _begin_us(facts, _end_us(again[0]), done_us), cause, again[-1]
         )
-    stuck = [run for run in running if (run.started_us or 0) >= done_us]
-    if len(stuck) >= PILE and not is_usual(stuck[:1], facts.results, now_us):
-        since_us = _begin_us(facts, stuck[PILE - 1].started_us or 0, done_us)
-        yield _blocked(job, since_us, stuck[0], f", and {len(stuck) - 1} more since then")
-    if is_usual(running, facts.results, now_us):
+    # Nothing restarts the clock of a run that has started.
+    running = sorted((it for it in facts.unfinished if it.started_us), key=_start_us)
+    if running and not is_usual(running[:1], facts.results, now_us):
+        first = running[0]
+        yield _blocked(job, _start_us(first) + int(WITHOUT_HISTORY_S * US) - OVERDUE_US, first)
+        if len(running) >= PILE:
+            more = f", and {len(running) - 1} more since then"
+            yield _blocked(job, _start_us(running[PILE - 1]), first, more)
+    if is_usual(running, facts.results, now_us) or (facts.has_busy_limit and not running):
         return
-    for run in stuck[:1]:
-        yield _blocked(job, (run.started_us or 0) + int(WITHOUT_HISTORY_S * US) - OVERDUE_US, run)
-    if facts.has_busy_limit and not running:
-        return
+    # A waiting run moves up only when one ends that had started.
+    ended = [*facts.results, *(run for run in facts.passed if run.key not in replaced)]
+    moved_us = max((_end_us(run) for run in ended if run.started_us), default=0)
     waiting = {
-        max(run.due_us or run.key.slot_us, facts.returned_us.get(run.key, 0), done_us): run
+        max(run.due_us or run.key.slot_us, facts.returned_us.get(run.key, 0), moved_us): run
         for run in facts.unfinished
         if run.started_us is None and (job.enabled or not is_later(run.key))
     }
-    if job.enabled and job.definition.active_schedule is not None and dropped:
+    if _expects_slots(job) and dropped:
         first = dropped[0]
         waiting[max(_end_us(first) if first.started_us else first.key.slot_us, done_us)] = first
     if waiting:
         since_us = min(waiting)
         run = waiting[since_us]
         yield _explained(facts, _begin_us(facts, since_us, done_us), run, dropped, running)
+
+
+def _expects_slots(job: Job) -> bool:
+    return job.enabled and job.definition.active_schedule is not None
+
+
+def _done_us(facts: Facts, replaced: Collection[RunKey], now_us: int) -> int:
+    """Return when a job last had a result, or a person chose to do without one."""
+    ended = [*facts.results, *(run for run in facts.passed if _is_intended(run, replaced))]
+    return max([facts.record.resolved_us, *(at for at in map(_end_us, ended) if at <= now_us)])
+
+
+def _dropped(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Run]:
+    """Return the runs that were given up since then, the first one first."""
+    done_us = _done_us(facts, replaced, now_us)
+    found = (it for it in facts.passed if not _is_intended(it, replaced) and _end_us(it) > done_us)
+    return sorted(found, key=_end_us)
 
 
 def _explained(
@@ -313,6 +413,10 @@ def _is_intended(run: Run, replaced: Collection[RunKey]) -> bool:
     if run.state == "skipped":
         return run.started_us is not None or run.reason in INTENDED or run.skip_note is not None
     return run.state == "cancelled" and run.key not in replaced
+
+
+def _start_us(run: Run) -> int:
+    return run.started_us or 0
 
 
 def _end_us(run: Run) -> int:

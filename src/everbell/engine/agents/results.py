@@ -170,7 +170,7 @@ class AgentResults:
             may_repeat=run.attempt < MAX_ATTEMPTS,
         )
         then: tuple[NewRun, ...] = ()
-        if job is not None and self._successors.may_follow(job, settlement):
+        if job is not None and self._successors.may_follow(run, job, settlement):
             started = replace(run, started_us=started_us, finished_us=finished_us)
             then = await self._successors.find(
                 started, job, settlement, now_us, result.output_bytes

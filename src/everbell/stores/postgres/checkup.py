@@ -18,7 +18,6 @@ from everbell.stores.postgres.rewind import NEVER_RAN
 from everbell.stores.postgres.schema import check_schema, migrations
 from everbell.stores.postgres.session import FAILURES, Sql
 
-OVERDUE_US = 60 * US
 _OF_RUNS = (
     "SELECT d.name FROM runs r JOIN definitions d USING (job_id)"
     f" WHERE r.state IN {rows.ACTIVE_STATES} AND "
@@ -30,13 +29,6 @@ _ORPHANS = _OF_RUNS + (
 _OF_JOBS = "SELECT d.name FROM jobs j JOIN definitions d ON d.job_id = j.id WHERE $1 > 0 AND "
 _PARKED = _OF_JOBS + "j.parked <> '' ORDER BY j.id"
 _QUARANTINED = _OF_JOBS + "j.quarantined <> '' ORDER BY j.id"
-_OVERDUE = (
-    "SELECT d.name FROM jobs j JOIN definitions d ON d.job_id = j.id WHERE j.next_slot_us < $1"
-    " AND j.enabled AND j.parked = '' AND j.quarantined = ''"
-    f" AND {rows.NO_HOLD} AND j.next_slot_us IS NOT NULL AND (j.run_on = '' OR EXISTS (SELECT 1"
-    " FROM nodes n WHERE n.lease_until_us >= $1 AND j.run_on = ANY (n.labels)))"
-    " ORDER BY j.next_slot_us"
-)
 # Compares text, not JSON: one unreadable definition must not hide the others.
 _NEVER = _OF_JOBS + (
     "j.run_on NOT LIKE 'each%' AND j.enabled AND j.next_slot_us IS NULL"
@@ -110,7 +102,6 @@ async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
         parked=await _names(sql, _PARKED, 1),
         quarantined=await _names(sql, _QUARANTINED, 1),
         never=await _names(sql, _NEVER, 1),
-        overdue=await _names(sql, _OVERDUE, now - OVERDUE_US),
         ahead=await _names(sql, _AHEAD, now + AHEAD_US),
         early=await _names(sql, _EARLY, now + AHEAD_US),
         holds=await _names(sql, _HOLDS, 1),

@@ -20,6 +20,11 @@ async def suspects(
     return [row[0] for row in await sql.rows(query, now_us, before_us, after, limit)]
 
 
+async def last_release_us(sql: Sql, job_id: int, before_us: int) -> int:
+    """See HealthStore.last_release_us."""
+    return int(await sql.value(health.LAST_RELEASE.format("$"), job_id, before_us))
+
+
 async def revise(
     sql: Sql, scope: str, key: str, now_us: int, *, old: bytes, new: bytes | None
 ) -> bool:

@@ -21,9 +21,14 @@ _NEWEST = (
 )
 _SKIPPED = _NEWEST.format("= 'skipped'")
 _BEGUN = _NEWEST.format("IN ('running', 'succeeded', 'failed', 'timed_out', 'cancelled', 'lost')")
+_FIRST_KEPT = (
+    "SELECT coalesce(min(slot_us), $1) FROM ledger WHERE slot_us < $1"
+    f" AND {rows.HAS_LATE_RESULT.format('$1')}"
+)
 _PURGE = (
     f"WITH old AS MATERIALIZED (SELECT {rows.KEY} FROM ledger WHERE slot_us < $1"
-    f" AND state IN {rows.FINAL_STATES} ORDER BY {rows.KEY} LIMIT $2)"
+    f" AND state IN {rows.FINAL_STATES} AND NOT {rows.HAS_LATE_RESULT.format('$1')}"
+    f" ORDER BY {rows.KEY} LIMIT $2)"
     + "".join(
         f", no_{name} AS (DELETE FROM {name} t USING old WHERE t.slot_us < $1 AND (t.slot_us,"
         " t.job_id, t.trigger_id) = (old.slot_us, old.job_id, old.trigger_id) RETURNING 1)"
@@ -128,7 +133,7 @@ async def purge(session: Session, days: Days, before_us: int, limit: int) -> int
     """See RunStore.purge. Drops whole days at once, then deletes runs one by one."""
     await days.ahead()
     await days.sweep()
-    gone = await days.drop(before_us)
+    gone = await days.drop(await session.read(lambda sql: sql.value(_FIRST_KEPT, before_us)))
 
     async def rest(sql: Sql) -> int:
         count = int(await sql.value(_PURGE, before_us, limit - gone)) if gone < limit else 0

@@ -223,14 +223,16 @@ async def remember(sql: Sql, scope: str, key: str, value: bytes, now_us: int) ->
 
 
 async def recall(
-    sql: Sql, scopes: Collection[str], since_us: int = 0
+    sql: Sql, scopes: Collection[str], since_us: int = 0, *, key: str | None = None
 ) -> list[tuple[str, str, bytes]]:
     """See DefinitionStore.recall."""
+    term, keys = ("", ()) if key is None else (" AND key = $3", (key,))
     found = await sql.rows(
         "SELECT scope, key, value FROM remembered WHERE scope = ANY ($1::text[]) AND at_us >= $2"
-        ' ORDER BY scope COLLATE "C", key COLLATE "C"',
+        f'{term} ORDER BY scope COLLATE "C", key COLLATE "C"',
         list(scopes),
         since_us,
+        *keys,
     )
     return [(scope, key, value) for scope, key, value in found]
 

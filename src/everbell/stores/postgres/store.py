@@ -198,6 +198,7 @@ class PostgresStore(Connected):
     count_future_runs = reads(history.count_future_runs)
     last_runs = reads(history.last_runs)
     suspects = reads(health.suspects)
+    last_release_us = reads(health.last_release_us)
     ahead_jobs = reads(rewind.ahead_jobs)
     rewind = writes(rewind.rewind)
     append_output = calls(output.append_output)

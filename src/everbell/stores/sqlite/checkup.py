@@ -11,7 +11,6 @@ import apsw
 from msgspec.structs import replace
 
 from everbell.domain.errors import StoreCorrupt
-from everbell.domain.job import US
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.stores import rows
@@ -23,7 +22,6 @@ from everbell.stores.sqlite.rewind import NEVER_RAN
 
 CHECKED_BYTES = 2 * 1024**3
 """Larger files aren't checked completely, because that would take minutes."""
-OVERDUE_US = 60 * US
 
 
 def check_up(path: Path, now_us: int) -> Checkup:
@@ -64,7 +62,6 @@ def examine(sql: apsw.Cursor, now_us: int) -> Checkup:
             sql, "SELECT name FROM jobs WHERE quarantined <> '' AND ?1 ORDER BY id", 1
         ),
         never=_names(sql, _NEVER, 1),
-        overdue=_names(sql, _OVERDUE, now_us - OVERDUE_US),
         ahead=_names(sql, _AHEAD, now_us + AHEAD_US),
         early=_names(sql, _EARLY, now_us + AHEAD_US),
         holds=_names(sql, _HOLDS, 1),
@@ -90,12 +87,6 @@ _NEVER = (
     " AND enabled = 1 AND next_slot_us IS NULL AND parked = '' AND quarantined = ''"
     " AND json_valid(d.definition) AND json_extract(d.definition, '$.schedule') IS NOT NULL"
     " AND NOT EXISTS (SELECT 1 FROM runs WHERE runs.job_id = jobs.id) AND ?1 ORDER BY jobs.id"
-)
-_OVERDUE = (
-    "SELECT name FROM jobs WHERE next_slot_us < ?1 AND enabled = 1 AND parked = ''"
-    f" AND quarantined = '' AND {rows.NO_HOLD} AND (run_on = '' OR EXISTS (SELECT 1 FROM nodes"
-    " WHERE lease_until_us >= ?1 AND instr(' ' || labels || ' ', ' ' || run_on || ' ')))"
-    " ORDER BY next_slot_us"
 )
 _AHEAD = (
     "SELECT name FROM jobs WHERE id IN (SELECT job_id FROM runs"

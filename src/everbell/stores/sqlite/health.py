@@ -24,6 +24,11 @@ def suspects(
     return [row[0] for row in found]
 
 
+def last_release_us(sql: apsw.Cursor, job_id: int, before_us: int) -> int:
+    """See HealthStore.last_release_us."""
+    return int(sql.execute(health.LAST_RELEASE.format("?"), (job_id, before_us)).get)
+
+
 def revise(
     sql: apsw.Cursor, scope: str, key: str, now_us: int, *, old: bytes, new: bytes | None
 ) -> bool:

@@ -136,8 +136,8 @@ def _newest(sql: apsw.Cursor, job_ids: Sequence[int], states: str, now_us: int) 
 def purge(sql: apsw.Cursor, before_us: int, limit: int) -> int:
     """See RunStore.purge."""
     found = sql.execute(
-        f"SELECT {rows.KEY} FROM runs WHERE slot_us < ? AND state IN {rows.FINAL_STATES}"
-        " ORDER BY slot_us, job_id, trigger_id LIMIT ?",
+        f"SELECT {rows.KEY} FROM runs WHERE slot_us < ?1 AND state IN {rows.FINAL_STATES}"
+        f" AND NOT {rows.HAS_LATE_RESULT.format('?1')} ORDER BY {rows.KEY} LIMIT ?2",
         (before_us, limit),
     ).fetchall()
     for table in ("output", "attempts", "runs"):

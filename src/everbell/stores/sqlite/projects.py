@@ -222,13 +222,14 @@ def remember(sql: apsw.Cursor, scope: str, key: str, value: bytes, now_us: int) 
 
 
 def recall(
-    sql: apsw.Cursor, scopes: Collection[str], since_us: int = 0
+    sql: apsw.Cursor, scopes: Collection[str], since_us: int = 0, *, key: str | None = None
 ) -> list[tuple[str, str, bytes]]:
     """See DefinitionStore.recall."""
+    term, keys = ("", ()) if key is None else (" AND key = ?", (key,))
     found: list[Any] = sql.execute(
         "SELECT scope, key, value FROM remembered WHERE scope IN"
-        f" ({rows.question_marks(len(scopes))}) AND +at_us >= ? ORDER BY scope, key",
-        (*scopes, since_us),
+        f" ({rows.question_marks(len(scopes))}) AND +at_us >= ?{term} ORDER BY scope, key",
+        (*scopes, since_us, *keys),
     ).fetchall()
     return [(scope, key, bytes(value)) for scope, key, value in found]
 

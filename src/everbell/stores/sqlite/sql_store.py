@@ -95,6 +95,7 @@ class SqlStore(Connected):
     count_future_runs = reads(history.count_future_runs)
     last_runs = reads(history.last_runs)
     suspects = reads(health.suspects)
+    last_release_us = reads(health.last_release_us)
     purge = writes(history.purge)
     ahead_jobs = reads(rewind.ahead_jobs)
     rewind = writes(rewind.rewind)

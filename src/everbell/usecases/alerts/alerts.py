@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, is_first_late, messages, read_alerts, runs_before
 from everbell.core.alerts.spells import Spells
+from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import (
     LATE_US,
     AlertEvent,
@@ -39,7 +40,7 @@ log = logging.getLogger(__name__)
 OF_SETTINGS = "mail-from-settings"
 """The name of the alert for ``notifications.to``."""
 PERIOD_S = 60.0
-OVERDUE_US = 30 * US
+ON_TIME_US = 30 * US
 """If a slot is still undecided after this time, jobs aren't started on time."""
 SKIPPED_US = 180 * US
 """Skipped runs are reported if they were planned at most this long ago."""
@@ -62,7 +63,7 @@ async def watch(
         await sync_configured_alert(services)
     except (StoreError, UserError) as error:
         log.warning("can't create the alert for notifications.to: %s", error)
-    after = 0
+    after = after_failing = 0
     for number in itertools.count():
         try:
             if number % STOPPED_EVERY == 0:
@@ -71,6 +72,7 @@ async def watch(
                 await ping()
             await report_runs(services)
             after = await report_stalls(services, after)
+            after_failing = await health_alerts.check_failing(services, after_failing)
         except StoreError as error:
             log.debug("can't check the runs for alerts, retrying: %s", error)
         await services.clock.sleep(PERIOD_S)
@@ -123,7 +125,7 @@ async def starts_on_time(services: Services) -> bool:
     Jobs that are bound to machines don't count, because these may be off.
     """
     next_us = await services.store.next_due_us(queued=False, labels=())
-    return next_us is None or services.clock.now_us() - next_us < OVERDUE_US
+    return next_us is None or services.clock.now_us() - next_us < ON_TIME_US
 
 
 async def unsent(store: Store) -> list[tuple[str, str]]:
@@ -143,6 +145,7 @@ async def report_runs(services: Services) -> None:
     An alert that has reported a job as failing or stalled doesn't add that it is late or slow.
     """
     store, now_us = services.store, services.clock.now_us()
+    examiner = Examiner(store, now_us)
     searches: tuple[tuple[AlertOn, Search], ...] = (
         ("long", _long),
         ("late", _late),
@@ -159,6 +162,10 @@ async def report_runs(services: Services) -> None:
                 job = jobs_of.get(run.key.job_id)
                 if job is None or scope in known or not reports(alert, job):
                     continue
+                if on == "late":
+                    since_us = await examiner.late_since_us(job, run)
+                    if since_us > now_us - LATE_US:
+                        continue  # it may still become late, counted from the release
                 is_news = on == "skipped" or not (await Spells.read(store, job, now_us)).is_open(
                     alert
                 )

@@ -1,4 +1,7 @@
-"""Reports what no end of a run reports: overdue work, and what nodes of release 1.0 leave out."""
+"""Reports what no end of a run reports: overdue work, and what nodes of release 1.0 leave out.
+
+The same check keeps the records of jobs that need attention.
+"""
 
 from __future__ import annotations
 
@@ -7,21 +10,30 @@ from typing import NamedTuple
 
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.alerts.spells import Spells, after_of
-from everbell.core.health.health import Examiner, keep_in_view
+from everbell.core.health.health import Examiner, keep_in_view, read_record, store_record
 from everbell.domain.alerts.alerts import AlertEvent, has_event, reported_scope, reports
-from everbell.domain.alerts.spells import Spell
-from everbell.domain.health.health import Problem, last_success, problems
-from everbell.domain.job import US, Job
+from everbell.domain.alerts.spells import Spell, spell_scope
+from everbell.domain.health.health import (
+    SETTLED_US,
+    Facts,
+    Problem,
+    last_success,
+    problems,
+    to_remember,
+)
+from everbell.domain.job import Job
 from everbell.domain.remembered import ATTENTION
-from everbell.domain.run import Run, RunKey
+from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, Page, Store
 from everbell.usecases.context import Services
 
 CONFIRM_S = 15.0
 """News is checked again after this time: after a release or a start, nodes catch up."""
-SETTLED_US = 10 * US
-"""A spell that is younger may be about the end of a run that isn't stored yet."""
 STOPPED_MAX = 1000
+FAILING_MAX = 100
+"""How many jobs that count failures are checked at once. Their ends have reported them already."""
+READ_BACK = 100_000
+"""How many failed runs are read, once, to find the first of them."""
 
 
 class _News(NamedTuple):
@@ -35,28 +47,35 @@ class _News(NamedTuple):
 
 async def report_health(services: Services, after: int = 0) -> int:
     """Check jobs with an id above ``after``, and return the next one. Raises StoreError."""
+    examiner = Examiner(services.store, services.clock.now_us())
+    suspects, after = await examiner.suspects(None, after)
+    await _check(services, suspects)
+    return after
+
+
+async def check_failing(services: Services, after: int = 0) -> int:
+    """Do the same for the jobs that count failures, which a search leaves out."""
+    where = JobFilter(failing=True, enabled=True, parked=False, after=after)
+    failing, _ = await services.store.list_jobs(where, Page(limit=FAILING_MAX))
+    await _check(services, failing)
+    return failing[-1].id if len(failing) == FAILING_MAX else 0
+
+
+async def _check(services: Services, jobs: Sequence[Job]) -> None:
+    if not jobs:
+        return
     store, clock = services.store, services.clock
     alerts = await read_alerts(store, None)
-    viewed = {int(key) for _, key, _ in await store.recall([ATTENTION])}
-    examiner = Examiner(store, clock.now_us())
-    suspects, after = await examiner.suspects(None, after)
-    changed = []
-    for job in suspects:
-        _, news, is_open = await _examine(services, examiner, job, alerts)
-        changed += [job.id] * bool(news)
-        if is_open and job.id not in viewed:
-            await keep_in_view(store, job.id, clock.now_us())
-        elif not is_open and job.id in viewed:
-            await _forget(services, job)
+    examiner = Examiner(store, clock.now_us(), read_back=READ_BACK)
+    changed = [job.id for job in jobs if (await _examine(services, examiner, job, alerts))[1]]
     if changed:
         await clock.sleep(CONFIRM_S)
-        examiner = Examiner(store, clock.now_us())
+        examiner = Examiner(store, clock.now_us(), read_back=READ_BACK)
         for job in await store.get_jobs(changed):
-            spells, news, _ = await _examine(services, examiner, job, alerts)
+            spells, news = await _examine(services, examiner, job, alerts)
             for one in news:
                 await _send(services, job, one)
                 await spells.note(one.alert, one.spell)
-    return after
 
 
 async def _send(services: Services, job: Job, news: _News) -> None:
@@ -78,56 +97,66 @@ async def _send(services: Services, job: Job, news: _News) -> None:
         await store.remember(scope, "", b"", spell.at_us)
 
 
-async def _forget(services: Services, job: Job) -> None:
-    """Stop checking a healthy job, unless one of its runs is just ending."""
-    store, now_us = services.store, services.clock.now_us()
-    recent = await store.recall([ATTENTION], now_us - SETTLED_US)
-    if all(key != str(job.id) for _, key, _ in recent):
-        await store.revise(ATTENTION, str(job.id), now_us, old=b"", new=None)
-
-
 async def keep_stopped_in_view(store: Store, now_us: int) -> None:
-    """Make searches check parked and quarantined jobs, which no index lists. Raises StoreError."""
-    viewed = {int(key) for _, key, _ in await store.recall([ATTENTION])}
+    """Make searches check parked and quarantined jobs, which no index lists. Raises StoreError.
+
+    It also deletes what is remembered about jobs that no longer exist.
+    """
+    records = {int(key): value for _, key, value in await store.recall([ATTENTION])}
     stopped, _ = await store.list_jobs(JobFilter(parked=True), Page(limit=STOPPED_MAX))
     for job in stopped:
-        if job.id not in viewed:
-            await keep_in_view(store, job.id, now_us)
+        if job.id not in records:
+            await keep_in_view(store, job.id)
+    ids = sorted(records)
+    for at in range(0, len(ids), FAILING_MAX):
+        some = ids[at : at + FAILING_MAX]
+        for job_id in sorted(set(some) - {job.id for job in await store.get_jobs(some)}):
+            for _, key, value in await store.recall([spell_scope(job_id)]):
+                await store.revise(spell_scope(job_id), key, now_us, old=value, new=None)
+            await store_record(store, job_id, records[job_id], None)
 
 
 async def _examine(
     services: Services, examiner: Examiner, job: Job, alerts: Sequence[Job]
-) -> tuple[Spells, list[_News], bool]:
-    """Return a job's spells, their changes, and whether the job has to be checked again."""
+) -> tuple[Spells, list[_News]]:
+    """Update a job's record; return its spells, and their changes."""
     store, now_us = services.store, services.clock.now_us()
-    facts = await examiner.facts(job)
-    found, success = problems(facts, now_us), last_success(facts.results)
-    spells = await Spells.read(store, job, now_us)
-    news, is_open = [], bool(found)
-    for alert in (it for it in alerts if reports(it, job)):
+    record, stored = await read_record(store, job.id)
+    facts = await examiner.facts(job, record)
+    found, spells = problems(facts, now_us), await Spells.read(store, job, now_us, facts)
+    alerts = [it for it in alerts if reports(it, job)]
+    kept = to_remember(facts, now_us, is_reported=any(map(spells.is_open, alerts)))
+    if await store_record(store, job.id, stored, kept):
+        await spells.keep(forever=kept is not None)
+    news = []
+    for alert in alerts:
         spell = spells.of(alert)
-        is_open |= job.enabled and spells.is_open(alert)
         if spell is not None and spell.at_us > now_us - SETTLED_US:
             continue
         if found:
-            news += await _bad_news(store, spells, alert, found, now_us)
+            news += await _bad_news(store, spells, alert, (facts, found), now_us)
         elif spell is not None and spell.is_open:
-            news += _good_news(alert, spell, success, now_us)
-    return spells, news, is_open
+            news += _good_news(alert, spell, facts, now_us)
+    return spells, news
 
 
-def _good_news(alert: Job, spell: Spell, success: Run | None, now_us: int) -> list[_News]:
+def _good_news(alert: Job, spell: Spell, facts: Facts, now_us: int) -> list[_News]:
     # An agent that returns may bring a success from before the alert.
     since_us = RunKey.parse(spell.run).slot_us - SETTLED_US if spell.is_lasting else spell.at_us
+    success = last_success(facts.results)
     if success is None or (success.finished_us or 0) <= since_us:
+        return []
+    # A person may have resolved or disabled the job after it failed again.
+    if any((it.finished_us or 0) > (success.finished_us or 0) for it in facts.results):
         return []
     is_sent = has_event(alert, "recovered") and not spell.is_counted
     return [_News(alert, Spell(on="recovered", run=success.id, at_us=now_us), is_sent=is_sent)]
 
 
 async def _bad_news(
-    store: Store, spells: Spells, alert: Job, found: Sequence[Problem], now_us: int
+    store: Store, spells: Spells, alert: Job, verdict: tuple[Facts, list[Problem]], now_us: int
 ) -> list[_News]:
+    facts, found = verdict
     last = found[-1]
     if last.code in {"lost", "gave_up"} and last.run is not None and has_event(alert, "failure"):
         is_new = (last.run.finished_us or 0) > alert.created_us and not spells.is_open(alert)
@@ -142,6 +171,9 @@ async def _bad_news(
     if await spells.knows_stall(alert, stall.since_us):
         return []
     is_sent = not await store.recall([reported_scope(alert, "missed", stall.first)])
+    if stall.is_missed and stall.run is not None and not facts.record.has_unreported:
+        # Every release reports missed slots when it records them, but 1.0 doesn't remember that.
+        is_sent &= alert.created_us > (stall.run.finished_us or stall.since_us)
     is_lasting = stall.code == "no_contact"
     spell = Spell(on="missed", run=stall.first.id, at_us=now_us, is_lasting=is_lasting)
     return [_News(alert, spell, is_sent=is_sent)]

@@ -17,10 +17,9 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.machines import has_containers
 from everbell.domain.records import Node
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
-from everbell.usecases import holds
 from everbell.usecases.alerts.alerts import unsent
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.health import job_health, status
+from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.jobs import job_warnings
 from everbell.usecases.jobs.referrers import broken_references
@@ -52,7 +51,7 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     work = await check_work(
         store, now_us, services.settings.sign_in.access, services.settings.engine.history_days
     )
-    found = [*check_nodes(await store.list_nodes(), now_us), *await _jobs(services, actor), *work]
+    found = [*check_nodes(await store.list_nodes(), now_us), *await _stopped(store), *work]
     if all(it.what != "jobs" for it in found):
         found.append(Finding(OK, "jobs", "none is failing, overdue, parked or on hold"))
     if problem := await missing_key(store, services.keys_of_values):
@@ -60,9 +59,8 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     return found
 
 
-async def _jobs(services: Services, actor: Actor) -> list[Finding]:
-    late = await status.overdue(services, actor, await holds.list_all(services, actor))
-    groups = [((late, len(late)), BAD, "overdue", "check that a node is up, and its log")]
+async def _stopped(store: Store) -> list[Finding]:
+    groups = []
     for where, text, hint in (
         (JobFilter(parked=True), "parked or quarantined", "`everbell job resolve NAME`"),
         (
@@ -71,10 +69,10 @@ async def _jobs(services: Services, actor: Actor) -> list[Finding]:
             "`everbell hold list`, `everbell hold release ID --missed once`",
         ),
     ):
-        groups.append((await services.store.list_jobs(where, Page(limit=NAMED)), WARN, text, hint))
+        groups.append((await store.list_jobs(where, Page(limit=NAMED)), text, hint))
     return [
-        Finding(level, "jobs", f"{total} {text}: {_some([it.name for it in jobs], total)}", hint)
-        for (jobs, total), level, text, hint in groups
+        Finding(WARN, "jobs", f"{total} {text}: {_some([it.name for it in jobs], total)}", hint)
+        for (jobs, total), text, hint in groups
         if total
     ]
 
@@ -91,7 +89,9 @@ async def _attention(store: Store, now_us: int) -> list[Finding]:
     for it in problems:
         if it.is_stall or it.code in {"lost", "gave_up"}:
             what = "stalled" if it.is_stall else "failing"
-            found.append(Finding(WARN, what, f"job `{it.job.name}` {it.text}", f"`{it.hint}`"))
+            # A node is up and could plan the job, so the fault is the server's.
+            level = BAD if it.code == "waiting" and it.run is None else WARN
+            found.append(Finding(level, what, f"job `{it.job.name}` {it.text}", f"`{it.hint}`"))
     return found
 
 

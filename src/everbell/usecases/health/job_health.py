@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -15,10 +16,12 @@ from everbell.usecases.context import Actor, Services, missing
 from everbell.usecases.recent import Pause
 
 SHOWN = 100
+CURRENT_S = 10.0
+"""An older result of a search says nothing about the present."""
 
 
 class Attention(NamedTuple):
-    """How many enabled jobs need attention, and why the first of them do.
+    """How many jobs need attention, and why the first of them do.
 
     ``problems`` has the most pressing one of each job: stalls first, the longest at the top.
     ``where`` selects all jobs that need attention, also disabled ones whose last run failed.
@@ -37,7 +40,7 @@ class Attention(NamedTuple):
 async def attention(services: Services, actor: Actor, limit: int = SHOWN) -> Attention | None:
     """Return the actor's jobs that need attention. Raises ForbiddenError.
 
-    Callers share a search, and get its latest result; None = the first one isn't ready.
+    Callers share a search, and get its latest result; None = no current one is ready.
     """
     actor.require("read")
     clock, ids = services.clock, actor.project_ids
@@ -45,6 +48,7 @@ async def attention(services: Services, actor: Actor, limit: int = SHOWN) -> Att
         clock,
         ("attention", ids, limit),
         lambda _: search(services.store, clock.now_us(), ids, limit),
+        max_age_s=CURRENT_S,
     )
 
 
@@ -53,12 +57,12 @@ async def search(
 ) -> Attention:
     """Return the jobs of projects (None = all) that need attention. Raises StoreError."""
     examiner = Examiner(store, now_us)
-    suspects, _ = await examiner.suspects(project_ids)
-    found = {it.id: all_[0] for it in suspects if (all_ := await examiner.problems(it))}
+    found = await examiner.search(project_ids)
     where = JobFilter(project_ids=project_ids, failing=True, also_failing=tuple(found))
     enabled = replace(where, enabled=True, order="attention")
     failing, total = await store.list_jobs(enabled, Page(limit=limit, max_bytes=PAGE_BYTES))
-    stalls = [it for it in found.values() if it.is_stall and it.job.enabled]
+    total += sum(not it.job.enabled for it in found.values())
+    stalls = [it for it in found.values() if it.is_stall]
     shown = {it.job.id: it for it in sorted(stalls, key=lambda it: it.since_us)[:limit]}
     for job in failing:
         if job.id not in shown and len(shown) < limit:
@@ -73,6 +77,15 @@ async def problems_of(services: Services, actor: Actor, job: Job) -> list[Proble
     if not actor.sees(job.project_id):
         raise missing("job", job.id)
     return await Examiner(services.store, services.clock.now_us()).problems(job)
+
+
+async def first_problems(store: Store, jobs: Sequence[Job], now_us: int) -> list[Problem]:
+    """Return the most pressing problem of each of the jobs that has one. Raises StoreError."""
+    examiner = Examiner(store, now_us)
+    suspects, _ = await examiner.suspects(tuple({job.project_id for job in jobs}))
+    ids = {job.id for job in suspects}
+    chosen = (job for job in jobs if job.id in ids or job.failures or job.quarantined)
+    return [all_[0] for job in chosen if (all_ := await examiner.problems(job))]
 
 
 async def last_successes(services: Services, limit: int) -> dict[int, int]:

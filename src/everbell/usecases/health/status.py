@@ -23,7 +23,8 @@ from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.runs import future_runs
 
-OVERDUE_US = 300 * US
+UNSTARTED_US = 300 * US
+"""The field ``overdue`` has the jobs that should have started this long ago. It is no verdict."""
 RUNS, JOBS, EXPLAINED = 200, 50, 10
 """The most runs and jobs in a list, and how many waiting runs say exactly what they wait for."""
 SEARCHED = 1000
@@ -83,7 +84,7 @@ async def overdue(
     jobs of the actor. Raises ForbiddenError.
     """
     actor.require("read")
-    store, limit_us = services.store, services.clock.now_us() - OVERDUE_US
+    store, limit_us = services.store, services.clock.now_us() - UNSTARTED_US
     ids = actor.project_ids if among is None else tuple({job.project_id for job in among})
     states: tuple[State, ...] = ("queued", "claimed")
     unfinished = RunFilter(project_ids=ids, states=states, future=False, now_us=limit_us)

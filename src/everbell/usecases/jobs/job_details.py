@@ -12,11 +12,11 @@ from everbell.domain.job import Job
 from everbell.shapes.job import JobOut
 from everbell.usecases import holds, views
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.health import status
+from everbell.usecases.health import job_health, status
 from everbell.usecases.health.long_runs import recent_durations
 from everbell.usecases.ledger.timeline import schedule_of
 
-Detail = Literal["schedule_words", "last", "usual_s", "held_by", "overdue"]
+Detail = Literal["schedule_words", "last", "usual_s", "held_by", "overdue", "attention"]
 
 
 async def show(
@@ -44,6 +44,10 @@ async def show(
         if "overdue" in wanted:
             late = {job.id for job in await status.overdue(services, actor, held, jobs)}
             columns["overdue"] = [job.id in late for job in jobs]
+    if "attention" in wanted:
+        problems = await job_health.first_problems(services.store, jobs, services.clock.now_us())
+        causes = {it.job_id: it for it in await views.stalls(services, problems)}
+        columns["attention"] = [causes.get(job.id) for job in jobs]
     return [
         replace(one, **{str(name): columns[name][index] for name in wanted})
         for index, one in enumerate(shown)

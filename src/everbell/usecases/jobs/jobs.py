@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from everbell.core import rights
-from everbell.core.health.health import with_problems
+from everbell.core.health.health import Examiner, note_resolved, with_problems
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import (
     ConflictError,
@@ -252,6 +252,8 @@ async def change(
         changed = msgspec.structs.replace(
             job, definition=definition, enabled=draft.enabled, quarantined=""
         )
+        if definition.on_each:  # its copies run instead, so no success of its own can follow
+            changed = msgspec.structs.replace(changed, failures=0, parked="")
         # A wrong clock may have moved the cursor too far. The unique key ignores decided slots.
         cursors = [it for it in (job.next_slot_us, first) if it is not None and draft.enabled]
         return msgspec.structs.replace(changed, next_slot_us=min(cursors, default=None))
@@ -261,6 +263,8 @@ async def change(
     new = [] if is_counted else [(job.project_id, draft.definition)]
     async with quotas.room_for_alerts(services, new):
         changed = await _swap(services, _Request(actor, "job.change", expected), job, apply, check)
+    if changed.definition.on_each and not job.definition.on_each:
+        await note_resolved(services.store, job.id, changed.updated_us)
     if changed.name != job.name:
         await follow_rename(services, actor, job, changed.name)
     if not changed.enabled:
@@ -333,14 +337,16 @@ def _refuse_copy(actor: Actor, job: Job) -> None:
 async def resolve(
     services: Services, actor: Actor, key: int | str, expected: int | None = None
 ) -> Job:
-    """Let a parked or quarantined job run again.
+    """Let a parked or quarantined job run again, and end the failures and misses of any job.
 
     A parked job keeps its cursor: its misfire policy decides on the slots that passed.
     """
     actor.require("write")
+    found = await find(services, actor, key)
+    problems = await Examiner(services.store, services.clock.now_us()).problems(found)
 
     def apply(job: Job, now_us: int) -> Job:
-        if not (job.parked or job.quarantined or job.failures):
+        if not (job.parked or job.quarantined or job.failures or problems):
             return job
         next_us = job.next_slot_us
         if job.enabled and next_us is None:
@@ -349,8 +355,10 @@ async def resolve(
             job, parked="", quarantined="", failures=0, next_slot_us=next_us
         )
 
-    request = _Request(actor, "job.resolve", expected)
-    return await _swap(services, request, await find(services, actor, key), apply)
+    resolved = await _swap(services, _Request(actor, "job.resolve", expected), found, apply)
+    if resolved is not found:
+        await note_resolved(services.store, found.id, resolved.updated_us)
+    return resolved
 
 
 async def delete(

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.compat.container_labels import Problem, read_labels
+from everbell.core.health.health import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError, UserError
 from everbell.domain.job import US, Job
@@ -163,6 +164,8 @@ async def _store(
 async def _disable(services: Services, job: Job) -> None:
     tags = [tag for tag in job.definition.tags if tag != GONE_TAG][:31]
     draft = Draft(definition=replace(job.definition, tags=(*tags, GONE_TAG)), enabled=False)
+    now_us = services.clock.now_us()
+    await keep_in_view(services.store, job.id, lambda it: replace(it, gone_us=now_us))
     with contextlib.suppress(ConflictError, NotFoundError):  # a person has just changed it
         await jobs.change(services, LABELS, job.id, lambda _: draft, job.version)
         log.warning("job %s is disabled: its container or label is gone", job.name)
