@@ -84,6 +84,7 @@ async def show_overview(visit: Visit) -> Response:
     others = [job for job in by_start if job.id not in ids][: NEXT if total <= BY_PROJECT else 0]
     shown = [*(it.job for it in problems), *others]
     rows = await asyncio.gather(*(job_row(visit, axis, job, held) for job in shown))
+    paused = [it.target_id for it in held if it.scope == "job"]
     changes = await audit.list_all(services, actor, 50) if actor.has("admin") else []
     return await page(
         visit,
@@ -107,6 +108,8 @@ async def show_overview(visit: Visit) -> Response:
         changes=await described(visit, [it for it in changes if it.kind not in _QUIET][:LINES]),
         has_alerts=bool(alerts),
         unsent=unsent,
+        held_count=len(paused),
+        held=await jobs.by_ids(services, actor, paused[:NEXT]),
     )
 
 

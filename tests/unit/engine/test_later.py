@@ -166,6 +166,26 @@ def test_parameters_that_the_job_no_longer_takes_are_not_dropped_in_silence():
     story(tell)
 
 
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [({"run_on": "each"}, "runs on each machine"), ({"limits": ("db",)}, "the shared limit `db`")],
+)
+def test_one_that_cannot_start_is_listed_with_the_real_cause(fields, cause):
+    async def tell(small):
+        small.script["other", "work"] = [(900, DONE)]
+        await small.start(await small.job("other", limits=("db",)))
+        job = await small.job("a")
+        run = await later(small, job, 10)
+        await edit(small, job, **fields)
+        await passes(620)
+        [problem] = await problems(small, job)
+        assert (problem.run.key, cause in problem.cause) == (run.key, True)
+        await runs.cancel(small.services, LOCAL, run.id)
+        assert not await problems(small, job)
+
+    story(tell)
+
+
 def test_a_key_of_one_project_counts_and_lists_only_its_own_future_runs():
     async def tell(small):
         job = await small.job("a")

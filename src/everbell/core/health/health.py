@@ -222,16 +222,19 @@ class Examiner:
         """Return the facts of a job that runs on each machine. It only lacks a machine at times."""
         copies, _ = await self._store.list_jobs(JobFilter(copy_of=job.id), Page(limit=JUDGED))
         working = [copy.id for copy in copies if copy.enabled]
+        where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=self._now_us)
+        facts = Facts(job=job, unfinished=await self._store.list_runs(where, ROWS))
+        if facts.unfinished or not working:
+            facts = replace(facts, is_paused=await self.is_paused(job))
         if working:
             last = (await self._store.last_runs(working, self._now_us)).values()
             results = [run for run, _ in last if run and run.state == "succeeded"]
-            return Facts(job=job, results=results)
+            return replace(facts, results=results)
         schedule, _ = read_schedule(replace(job.definition, run_on=""), job.uuid, job.created_us)
         since_us = max(it.updated_us for it in (job, *copies))
-        return Facts(
-            job=job,
+        return replace(
+            facts,
             undecided_us=None if schedule is None else schedule.next_us(since_us),
-            is_paused=await self.is_paused(job),
             no_machine=await self._no_machine(job),
         )
 

@@ -313,6 +313,12 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
     job, code = facts.job, _waiting_code(facts)
     if job.enabled and facts.undecided_us is not None:
         yield _stall(job, code, facts.undecided_us, facts.no_machine or "no node plans its runs")
+    if job.definition.on_each:  # only its copies run, so a run from before never starts
+        for run in facts.unfinished if job.enabled else ():
+            cause = f"run {run.id} can't start, because the job now runs on each machine"
+            stall = _stall(job, "waiting", run.due_us, cause, run)
+            yield replace(stall, hint=f"everbell run cancel {run.id}")
+        return
     replaced = _replaced(facts)
     done_us, dropped = _done_us(facts, replaced, now_us), _dropped(facts, replaced, now_us)
     again = [run for run in dropped if run.key in replaced and run.started_us is not None]
@@ -374,7 +380,9 @@ def _explained(
         return _blocked(job, since_us, running[0])
     for run in sorted(facts.unfinished, key=lambda it: it.due_us)[:1]:
         if run.state == "queued":
-            cause = facts.no_machine or reason_text(run) or "no node takes its runs"
+            limits = " or ".join(f"`{it}`" for it in job.definition.limits)
+            usual = f"waiting for the shared limit {limits}" if limits else "no node takes its runs"
+            cause = facts.no_machine or reason_text(run) or usual
             return _stall(job, _waiting_code(facts), since_us, cause, run)
         cause = f"run {run.id} is claimed, but its node doesn't start it"
         if run.attempt > 1:
