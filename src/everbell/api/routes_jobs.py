@@ -357,10 +357,12 @@ async def disable_job(call: Call) -> Response:
     headers=("if-match",),
 )
 async def resolve_job(call: Call) -> Response:
-    """Resume a parked or quarantined job."""
-    job = await _found(call)
-    expected = if_match(call.request)
-    return await job_answer(call, await jobs.resolve(call.services, call.actor, job.id, expected))
+    """Resume a parked or quarantined job, and accept its failed and missed runs."""
+    found = await _found(call)
+    job = await jobs.resolve(call.services, call.actor, found.id, if_match(call.request))
+    return await job_answer(
+        call, job, await job_warnings.of_resolved(call.services, call.actor, job)
+    )
 
 
 @Endpoint(

@@ -557,7 +557,7 @@ class RunStore(Protocol):
     async def purge(self, before_us: int, limit: int) -> int:
         """Delete ended runs with a slot before ``before_us``, and what was remembered before it.
 
-        A run that succeeded or failed more than a day after ``before_us`` stays.
+        A run that succeeded or failed over a day after its slot stays until its end is that old.
         """
         ...
 

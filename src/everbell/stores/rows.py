@@ -122,9 +122,9 @@ IGNORES_STOP = f"(attempt > 1 OR (cause = 'manual' AND NOT {IS_LATER}))"
 """Whether a run starts although its job is disabled or parked."""
 HAS_LATE_RESULT = (
     "(state IN ('succeeded', 'failed', 'timed_out', 'lost')"
-    " AND coalesce(finished_us, 0) - 86400000000 > {})"
+    " AND coalesce(finished_us, 0) >= {} AND finished_us - slot_us > 86400000000)"
 )
-"""Whether a run ended over a day after an instant. ``purge`` keeps it, although its slot is old."""
+"""Whether a run ended since an instant, and over a day after its slot. ``purge`` keeps it."""
 SKIP_HELD = (
     "UPDATE runs SET state = 'skipped', reason = 'held', finished_us = {now}"
     " WHERE state = 'queued' AND attempt = 1 AND cause = 'schedule' AND +slot_us < {now}"

@@ -158,7 +158,7 @@ async def test_runs_of_long_ago_are_treated_like_others(store: PostgresStore, co
     [again] = await store.decide("n1", [given], NOW)
     assert again.runs == (), "the slot ran"
     assert await store.purge(long_ago + 1, 9) == 0, "it has only just ended"
-    assert await store.purge(NOW, 9) == 1
+    assert await store.purge(NOW + DAY_US, 9) == 1
     assert await store.list_runs(RunFilter(), 9) == []
     assert await con.fetchval("SELECT count(*) FROM output") == 0
 

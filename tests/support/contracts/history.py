@@ -309,7 +309,8 @@ class HistoryContract:
         assert await store.purge(NOW + 10 * day_us, 10) == 1
         assert [run.key for run in await store.list_runs(RunFilter(), 10)] == [late.key]
         assert len(await store.read_output(late.key, 1, 0, 9)) == 1
-        assert await store.purge(NOW + 40 * day_us, 10) == 1
+        assert await store.purge(NOW + 40 * day_us, 10) == 0
+        assert await store.purge(NOW + 40 * day_us + 1, 10) == 1
 
     async def test_attempts_of_no_run_are_none(self, store: Store) -> None:
         assert await store.attempts(RunKey(1, 2, "x")) == []

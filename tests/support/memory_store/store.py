@@ -189,7 +189,7 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
             for run in data.all_runs()
             if run.state in FINAL and run.key.slot_us < before_us
             if run.state in {"skipped", "missed", "cancelled"}
-            or (run.finished_us or 0) <= before_us + 86_400_000_000
+            or (run.finished_us or 0) < max(before_us, run.key.slot_us + 86_400_000_001)
         )[:limit]
         for key in old:
             data.forget(key)

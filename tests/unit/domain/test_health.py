@@ -74,6 +74,7 @@ HEALTHY = {
     ),
     "a queue that moves": ([run(1, "queued"), run(0, "succeeded", 14, 15)], {}),
     "an overlap, then a success": ([good(0, 7), OVERLAP], {}),
+    "an overlap with a run that was deleted": ([OVERLAP], {}),
     "a usual long run": ([good(-50, 15), run(0, "running", 0), OVERLAP], {}),
     "a long run that blocks nothing": ([good(-50), run(0, "running", 0)], {}),
     "cancelled by a person": ([run(0, "cancelled", 0, 7), OVERLAP], {}),

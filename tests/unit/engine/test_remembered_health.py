@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from everbell.core.health.health import Examiner
 from everbell.domain.alerts.alerts import decode_event, scope_of
 from everbell.domain.alerts.spells import spell_scope
-from everbell.domain.job import US, Definition, Misfire, NotifyAction, Rights
+from everbell.domain.job import US, Definition, Misfire, NotifyAction, OnFailure, Rights
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import NewRun, RunKey, Settlement
 from everbell.domain.runs.keys import later_key
@@ -20,7 +20,8 @@ from everbell.usecases.alerts.alerts import report_runs
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import job_health
 from everbell.usecases.health.doctor import examine
-from everbell.usecases.jobs import job_details, jobs
+from everbell.usecases.jobs import job_details, job_warnings, jobs
+from everbell.usecases.ledger.explain_run import why
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story
 
@@ -108,6 +109,8 @@ def test_retention_ends_no_failure_and_repeats_no_alert(state):
             problem = await it.problem()
             assert (problem.code, problem.since_us, problem.failures) == (state, first_us, count)
             assert (problem.run, problem.hint != f"everbell logs {it.job.name}") == (None, True)
+            said = await why(small.services, problem.job)
+            assert f"the job {problem.text}" in said.facts
             await it.ends(state if count == 1 else "succeeded")
         assert await it.check() == ["failure", "recovered"]
         assert await it.problem() is None
@@ -234,6 +237,9 @@ def test_a_disabled_job_is_in_every_view_while_its_run_waits():
         assert {one.level for one in await examine(small.services, LOCAL)} <= {"ok", "warn"}
         await passes(300)
         assert (await it.check(), (await it.problem()).code) == (["missed"], "no_machine")
+        job = await jobs.resolve(small.services, LOCAL, it.job.id)
+        [warning] = await job_warnings.of_resolved(small.services, LOCAL, job)
+        assert "`a` still is stalled" in warning
 
     story(tell)
 
@@ -241,7 +247,7 @@ def test_a_disabled_job_is_in_every_view_while_its_run_waits():
 def test_a_success_beside_hanging_runs_is_no_recovery():
     async def tell(small):
         it = await Watched(small).create(overlap="allow")
-        small.script["a", "work"] = [(0, DONE), *[(800, DONE)] * 3, (0, DONE), (0, FAILED)]
+        small.script["a", "work"] = [(0, DONE), *[(800, DONE)] * 3, (0, DONE)]
         for _ in range(4):
             await small.start(it.job)
             await passes(1)
@@ -267,6 +273,34 @@ def test_a_stall_that_changes_its_cause_is_not_reported_again():
         await passes(650)
         assert (await it.problem()).since_us > first.key.slot_us + 600 * US
         assert await it.check() == ["missed"]
+
+    story(tell)
+
+
+def test_cancelling_one_of_the_waiting_runs_repeats_no_alert():
+    async def tell(small):
+        it = await Watched(small).create(run_on="host=off")
+        first = await small.start(it.job)
+        await passes(600)
+        assert await it.check() == ["missed"]
+        await passes(1)
+        await small.start(it.job)
+        await passes(600)
+        await small.store.request_cancel(first.key, it.now())
+        assert (await it.check(), (await it.problem()).is_stall) == (["missed"], True)
+
+    story(tell)
+
+
+def test_a_parked_job_is_reported_once_and_works_again_only_when_it_is_resolved():
+    async def tell(small):
+        it = await Watched(small).create(("parked", *TURNS), on_failure=OnFailure(park_after=1))
+        small.script["a", "work"] = [(0, FAILED), (0, FAILED), (0, DONE)]
+        for _ in range(3):
+            await small.start(it.job)
+            assert await it.check() == ["parked"]
+        await jobs.resolve(small.services, LOCAL, it.job.id)
+        assert await it.check() == ["parked", "recovered"]
 
     story(tell)
 

@@ -19,6 +19,7 @@ NEEDS = {
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
         totals.totals versions.history crontabs.convert crontabs.preview deliveries.covering
         deliveries.last deliveries.recent limits.open_runs secrets.users holds.pausing
+        job_warnings.of_resolved
         job_details.show status.overdue status.status agents.list_all nodes.replication
         runs.input_of long_runs.usual_durations slot_graph.run_needs slot_graph.run_graph
         slot_graph.run_downstream stalls.of_job referrers.of_job stalls.visible long_runs.visible

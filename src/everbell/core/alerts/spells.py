@@ -114,7 +114,7 @@ class Spells:
             return True
         facts, success_us = await self._read_facts(), await self._success_us()
         is_failing = knows_failure(spell, self._job, success_us, facts.record.resolved_us)
-        return is_failing or knows_stall(spell, success_us, acted_us(facts))
+        return is_failing or knows_stall(spell, since_us, success_us, acted_us(facts))
 
     async def on_missed(self, alert: Job, run_id: str, since_us: int, until_us: int) -> bool:
         """Return whether the missed slots of a period are news; ``run_id`` is their last row."""
@@ -153,7 +153,7 @@ class Spells:
             failed = failed_runs(job, results, resolved_us)
             last_us = (failed[0].finished_us or 0) if failed else self._now_us
             is_new = spell is None or spell.is_open or is_repeated or spell.at_us < last_us
-        if is_new and not is_repeated and await self._stays_stalled(run):
+        if is_new and not is_repeated and (job.parked or await self._stays_stalled(run)):
             if spell is None or not spell.is_open:
                 spell = Spell(on="failure", run=run.id, at_us=self._now_us)
             await note_end(self._store, run.key)
@@ -182,6 +182,8 @@ class Spells:
         counted = job.failures + (end.failures == "count")
         new = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=counted >= after)
         if 0 < end.park_after <= counted and has_event(alert, "parked"):
+            if job.parked and spell is not None and spell.on == "parked" and spell.run != run.id:
+                return None
             await self.note(alert, replace(new, on="parked"))
             return "parked", counted
         has_given_up = end.state == "failed" and end.failures == "keep"  # reported at once

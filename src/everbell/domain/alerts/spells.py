@@ -61,6 +61,7 @@ def knows_failure(spell: Spell | None, job: Job, success_us: int, resolved_us: i
     return not (spell.is_counted and not job.failures and job.updated_us > spell.at_us)
 
 
-def knows_stall(spell: Spell, success_us: int, acted_us: int) -> bool:
-    """Return whether an open spell still stands: no success and no person has ended its problem."""
-    return spell.at_us >= max(acted_us, 0 if spell.is_lasting else success_us)
+def knows_stall(spell: Spell, since_us: int, success_us: int, acted_us: int) -> bool:
+    """Return whether an open spell covers a stall: no success and no person came between them."""
+    ends = (acted_us, 0 if spell.is_lasting else success_us)
+    return not any(spell.at_us < at_us <= since_us for at_us in ends)

@@ -368,7 +368,8 @@ def _dropped(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Ru
     """Return the runs that were given up since then, the first one first."""
     done_us = _done_us(facts, replaced, now_us)
     found = (it for it in facts.passed if not _is_intended(it, replaced) and _end_us(it) > done_us)
-    return sorted(found, key=_end_us)
+    # The run that was in the way has ended later, even if it has left the history since.
+    return sorted((it for it in found if facts.unfinished or it.reason != "overlap"), key=_end_us)
 
 
 def _explained(

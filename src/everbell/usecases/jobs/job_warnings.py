@@ -11,6 +11,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from everbell.core.health.health import Examiner
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.pipelines.repair import blocked_by, repair_for
 from everbell.domain.errors import ScheduleError
@@ -166,3 +167,10 @@ def _executed_secrets(definition: Definition) -> Iterator[str]:
                 f' variable `{variable}=${{secret.{name}}}` (env), and write `"${variable}"` in the'
                 " text" + (f"; sudo needs `--preserve-env={variable}`" if has_sudo else "")
             )
+
+
+async def of_resolved(services: Services, actor: Actor, job: Job) -> tuple[str, ...]:
+    """Return a warning if a job that was resolved still has a run that hangs or waits."""
+    actor.require("read")
+    found = await Examiner(services.store, services.clock.now_us()).problems(job)
+    return tuple(f"`{job.name}` still {it.text}; see `{it.hint}`" for it in found if it.run)

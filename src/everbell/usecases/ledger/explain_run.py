@@ -195,7 +195,8 @@ class _Explainer:
             facts += [hint] if run is not None and run.started_us and hint else []
             hint = (await repair_for(self._store, self._job, waiting)).hint or hint
         for problem in await Examiner(self._store, self._now_us).problems(self._job):
-            is_said = problem.cause == blocked or (problem.run == run and problem.failures == 1)
+            is_shown = run is not None and problem.run == run
+            is_said = problem.cause == blocked or (is_shown and problem.failures == 1)
             if problem.is_stall or not is_said:
                 facts.append(f"the job {problem.text}")
             hint = f"to end the run that blocks it: {problem.hint}" if problem.blocker else hint
