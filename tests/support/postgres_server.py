@@ -104,10 +104,12 @@ class PostgresServer:
         """Copy the files of an empty server: that is much faster than ``initdb``."""
         empty = _templates() / "data"
         if not empty.exists():
+            partial = self.directory / "partial"  # a failure must leave nothing to copy
             self._run(
-                "initdb", "-D", str(empty), "-U", "postgres", "-A", "trust", "-E", "UTF8",
+                "initdb", "-D", str(partial), "-U", "postgres", "-A", "trust", "-E", "UTF8",
                 "--locale=C", "--no-sync",
             )  # fmt: skip
+            partial.rename(empty)
         subprocess.run(["cp", "-a", empty, self.data], check=True)
 
     def _run(self, program: str, *arguments: str, check: bool = True) -> None:
@@ -119,7 +121,7 @@ class PostgresServer:
             capture_output=True,
             text=True,
             check=False,
-            timeout=60,
+            timeout=240,  # on a busy machine, initdb may get very little CPU time
         )
         if check and done.returncode:
             message = f"{program} failed: {done.stderr or done.stdout}"
