@@ -51,14 +51,14 @@ async def test_the_headline_counts_the_jobs_and_each_has_its_cause_and_button(
 async def test_the_overview_names_held_jobs_before_any_run_has_passed(world, admin, with_key):
     for name in ("backup", "report", "other"):
         await world.job(name=name)
-    assert "are on hold" not in (await admin.open()).text
+    assert "on hold:" not in (await admin.open()).text
     for name in ("backup", "report"):
         await world.local.post("/holds", {"scope": "job", "target": name})
     assert "2 jobs are on hold: backup, report" in (await admin.open()).text
     assert "Release…" not in (await (await with_key(scopes=["read"])).open()).links
     await admin.click("Release…")
-    await admin.press("Release")
-    assert "are on hold" not in (await admin.open()).text
+    await admin.press("Release", missed="skip")
+    assert "on hold:" not in (await admin.open()).text
 
 
 async def test_a_jobs_page_begins_with_what_it_runs_and_its_last_output(world, admin):
