@@ -22,6 +22,7 @@ from everbell.usecases.health import job_health
 from everbell.usecases.health.doctor import examine
 from everbell.usecases.jobs import job_details, job_warnings, jobs
 from everbell.usecases.ledger.explain_run import why
+from support.contracts import making
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story
 
@@ -255,7 +256,10 @@ def test_a_success_beside_hanging_runs_is_no_recovery():
         assert await it.check() == ["missed"]
         await small.start(it.job)
         assert (await it.check(), (await it.problem()).code) == (["missed"], "hanging")
-        await passes(170)
+        hold = await holds.add(small.services, LOCAL, "job", "a")
+        assert await it.check() == ["missed"]
+        await holds.release(small.services, LOCAL, hold.id, "skip")
+        await passes(160)
         assert (await it.check(), await it.problem()) == (["missed", "recovered"], None)
 
     story(tell)
@@ -301,6 +305,20 @@ def test_a_parked_job_is_reported_once_and_works_again_only_when_it_is_resolved(
             assert await it.check() == ["parked"]
         await jobs.resolve(small.services, LOCAL, it.job.id)
         assert await it.check() == ["parked", "recovered"]
+
+    story(tell)
+
+
+@pytest.mark.parametrize(("then", "since_s"), [("once", 4000), ("skip", 7200)])
+def test_a_hold_that_no_node_ends_hides_no_stall(then, since_s):
+    async def tell(small):
+        job = await small.job("a", schedule="0 * * * *")
+        start_us = job.next_slot_us - 3600 * US
+        hold = replace(making.hold("job", job.id), created_us=start_us, then=then)
+        await small.store.add_hold(replace(hold, until_us=start_us + 4000 * US))
+        for after_s, wanted in ((599, []), (600, [start_us + since_s * US])):
+            found = await job_health.search(small.store, start_us + (since_s + after_s) * US)
+            assert [it.since_us for it in found.problems] == wanted
 
     story(tell)
 

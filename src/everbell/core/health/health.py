@@ -156,6 +156,10 @@ class Examiner:
         found: list[Job] = []
         for at in range(0, len(ids), _PAGE):
             found += await self._store.get_jobs(ids[at : at + _PAGE])
+        if not after and any(map(self._has_ended, await self._all_holds())):
+            held = JobFilter(project_ids=project_ids, held=True, enabled=True)
+            more, _ = await self._store.list_jobs(held, Page(limit=JUDGED))
+            found = sorted({it.id: it for it in (*found, *more)}.values(), key=lambda it: it.id)
         return found, ids[-1] if len(ids) == JUDGED else 0
 
     async def search(self, project_ids: tuple[int, ...] | None) -> dict[int, Problem]:
@@ -192,7 +196,7 @@ class Examiner:
                 for run in unfinished
                 if run.state in ACTIVE
             },
-            undecided_us=job.next_slot_us,
+            undecided_us=await self._undecided_us(job),
             is_paused=await self.is_paused(job),
             no_machine=await self._no_machine(job),
             has_busy_limit=bool(unfinished) and await self._has_busy_limit(job),
@@ -240,9 +244,27 @@ class Examiner:
 
     async def is_paused(self, job: Job) -> bool:
         """Return whether a person holds the job, or drains the machines that could run it."""
+        holds = (it for it in await self._all_holds() if not self._has_ended(it))
+        return any(hold.covers(job) for hold in holds) or await self.is_drained(job)
+
+    async def _all_holds(self) -> list[Hold]:
         if self._holds is None:
             self._holds = await self._store.list_holds()
-        return any(hold.covers(job) for hold in self._holds) or await self.is_drained(job)
+        return self._holds
+
+    def _has_ended(self, hold: Hold) -> bool:
+        """Return whether the end of a hold is overdue: only a running node releases it."""
+        return hold.until_us is not None and hold.until_us <= self._now_us - OVERDUE_US
+
+    async def _undecided_us(self, job: Job) -> int | None:
+        """Return since when a job's first slot without a row is due; None = it has none."""
+        at_us = job.next_slot_us
+        for hold in (it for it in await self._all_holds() if self._has_ended(it)):
+            if at_us is not None and hold.covers(job) and at_us < (until_us := hold.until_us or 0):
+                schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
+                is_skipped = hold.then == "skip" and at_us >= hold.created_us
+                at_us = schedule.next_us(until_us - 1) if schedule and is_skipped else until_us
+        return at_us
 
     async def late_since_us(self, job: Job, run: Run) -> int:
         """Return from when a run's delay counts: the release of its hold. 0 = nothing held it."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.alerts.spells import Spells, after_of
 from everbell.core.health.health import Examiner, keep_in_view, read_record, store_record
@@ -149,6 +151,8 @@ def _good_news(alert: Job, spell: Spell, facts: Facts, now_us: int) -> list[_New
     # A person may have resolved or disabled the job after it failed again.
     if any((it.finished_us or 0) > (success.finished_us or 0) for it in facts.results):
         return []
+    if facts.is_paused and problems(replace(facts, is_paused=False, undecided_us=None), now_us):
+        return []  # a hold only hides the run that hangs or waits
     is_sent = has_event(alert, "recovered") and not spell.is_counted
     return [_News(alert, Spell(on="recovered", run=success.id, at_us=now_us), is_sent=is_sent)]
 
