@@ -89,11 +89,6 @@ def _services(store: Store, loaded: Loaded, secrets: Secrets, program: Program |
 
     @cache
     def executor(kind: str) -> Executor:
-        # Checking a command needs no HTTP client, whose import takes a third of the time.
-        if kind in {"command", "script"}:
-            from everbell.executors.process.commands import CommandExecutor
-
-            return CommandExecutor(loaded.settings.execution)
         from everbell.executors.registry import build_executors
 
         settings = loaded.settings
@@ -103,7 +98,14 @@ def _services(store: Store, loaded: Loaded, secrets: Secrets, program: Program |
         return build_executors(settings, clock, __version__, functions, mail=mail)[kind]
 
     def check(kind: str, action: Action) -> None:
-        _check(executor(kind), action)
+        """Check an action, but accept a missing program or right: the node may have them."""
+        with contextlib.suppress(MissingInProcess):
+            if kind in {"command", "script"}:  # loading the executors takes a third of the time
+                from everbell.executors.process.programs import check_command
+
+                check_command(loaded.settings.execution, action)
+            else:
+                executor(kind).check(action)
 
     return Services(
         store=store,
@@ -114,15 +116,6 @@ def _services(store: Store, loaded: Loaded, secrets: Secrets, program: Program |
         encryption_keys=secrets.keys_of_values,
         checks={kind: partial(check, kind) for kind in _KINDS},
     )
-
-
-def _check(executor: Executor, action: Action) -> None:
-    """Check an action, but accept a missing program or right: the node may have them.
-
-    Raises what ``Executor.check`` raises.
-    """
-    with contextlib.suppress(MissingInProcess):
-        executor.check(action)
 
 
 class _StoppedClock(SystemClock):

@@ -10,7 +10,7 @@ import pytest
 from everbell.config.schema import Execution
 from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import CommandAction, ScriptAction
-from everbell.executors.process import commands
+from everbell.executors.process import programs
 from everbell.executors.process.commands import CommandExecutor
 from support.executor_contract import ListSink, assignment, settled
 
@@ -311,7 +311,7 @@ async def test_python(script):
 
 
 async def test_python_without_python3_on_the_path(execution, monkeypatch):
-    monkeypatch.setattr(commands, "find_program", _nothing)
+    monkeypatch.setattr(programs, "find_program", _nothing)
     sink = ListSink()
     action = ScriptAction(text="import sys; print(sys.executable)", interpreter="python")
     await go(CommandExecutor(execution), action, sink)
@@ -328,7 +328,7 @@ async def test_interpreters(execution, monkeypatch):
         executor.check(ScriptAction(text="x", interpreter="pyton"))
     assert unknown.value.suggestions == ("python",)
     assert "bash, node, python, sh" in unknown.value.hint
-    monkeypatch.setattr(commands, "find_program", _nothing)
+    monkeypatch.setattr(programs, "find_program", _nothing)
     with pytest.raises(RefusedError) as missing:
         executor.check(ScriptAction(text="x", interpreter="node"))
     assert "execution.interpreters" in missing.value.hint

@@ -4,34 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import difflib
 import os
-import sys
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from everbell.config.schema import Execution
-from everbell.domain.attempts.shebang import BYTE_ORDER_MARK, read_shebang
-from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
+from everbell.domain.attempts.shebang import BYTE_ORDER_MARK
+from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import Action, CommandAction, ScriptAction
 from everbell.domain.jobs.kinds import check_action
 from everbell.domain.run import Outcome
 from everbell.executors.process import environment
 from everbell.executors.process.empty_directories import EmptyDirectories
-from everbell.executors.process.programs import check_format, find_program
+from everbell.executors.process.programs import Program, check_command, process_action, program_of
 from everbell.executors.process.running import ProcessRunner, Spawn
 from everbell.executors.process.users import User, find_user
 from everbell.ports.executor import AttemptRequest, OutputSink
 
 _SUFFIXES = {"sh": ".sh", "bash": ".sh", "python": ".py", "node": ".js"}
-
-
-class _Program(NamedTuple):
-    """The ``file`` to start, the arguments before the job's own, and a script's interpreter."""
-
-    file: str
-    argv: tuple[str, ...]
-    interpreter: str = ""
 
 
 class CommandExecutor:
@@ -47,17 +36,15 @@ class CommandExecutor:
 
     def check(self, action: Action) -> None:
         """Raise ValidationError for an invalid field, RefusedError for a missing program."""
-        found = _process_action(action)
-        check_action(found)
-        check_format(self._find(found, find_user(self._settings, found, 0)).file)
+        check_command(self._settings, action)
 
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
         """Run one attempt. If something is missing on this node, the run fails without a retry."""
-        action = _process_action(work.action)
+        action = process_action(work.action)
         try:
             check_action(action)
             user = find_user(self._settings, action, work.run.project_id)
-            program = self._find(action, user)
+            program = program_of(self._settings, action, user)
             has_daemons = action.keep_background or work.leftovers == "stop_group"
             async with self._directories.use(action, sink, is_reusable=not has_daemons) as (
                 cwd,
@@ -94,53 +81,10 @@ class CommandExecutor:
         await self._runner.close()
         self._directories.close()
 
-    def _find(self, action: CommandAction | ScriptAction, user: User | None) -> _Program:
-        environment.check_directory(action.cwd)
-        path = environment.base_environment(self._settings, action, user)["PATH"]
-        if isinstance(action, CommandAction):
-            name = action.argv[0]
-            return _Program(find_program(name, path, action.cwd), (name,))
-        return self._interpreter(action, path)
-
-    def _interpreter(self, script: ScriptAction, path: str) -> _Program:
-        """Return the interpreter from the job or the ``#!`` line, or else ``sh``."""
-        line = None if script.interpreter else read_shebang(script.text)
-        if line is not None and line.name not in self._settings.interpreters:
-            line = None  # programs of the first release rely on sh; the API warns
-        name = script.interpreter or (line.name if line else "sh")
-        program = self._settings.interpreters.get(name)
-        if program is None:
-            raise self._unknown(name)
-        try:
-            if line is not None:
-                # The exact program with its argument: `bash -e`, or the Python of an environment.
-                words = (line.program, *([line.argument] if line.argument else ()))
-                return _Program(find_program(line.program, path, None), words, name)
-            return _Program(find_program(program, path, None), (name,), name)
-        except RefusedError as error:
-            if line is None and name == "python" and program == "python3" and sys.executable:
-                return _Program(sys.executable, (name,), name)
-            raise type(error)(
-                f"the interpreter {name!r} is missing on this node: {error.message}",
-                hint=f"change the script's #! line, or install {line.program}"
-                if line
-                else f"install {program}, or set its path under execution.interpreters",
-            ) from None
-
-    def _unknown(self, name: str) -> ValidationError:
-        known = tuple(sorted(self._settings.interpreters))
-        close = difflib.get_close_matches(name, known, n=3)
-        hint = f"allowed: {', '.join(known)}" if known else "execution.interpreters is empty"
-        if close:
-            hint = f"did you mean {close[0]}? {hint}"
-        message = f"unknown interpreter {name!r}"
-        problem = FieldProblem("/action/interpreter", message, hint=hint, code="unknown")
-        return ValidationError(message, hint=hint, problems=(problem,), suggestions=tuple(close))
-
 
 @contextlib.contextmanager
 def _arguments(
-    action: CommandAction | ScriptAction, program: _Program, user: User | None
+    action: CommandAction | ScriptAction, program: Program, user: User | None
 ) -> Iterator[tuple[str, ...]]:
     """Yield the job's arguments. For a script, the first one is the file with its text.
 
@@ -164,9 +108,3 @@ def _umask(action: CommandAction | ScriptAction, user: User | None) -> int:
     if action.umask is not None:
         return int(action.umask, 8)
     return -1 if user is None else user.umask
-
-
-def _process_action(action: Action) -> CommandAction | ScriptAction:
-    if not isinstance(action, CommandAction | ScriptAction):
-        raise Bug(f"a command executor was given {type(action).__name__}")
-    return action

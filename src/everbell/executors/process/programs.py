@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
+import difflib
 import os
 import re
 import shlex
 import shutil
 import sys
+from typing import NamedTuple
 
-from everbell.domain.errors import MissingInProcess, RefusedError
+from everbell.config.schema import Execution
+from everbell.domain.attempts.shebang import read_shebang
+from everbell.domain.errors import (
+    Bug,
+    FieldProblem,
+    MissingInProcess,
+    RefusedError,
+    ValidationError,
+)
+from everbell.domain.job import Action, CommandAction, ScriptAction
+from everbell.domain.jobs.kinds import check_action
+from everbell.executors.process import environment
+from everbell.executors.process.users import User, find_user
 
 NOT_A_PROGRAM = "it is not a program for this system and has no #! line"
 _SHELL_LINE = re.compile(r"[\s|&;<>]")
@@ -62,3 +76,74 @@ def check_format(program: str) -> None:
             f"{program} can't be started: {NOT_A_PROGRAM}",
             hint="begin it with a line like #!/bin/sh, or name its interpreter first",
         )
+
+
+class Program(NamedTuple):
+    """The ``file`` to start, the arguments before the job's own, and a script's interpreter."""
+
+    file: str
+    argv: tuple[str, ...]
+    interpreter: str = ""
+
+
+def check_command(settings: Execution, action: Action) -> None:
+    """Raise ValidationError for an invalid field, RefusedError for a missing program."""
+    found = process_action(action)
+    check_action(found)
+    check_format(program_of(settings, found, find_user(settings, found, 0)).file)
+
+
+def process_action(action: Action) -> CommandAction | ScriptAction:
+    """Return an action that is a command or a script."""
+    if not isinstance(action, CommandAction | ScriptAction):
+        raise Bug(f"a command executor was given {type(action).__name__}")
+    return action
+
+
+def program_of(
+    settings: Execution, action: CommandAction | ScriptAction, user: User | None
+) -> Program:
+    """Return what starts an action. Raises RefusedError, ValidationError (interpreter)."""
+    environment.check_directory(action.cwd)
+    path = environment.base_environment(settings, action, user)["PATH"]
+    if isinstance(action, CommandAction):
+        name = action.argv[0]
+        return Program(find_program(name, path, action.cwd), (name,))
+    return _interpreter(settings, action, path)
+
+
+def _interpreter(settings: Execution, script: ScriptAction, path: str) -> Program:
+    """Return the interpreter from the job or the ``#!`` line, or else ``sh``."""
+    line = None if script.interpreter else read_shebang(script.text)
+    if line is not None and line.name not in settings.interpreters:
+        line = None  # programs of the first release rely on sh; the API warns
+    name = script.interpreter or (line.name if line else "sh")
+    program = settings.interpreters.get(name)
+    if program is None:
+        raise _unknown(settings, name)
+    try:
+        if line is not None:
+            # The exact program with its argument: `bash -e`, or the Python of an environment.
+            words = (line.program, *([line.argument] if line.argument else ()))
+            return Program(find_program(line.program, path, None), words, name)
+        return Program(find_program(program, path, None), (name,), name)
+    except RefusedError as error:
+        if line is None and name == "python" and program == "python3" and sys.executable:
+            return Program(sys.executable, (name,), name)
+        raise type(error)(
+            f"the interpreter {name!r} is missing on this node: {error.message}",
+            hint=f"change the script's #! line, or install {line.program}"
+            if line
+            else f"install {program}, or set its path under execution.interpreters",
+        ) from None
+
+
+def _unknown(settings: Execution, name: str) -> ValidationError:
+    known = tuple(sorted(settings.interpreters))
+    close = difflib.get_close_matches(name, known, n=3)
+    hint = f"allowed: {', '.join(known)}" if known else "execution.interpreters is empty"
+    if close:
+        hint = f"did you mean {close[0]}? {hint}"
+    message = f"unknown interpreter {name!r}"
+    problem = FieldProblem("/action/interpreter", message, hint=hint, code="unknown")
+    return ValidationError(message, hint=hint, problems=(problem,), suggestions=tuple(close))
