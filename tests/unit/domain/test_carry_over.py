@@ -2,12 +2,22 @@
 
 import random
 from datetime import date, datetime, timedelta
+from itertools import permutations
 
 import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US, Job, JobVersion, compile_schedule
-from everbell.domain.jobs.carry_over import DAY_US, PINS_MAX, REACH_US, Past, carry_over, replans
+from everbell.domain.jobs.carry_over import (
+    DAY_US,
+    PINS_MAX,
+    REACH_US,
+    Past,
+    carry_over,
+    follows_days,
+    replans,
+)
+from everbell.domain.ledger.planner import SINGLE_ROWS_MAX
 from everbell.domain.schedule.base import to_us
 from everbell.domain.times import time_text
 from support.contracts import making
@@ -66,9 +76,12 @@ class Model:
         decided = {at for at, why in self.rows.items() if why != "rescheduled"}
         from_us = min(self.now, old.next_slot_us or self.now) - REACH_US
         past = Past(self.can_pin, from_us, decided, self.versions)
+        if not follows_days(old.definition, new.definition):
+            past = Past(self.can_pin)
         self.job, left, notes = carry_over(old, new, past, self.now, ranges=False)
         for mark in left.marks if left else ():
             assert mark.slot_us not in self.rows or self.rows[mark.slot_us] == "by hand"
+            assert (mark.reason == "disabled") is not enabled
             self.rows.setdefault(mark.slot_us, mark.reason)
         # It starts nothing: only what was due before can be due.
         cursor = self.job.next_slot_us
@@ -77,12 +90,13 @@ class Model:
         return notes
 
 
-@pytest.mark.parametrize("seed", sorted({*range(len(MONTHLY) * EFFORT), 104}))
+@pytest.mark.parametrize("seed", range(len(MONTHLY) * EFFORT))
 def test_a_year_of_changes_has_each_months_runs_once(seed):
     rng, (text, way, per_month) = random.Random(seed), MONTHLY[seed % len(MONTHLY)]
     it = Model(text, on_day_off=way, timezone=ZONES[0], jitter_s=seed % 3 * 600.0)
     near, earlier = it.schedule.slots_us(us("2027-02-10T00:00"), 11 * per_month), [()]
-    for at in sorted(rng.choice(near) + rng.randrange(-4 * DAY_US, 4 * DAY_US) for _ in range(30)):
+    offsets = [0, *(rng.randrange(-4 * DAY_US, 4 * DAY_US) for _ in range(8))]
+    for at in sorted(rng.choice(near) + rng.choice(offsets) for _ in range(30)):
         it.advance(at)
         day = date(1970, 1, 1) + timedelta(at // DAY_US + rng.randint(-4, 4))
         days = {str(day + timedelta(n)) for n in range(rng.choice([1, 1, 2, 5]))}
@@ -144,6 +158,37 @@ def test_enabling_decides_again_about_a_run_that_passed_while_the_job_was_disabl
     assert it.advance("2027-04-01T00:00").ran == ["03-25T09:00"]
 
 
+def test_a_run_that_moves_does_not_merge_with_one_that_only_stays():
+    text = "the 1st and 2nd working day of the month at 09:00"
+    it = Model(text, "2027-05-20T00:00", exclude=("2027-06-01..2027-06-03",))
+    it.advance("2027-06-02T12:00").change(exclude=("2027-06-02..2027-06-03",))
+    assert it.advance("2027-06-30T00:00").ran == ["06-04T09:00"] * 2
+
+
+@pytest.mark.parametrize("ways", [(None, "next"), ("next", None)])
+def test_a_job_that_begins_or_ceases_to_move_its_runs_does_not_repeat_one(ways):
+    it = Model("0 9 24 * *", "2027-04-01T00:00", on_day_off=ways[0] and "previous")
+    it.advance("2027-04-23T12:00" if ways[0] else "2027-04-24T12:00").change(on_day_off=ways[1])
+    it.change(timezone="America/New_York")  # without a rule of days, the pin still knows the run
+    assert len(it.advance("2027-05-10T00:00").ran) == 1
+
+
+def test_a_due_run_that_moves_ahead_is_not_reported_as_skipped():
+    it = payday("2027-03-23T12:00")
+    it.is_held = True
+    assert it.advance("2027-03-24T09:00").change(exclude=("2027-03-24",)) == ()
+    it.is_held = False
+    assert it.advance("2027-04-01T00:00").ran == ["03-25T09:00"]
+
+
+def test_a_due_run_whose_new_time_has_passed_too_stays_due():
+    it = payday("2027-03-23T08:00", on_day_off="previous")
+    it.is_held = True
+    [note] = it.advance("2027-03-24T12:00").change(exclude=("2027-03-24",))
+    assert note.endswith("because 2027-03-23 09:00:00 UTC has passed")
+    assert it.job.next_slot_us == us("2027-03-24T09:00")
+
+
 def test_other_days_are_new_occurrences_from_now_on():
     it = payday("2027-03-25T12:00")
     [note] = it.change(schedule="0 9 22,26 * *")
@@ -185,6 +230,44 @@ def test_a_due_slot_that_the_new_schedule_has_stays_due(change, ran, skipped):
     assert ["is skipped" in it or "are skipped" in it for it in notes] == [True] * bool(skipped)
 
 
+PLAIN = ["* * * * *", "*/2 * * * *", "*/7 * * * *", "10-50 * * * *", "@every 3m", "0 5 * * *"]
+
+
+@pytest.mark.parametrize(("before", "after"), [*permutations(PLAIN, 2)])
+def test_each_due_slot_either_stays_due_or_gets_its_row(before, after):
+    it = Model(before, "2027-01-10T00:00:30", timezone="Asia/Tokyo")
+    old, now_us = it.job, it.now + DAY_US // 6
+    due = it.schedule.slots_us(it.now, 999, now_us)
+    new = replace(old, definition=replace(old.definition, schedule=after))
+    also = compile_schedule(new.definition, "u", it.now).slots_us(it.now, 999, now_us)
+    it.job, left, notes = carry_over(old, new, Past(), now_us)
+    kept = it.schedule.slots_us(it.job.next_slot_us - 1, 999, now_us)
+    assert kept == sorted({*due} & {*also})
+    marks = left.marks if left else ()
+    covered = [
+        at for one in marks for at in due if one.slot_us <= at <= (one.until_us or one.slot_us)
+    ]
+    assert sorted(covered + kept) == due
+    assert sum(one.count for one in marks) == len(covered)
+    assert len(marks) == (1 if not kept and len(due) > SINGLE_ROWS_MAX else len(covered))
+    assert (left and left.cursor_us) == (due[0] if due else None)
+    verb = "is" if len(covered) == 1 else "are"
+    assert [f"JST of job `pay` {verb} skipped" in note for note in notes] == [True] * bool(covered)
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Mars/Olympus"])
+def test_a_quarantined_job_continues_from_now_and_can_always_be_disabled(zone):
+    it = Model("0 * * * *", "2027-01-10T00:10")
+    new, now_us = it.job, us("2027-01-10T02:40")
+    old = replace(new, quarantined="why", definition=replace(new.definition, timezone=zone))
+    assert replans(old, replace(old, quarantined=""))
+    job, left, notes = carry_over(old, new, Past(), now_us)
+    assert (job.next_slot_us, notes) == (us("2027-01-10T03:00"), ())
+    assert [one.reason for one in left.marks] == ["quarantined"] * 2 if zone == "UTC" else not left
+    off = replace(old, enabled=False)
+    assert carry_over(old, off, Past(), now_us).job == replace(off, next_slot_us=None)
+
+
 def test_beyond_the_limit_of_pins_the_oldest_due_slots_are_dropped():
     it = Model("*/2 * * * *")
     it.is_held = True
@@ -197,6 +280,12 @@ def test_beyond_the_limit_of_pins_the_oldest_due_slots_are_dropped():
 def test_a_new_time_zone_keeps_the_weeks(start):
     text, start_us = "every 2 weeks on Monday at 09:00", us(f"2026-12-{start:02}T23:00")
     it = Model(text, timezone="Europe/Berlin", start_us=start_us)
+    each = replace(it.job, definition=replace(it.job.definition, run_on="each"))
+    moved = replace(each, definition=replace(each.definition, timezone="Europe/London"))
+    kept = carry_over(each, moved, Past(), it.now).job.definition.first_day
+    assert kept == (start_us // DAY_US + 1 if start == 7 else None)
+    beside_older = carry_over(each, moved, Past(can_pin=False), it.now)
+    assert (beside_older.job.definition.first_day, len(beside_older.notes)) == (None, start == 7)
     days = [at // DAY_US for at in it.schedule.slots_us(it.now, 3)]
     for zone in ("Europe/London", "America/New_York", "Europe/Berlin"):
         assert it.change(timezone=zone) == ()

@@ -5,9 +5,9 @@ import random
 import pytest
 
 from everbell.core.attempts.sequence import TextSearch
-from everbell.domain.attempts.expect import judge
+from everbell.domain.attempts.expect import expect_warnings, in_words, judge
 from everbell.domain.errors import ValidationError
-from everbell.domain.job import CommandAction, Expect
+from everbell.domain.job import CommandAction, Definition, Expect
 from everbell.domain.jobs.job_rules import own_problems
 from everbell.domain.run import Outcome
 from everbell.shapes.job import to_draft
@@ -58,6 +58,12 @@ def test_other_ends_stay_as_they_are(outcome):
     assert judge(Expect(codes=(0, 24), text=("a",)), TRUE, outcome, 0, ()) == outcome
 
 
+def test_a_good_code_is_a_success_without_an_error():
+    assert judge(Expect(codes=(24,)), TRUE, exited(24), 0, ()) == exited(
+        24, state="succeeded", error=""
+    )
+
+
 def test_a_good_code_does_not_hide_that_helpers_were_stopped():
     found = judge(Expect(codes=(24,)), TRUE, exited(24, flaw="stopped gzip"), 0, ())
     assert (found.state, found.error, found.retryable) == ("failed", "stopped gzip", False)
@@ -92,7 +98,7 @@ def test_texts_are_found_in_each_stream_however_it_is_cut():
         ({"text": list("abcdefghijk")}, {}, "/text"),
         *(
             ({"no_text": [text]}, {}, "/no_text/0")
-            for text in ("", "é" * 101, "a\nb", "a\rb", "a\0", "${secret.A}")
+            for text in ("", "é" * 101, "a\nb", "a\rb", "a\0", "\ud800", "\udfff", "${secret.A}")
         ),
         ({"text": ["a", "no ERROR"], "no_text": ["ERROR"]}, {}, "/text/1"),
         ({"min_duration": 0}, {}, "/min_duration"),
@@ -113,3 +119,23 @@ def test_bad_rules_are_refused_with_their_field(expect, others, pointer):
     except ValidationError as error:
         problems = error.problems
     assert [it.pointer for it in problems] == [f"/expect{pointer}"]
+    assert all(it.message and it.hint is not None for it in problems)
+    assert ("`success`" in problems[0].hint) == (
+        pointer == "/codes" and others.get("action") == HTTP
+    )
+
+
+@pytest.mark.parametrize(
+    ("expect", "words", "warning"),
+    [
+        (Expect(codes=(0, 24), text=("a",)), "exit code 0 or 24; output with `a`", ""),
+        (Expect(codes=(24,)), "exit code 24", "fails with exit code 0"),
+        (Expect(no_text=("a", "b|c")), "output without `a`; output without `b|c`", "text `b|c`"),
+        (Expect(min_duration_s=59, no_text=("a",)), "at least 59s; output without `a`", ""),
+        (Expect(min_duration_s=60), "at least 1m", "the default timeout of 1m"),
+    ],
+)
+def test_rules_in_words_and_what_may_surprise_their_author(expect, words, warning):
+    assert in_words(expect) == words
+    found = expect_warnings(Definition(name="a", action=TRUE, expect=expect), 60)
+    assert [it.startswith("job `a`") and warning in it for it in found] == [True] * bool(warning)
