@@ -75,7 +75,7 @@ class Draw:
 
 
 def _process(d):
-    rare = {"user": "backup"} if d.maybe(0.2) else {}
+    rare = {"user": "backup"} if d.maybe(0.3) else {}
     return {"env": d.hidden(), **rare, **d.some(cwd="/tmp", umask="022", keep_background=True)}
 
 
@@ -144,13 +144,13 @@ def _exclude(d):
 
 
 def _then(d):
-    on = d.pick("success", "failure", "always", "always")
+    on = d.pick("success", "failure", "always", "always", "always")
     return [{"job": d.other(), "on": on, "delay": d.pick(0, 0, 30)}] * d.maybe(0.85)
 
 
 def _expect(d):
     rules = ({"text": [d.marker()]}, {"text": ["ok"]}, {"no_text": [d.marker()]})
-    return d.pick(*rules, rules[0], {"codes": [0, 3]}, {"min_duration": 0.2}, None)
+    return d.pick(*rules, rules[0], rules[0], {"codes": [0, 3]}, {"min_duration": 0.2}, None)
 
 
 FIELDS = {
@@ -182,13 +182,13 @@ FIELDS = {
     "on_failure": lambda d: {"park_after": d.pick(0, 1, 3)},
     "delivery": lambda d: d.pick("at_least_once", "at_most_once"),
     "data": lambda d: {"text": d.marker()},
-    "check": lambda d: d.action(("command", "http"), CHECK_MARK) if d.maybe(0.8) else None,
+    "check": lambda d: d.action(("command", "http"), CHECK_MARK) if d.maybe(0.6) else None,
     "then": _then,
     "limits": lambda d: d.pick([], [LIMIT]),
     "tags": lambda d: d.pick([], ["red"]),
     "owner": lambda d: d.pick("", "file"),
     "run_on": lambda d: d.pick("", f"host={AGENTS[0]}", f"host={AGENTS[0]}", ROLE, f"each {ROLE}"),
-    "start_by_url": lambda d: d.maybe(0.8),
+    "start_by_url": lambda d: not (d.job and d.job.body["start_by_url"]),
     "start_url_number": lambda d: (d.job.body["start_url_number"] if d.job else 1) + 1,
     "needs": lambda d: {"jobs": [d.other()], "wait": d.pick(45, 3600)} if d.maybe(0.8) else None,
     "leftovers": lambda d: d.pick("wait", "stop"),

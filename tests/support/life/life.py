@@ -120,13 +120,21 @@ class Life:
         is_limited = users and chance.random() < planned.limited
         client, place = chance.choice(users) if is_limited else self.root, planned.place
         # Users mostly try what they may do.
-        own = [it.id for it in self.jobs() if level_of(it.body["action"]) <= client.user.level]
+        own = [it.id for it in self.jobs() if self._level(it) <= client.user.level]
         if is_limited and own and self.places[place] not in own and chance.random() < 0.7:
             place = self.places.index(chance.choice(own))
         step = Step(self, chance, planned.number, place, client)
         await step.perform(planned.operation)
         if step.has_edited and chance.random() < self.plan.pace.tries:
             await operations.try_out(step)
+
+    def _level(self, job):
+        """Return the highest level among a job and those that follow it."""
+        reached = [job]
+        for it in reached:
+            names = {then["job"] for then in it.body["then"]}
+            reached += [it for it in self.jobs() if it.body["name"] in names and it not in reached]
+        return max(level_of(it.body[name]) for it in reached for name in ("action", "check"))
 
     def _moment(self, chance, planned):
         """Return when a step is taken: soon, around a slot of its job, or at any time."""

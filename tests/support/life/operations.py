@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from support.life import tables
 from support.life.checker.history import DERIVED, WORK
 from support.life.checker.record import NEVER, UNFINISHED, History
-from support.life.fields import FIELDS, LIMIT, NAMES, PROJECT, SECRET, iso, schedule
+from support.life.fields import FIELDS, LIMIT, NAMES, ORDINARY, PROJECT, SECRET, iso, schedule
 from support.life.step import is_web, operation
 from support.life.users import ROLES, Client
 from support.visitor import Shown
@@ -107,6 +107,21 @@ async def edit(step, route):
         step.expect(step.job, route, patch)
 
 
+@operation("PATCH /jobs/{id}", weight=3)
+async def change_kind(step, route):
+    """Let the administrator make a job, and so those before it, take more rights for a while."""
+
+    async def give(it, kinds):
+        patch = {"action": it.action(kinds)}
+        if await it.send(route, it.job.id, patch):
+            it.expect(it.job, route, patch)
+
+    step.as_root()
+    if step.job.body["action"]["kind"] in ORDINARY:
+        await give(step, [it for it in step.life.plan.kinds if it not in ORDINARY])
+    step.afterwards(step.pick(1, 1, 10, 60, 300), lambda it: give(it, ["http"]))
+
+
 def _typed(name, value):
     """Return a change as a person types it into the form; None = this test can't."""
     if name in {"name", "description", "timezone", "overlap", "delivery", "run_on", "on_day_off"}:
@@ -155,8 +170,14 @@ async def delete(step, route):
     "POST /jobs/{id}/restore", "POST /ui/jobs/{id}/restore", "POST /ui/jobs/{id}/undo", weight=3
 )
 async def restore(step, route):
-    job, with_action = step.job, step.maybe()
-    earlier = step.pick(*job.versions[-2:-1] * 3, *job.versions).body
+    """Go back to a version. A user with fewer rights may try several."""
+    for _ in range(step.pick(1, 6) if step.user.level < 2 else 1):
+        await _restore(step, route)
+
+
+async def _restore(step, route):
+    job, with_action = step.job, step.maybe(0.7)
+    earlier = step.pick(*job.versions[-2:-1] * 3, *job.versions[-20:]).body
     body = {"version": earlier["version"], "with_action": with_action}
     if "undo" in route:
         body = {"version": step.pick(job.body["version"], earlier["version"])}
@@ -312,12 +333,22 @@ async def use_urls(step, _):
         text = step.marker().encode()
         answer = await Client(step.world, "anyone", "viewer").send(method, path, chunks=[text])
         step.tell(f"{client.name}: {method} {path} {text.decode()} -> {answer.status}")
+        if answer.status == 404:
+            del client.urls[url]
         if answer.status < 300:
             step.world.used.add(route)
 
 
 async def try_out(step):
-    """Run all jobs, and call their URLs, as users do after a change."""
+    """Run all jobs, and call their URLs, as users do after a change.
+
+    What a user with fewer rights has left behind only matters when a job gets stronger.
+    """
+    if step.job and step.has_left_traces:
+        names = {it["job"] for it in step.job.body["then"]}
+        followers = [it for it in step.life.jobs() if it.body["name"] in names]
+        step.job = step.pick(*followers or [step.job])
+        await change_kind(step, "PATCH /jobs/{id}")
     await use_urls(step, "")
     step.as_root()
     await run(step, "POST /batch/runs")
@@ -426,7 +457,7 @@ async def change_role(step, _):
             client.role, client.cookies = role, {}
 
     if client and client.role == client.usual_role:
-        usual = client.role
+        usual, step.has_edited, step.has_left_traces = client.role, True, True
         await give(step, step.pick("viewer", "viewer", "developer"))
         step.afterwards(step.pick(*ABSENCES), lambda it: give(it, usual))
 
@@ -436,7 +467,7 @@ async def remove_user(step, _):
     """Remove a user. After a while, another one takes their place."""
     client, route = _about_user(step, _REMOVALS)
     if client and await step.send(route, client.id):
-        client.is_removed = True
+        client.is_removed = step.has_edited = step.has_left_traces = True
         ways = [it for it in _ADMISSIONS if ("people" in it) == (not client.key)]
         await step.life.until(step.now + step.pick(0, 3700))  # nodes clean up hourly
         step.afterwards(

@@ -76,18 +76,18 @@ PACES = (
     ),
     Pace(
         name="requests",
-        steps=200,
+        steps=120,
         soon=0.95,
         offsets=(20,),
         patience_s=0,
         durations=(5, 30, 300, 3 * 3600),
         intervals=(None, None, None, "0 9 * * *"),
         tail_s=60,
-        limited=0.5,
+        limited=0.65,
         looks=0.01,
         tries=0.7,
-        operations="edit edit restore read change_role remove_user",
-        fields="action action then start_by_url expect check",
+        operations="edit change_kind restore change_role change_role",
+        fields="action then then expect start_by_url check",
     ),
 )
 
@@ -129,7 +129,7 @@ def draw(seed: int) -> Plan:
         return [it for it in values if chance.random() < 1 / 3]
 
     def favoured(names):
-        return [it for it in names.split() if chance.random() < 0.8] * 3
+        return [it for it in names.split() if chance.random() < 0.9] * 3
 
     chosen = [OPERATIONS[it] for it in ("edit", *third(OPERATIONS), *favoured(pace.operations))]
     fields = ["action", *third(FIELDS), *favoured(pace.fields) * 2]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import json
 import re
@@ -53,7 +54,7 @@ class Step(Draw):
         job = life.record.jobs.get(life.places[place])
         super().__init__(life, chance, client.user, job if job and job.deleted == NEVER else None)
         self.number, self.place, self.client, self.world = number, place, client, life.world
-        self.changed, self.has_edited = [], False
+        self.changed, self.has_edited, self.has_left_traces = [], False, False
 
     async def perform(self, it):
         if it.needs_job and self.job is None:
@@ -90,6 +91,7 @@ class Step(Draw):
 
     async def send(self, route, key="", body=None, *, query="", choice="", shown=None):
         """Send a request or a form, and record what changed. None = it was refused."""
+        await asyncio.sleep(0.01)  # the record orders requests by their time
         method, path = route.replace("{id}", str(key)).split()
         path += f"?{query}" if query else ""
         if is_web(route):
@@ -113,6 +115,7 @@ class Step(Draw):
     def expect(self, job, route, fields, *, is_generated=True):
         """Record that a job must have these values now."""
         self.has_edited = True
+        self.has_left_traces |= self.user.level < 2
         self.world.used |= paths_of(fields) if is_generated else set()
         stored = {name: it for name, it in fields.items() if it is not None}
         # An override that equals the schedule is dropped, and old numbers of URLs never come back.

@@ -54,6 +54,13 @@ class Loop(VirtualLoop):
         return done
 
 
+class _Clock(SimClock):
+    """With NTP. Without it, holds end up to ten minutes late after an outage."""
+
+    def is_synchronized(self):
+        return True
+
+
 class _Store(FaultyStore):
     """Counts the writes of other nodes, which one connection to SQLite can't."""
 
@@ -99,7 +106,7 @@ class Node(_Process):
     def __init__(self, world, name):
         super().__init__(world, name)
         settings = replace(world.settings, node=replace(world.settings.node, name=name))
-        store, clock = _Store(world.shared, self.seed, Faults()), SimClock(world.base_us)
+        store, clock = _Store(world.shared, self.seed, Faults()), _Clock(world.base_us)
         executors = dict.fromkeys((kind.name for kind in KINDS), world.target) | {
             "external": ExternalExecutor(clock, store),
             "notify": NotifyExecutor(settings.notifications, clock, world.target, store),

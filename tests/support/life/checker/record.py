@@ -115,7 +115,7 @@ class Call(NamedTuple):
     is_check: bool = False
 
 
-@dataclass
+@dataclass(eq=False)
 class Job:
     """Everything about one job. ``skips``, ``resolves``: when a user did that."""
 
