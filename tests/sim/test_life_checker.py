@@ -76,7 +76,7 @@ class Forged:
         return self
 
     def hold(self, begin, end, choice):
-        self.record.holds[1] = Hold("job", 1, SLOT + begin, SLOT + end, choice)
+        self.record.holds[1] = Hold("job", 1, SLOT + begin, SLOT + end, choice, SLOT + end)
         return self
 
     def tell(self, after, event):

@@ -22,7 +22,8 @@ def iso(time):
 class Draw:
     """The choices of one step by one user. ``job``: the job that it is about, if that exists."""
 
-    def __init__(self, life, chance, user, job):
+    def __init__(self, life, chance, user, job, place=0):
+        self.place = place
         self.life, self.chance, self.user, self.job = life, chance, user, job
         self.now, self.pace = life.world.now(), life.plan.pace
 
@@ -145,7 +146,8 @@ def _exclude(d):
 
 def _then(d):
     on = d.pick("success", "failure", "always", "always", "always")
-    return [{"job": d.other(), "on": on, "delay": d.pick(0, 0, 30)}] * d.maybe(0.85)
+    name = NAMES[d.place + 1] if d.maybe(0.7) else d.other()  # cycles are refused
+    return [{"job": name, "on": on, "delay": 30 * d.maybe(0.1)}] * d.maybe(0.9)
 
 
 def _expect(d):
@@ -188,7 +190,7 @@ FIELDS = {
     "tags": lambda d: d.pick([], ["red"]),
     "owner": lambda d: d.pick("", "file"),
     "run_on": lambda d: d.pick("", f"host={AGENTS[0]}", f"host={AGENTS[0]}", ROLE, f"each {ROLE}"),
-    "start_by_url": lambda d: not (d.job and d.job.body["start_by_url"]),
+    "start_by_url": lambda d: d.maybe() and not (d.job and d.job.body["start_by_url"]),
     "start_url_number": lambda d: (d.job.body["start_url_number"] if d.job else 1) + 1,
     "needs": lambda d: {"jobs": [d.other()], "wait": d.pick(45, 3600)} if d.maybe(0.8) else None,
     "leftovers": lambda d: d.pick("wait", "stop"),

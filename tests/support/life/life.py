@@ -119,14 +119,15 @@ class Life:
         users = [it for it in self.users if not it.is_removed]
         is_limited = users and chance.random() < planned.limited
         client, place = chance.choice(users) if is_limited else self.root, planned.place
-        # Users mostly try what they may do.
+        # Users mostly try what they may do, and on jobs that feed others.
         own = [it.id for it in self.jobs() if self._level(it) <= client.user.level]
+        own = [key for key in own if self.record.jobs[key].body["then"]] or own
         if is_limited and own and self.places[place] not in own and chance.random() < 0.7:
             place = self.places.index(chance.choice(own))
         step = Step(self, chance, planned.number, place, client)
         await step.perform(planned.operation)
         if step.has_edited and chance.random() < self.plan.pace.tries:
-            await operations.try_out(step)
+            await step.prepare(operations.try_out, "")
 
     def _level(self, job):
         """Return the highest level among a job and those that follow it."""

@@ -95,8 +95,10 @@ class Observer:
             end = seconds(it["until"]) if it["until"] else NEVER
             holds.setdefault(key, Hold(it["scope"], it["target_id"], now, end, it["then"] or ""))
         for key, hold in holds.items():
-            if key not in listed and hold.end > now:
-                hold.end, hold.choice = now, choice
+            if key not in listed and hold.removed == NEVER:
+                hold.removed = now
+                if hold.end > now or choice:
+                    hold.end, hold.choice = now, choice
 
     async def read_drains(self):
         drained = {

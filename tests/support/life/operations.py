@@ -20,14 +20,14 @@ ABSENCES = (20, 60)
 # --- definitions ---------------------------------------------------------------------------------
 
 
-def _values(step, share):
+def _values(step):
     """Return some fields. A favoured one is in the plan several times, and so has more chances."""
-    names = dict.fromkeys(it for it in step.life.plan.fields if step.maybe(share / 2))
+    names = dict.fromkeys(it for it in step.life.plan.fields if step.maybe(0.25))
     return {name: FIELDS[name](step) for name in names}
 
 
-def _whole(step, name, share=0.5):
-    body = {"schedule": schedule(step), **_values(step, share)}
+def _whole(step, name):
+    body = {"schedule": schedule(step), **_values(step)}
     body["action"] = step.action(["command", "script"] if body.get("run_on") else None)
     return {key: it for key, it in body.items() if it is not None} | {
         "name": name,
@@ -59,7 +59,7 @@ async def _fill_in(step, route, page, button, typed):
 
 @operation("POST /jobs", "POST /apply", "POST /ui/jobs/new", needs_job=False)
 async def create(step, route):
-    """Fill the step's place. A refused job is tried again with fewer fields."""
+    """Fill the step's place."""
     life = step.life
     if step.job is not None:
         return await edit(step, step.route("PUT /jobs/{id}", "POST /apply"))
@@ -68,26 +68,37 @@ async def create(step, route):
         for it in (NAMES[step.place], *NAMES)
         if all(it != job.body["name"] for job in life.jobs())
     )
-    for share in (0.5, 0.5, 0.3, 0):
-        body = _whole(step, name, share)
-        if is_web(route) and step.number > len(life.places):
-            url, when = f"https://shop.example/{step.marker()}", body.get("schedule")
-            typed = {"name": name, "project": PROJECT, "kind": "http", "url": url}
-            typed |= {"when": "cron" if when else "none", "cron": when or ""}
-            body, done = {}, await _fill_in(step, route, "jobs/new", "Create", typed)
-        else:
-            route = "POST /jobs" if is_web(route) else route
-            done = await _store(step, route, body)
-        if done:
-            job = life.record.jobs[max(life.record.jobs)]
-            life.places[step.place] = job.id
-            return step.expect(job, route, body)
+    body = _whole(step, name)
+    if is_web(route) and step.number > len(life.places):
+        url, when = f"https://shop.example/{step.marker()}", body.get("schedule")
+        typed = {"name": name, "project": PROJECT, "kind": "http", "url": url}
+        typed |= {"when": "cron" if when else "none", "cron": when or ""}
+        body, done = {}, await _fill_in(step, route, "jobs/new", "Create", typed)
+    else:
+        done = await _store_valid(step, "POST /jobs" if is_web(route) else route, body)
+    if done:
+        job = life.record.jobs[max(life.record.jobs)]
+        life.places[step.place] = job.id
+        step.expect(job, route, body)
     return None
+
+
+async def _store_valid(step, route, body):
+    """Store a job. If it is refused, remove the fields that the error names, and try again."""
+    while not (done := await _store(step, route, body)):
+        named = set(re.findall(r'"pointer":"(?:/jobs)?(?:/0)?/(\w+)', step.answer.text))
+        if not (named := (named & body.keys()) - {"name", "action"}):
+            break
+        for name in named:
+            del body[name]
+    return done
 
 
 @operation("PATCH /jobs/{id}", "PUT /jobs/{id}", "POST /apply", "POST /ui/jobs/{id}/edit", weight=8)
 async def edit(step, route):
-    name = step.pick(*step.life.plan.fields)
+    fields = step.life.plan.fields
+    unused = [it for it in fields if it not in step.world.used] if step.maybe(0.3) else []
+    name = step.pick(*unused or fields)
     patch = {name: FIELDS[name](step)}
     has_form = step.job.body["action"]["kind"] != "notify"
     if is_web(route) and has_form and (typed := _typed(name, patch[name])) is not None:
@@ -111,15 +122,20 @@ async def edit(step, route):
 async def change_kind(step, route):
     """Let the administrator make a job, and so those before it, take more rights for a while."""
 
-    async def give(it, kinds):
-        patch = {"action": it.action(kinds)}
-        if await it.send(route, it.job.id, patch):
-            it.expect(it.job, route, patch)
+    async def give(it, kinds, job=step.job):
+        patch = {"action": it.action(kinds), "check": None}
+        if await it.send(route, job.id, patch):
+            it.expect(job, route, patch)
 
     step.as_root()
     if step.job.body["action"]["kind"] in ORDINARY:
         await give(step, [it for it in step.life.plan.kinds if it not in ORDINARY])
-    step.afterwards(step.pick(1, 1, 10, 60, 300), lambda it: give(it, ["http"]))
+    # Versions that only exist meanwhile have never been open to other users.
+    name = step.job.body["name"]
+    before = [job for job in step.life.jobs() if any(it["job"] == name for it in job.body["then"])]
+    for job in before[:1] * step.pick(0, 0, 2):
+        await give(step, ["http"], job)
+    step.afterwards(step.pick(3, 3, 10, 60), lambda it: give(it, ["http"]))
 
 
 def _typed(name, value):
@@ -142,7 +158,7 @@ def _typed(name, value):
 @operation("PUT /jobs/{id}", "POST /apply", weight=2)
 async def replace(step, route):
     body = _whole(step, step.job.body["name"])
-    if await _store(step, route, body):
+    if await _store_valid(step, route, body):
         step.expect(step.job, route, body)
 
 
@@ -253,6 +269,8 @@ _RELEASES = ("POST /holds/{id}/release", "POST /ui/holds/{id}/release", "POST /u
 
 @operation(*_RELEASES)
 async def release(step, route, key=None):
+    if key is None and all(it.end <= step.now for it in step.life.record.holds.values()):
+        await step.prepare(hold, "POST /ui/holds/new")
     held = [key for key, it in step.life.record.holds.items() if it.end > step.now]
     if held and (key is None or key in held):
         choice = step.pick(*CHOICES, "once")
@@ -290,6 +308,8 @@ async def run_later(step, route):
 
 @operation("POST /runs/{id}/cancel", "POST /ui/runs/{id}/cancel", weight=2)
 async def cancel(step, route):
+    if not step.row(lambda it: it.closed == NEVER):
+        await step.prepare(run_later, "POST /ui/jobs/{id}/run-later")
     if (row := step.row(lambda it: it.closed == NEVER)) and await step.send(route, row.id):
         row.is_cancelled_by_user = True
 
@@ -336,10 +356,10 @@ async def use_urls(step, _):
         if answer.status == 404:
             del client.urls[url]
         if answer.status < 300:
-            step.world.used.add(route)
+            step.world.used |= {route, "use_urls"}
 
 
-async def try_out(step):
+async def try_out(step, _):
     """Run all jobs, and call their URLs, as users do after a change.
 
     What a user with fewer rights has left behind only matters when a job gets stronger.
@@ -383,7 +403,7 @@ async def read(step, _):
             await client.api(
                 "GET", target + f"?project={PROJECT}" * (first in {"limits", "secrets"})
             )
-    step.world.used.add("GET")
+    step.world.used.add("read")
     step.tell(f"{client.name} reads job {job.id}")
 
 

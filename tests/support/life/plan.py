@@ -11,6 +11,8 @@ from support.life.fields import ACTIONS, FIELDS, PROJECT
 from support.life.step import OPERATIONS, Operation
 
 PLACES = 4
+TOUR = 0
+"""The seed that has everything."""
 YEAR_2027 = 1_798_761_600
 
 
@@ -87,7 +89,7 @@ PACES = (
         looks=0.01,
         tries=0.7,
         operations="edit change_kind restore change_role change_role",
-        fields="action then then expect start_by_url check",
+        fields="action then expect expect start_by_url check",
     ),
 )
 
@@ -123,6 +125,8 @@ class Plan(NamedTuple):
 
 def draw(seed: int) -> Plan:
     """Return the plan of a seed. It has a random part of the operations, fields and kinds."""
+    if seed == TOUR:
+        return _tour()
     chance, pace = random.Random(f"{seed}/plan"), PACES[seed % len(PACES)]
 
     def third(values):
@@ -151,4 +155,33 @@ def draw(seed: int) -> Plan:
         fields=fields,
         kinds=["http", "http", "http", "command", *third(ACTIONS)],
         steps=steps,
+    )
+
+
+def _tour() -> Plan:
+    """Return the plan that tries every operation, field and kind several times."""
+    pace = PACES[-1]._replace(
+        name="everything",
+        durations=(5, 30, 300),
+        intervals=("*/5 * * * *", "0 9 * * *", "0 9 * * *"),
+        limited=0.15,
+        tries=0.1,
+    )
+    chance, plan = random.Random("tour"), draw(len(PACES))
+    chosen = [it for it in OPERATIONS.values() for _ in range(2 + min(len(it.routes), 4))]
+    chosen += [OPERATIONS["edit"]] * 40 + [OPERATIONS["replace"]] * 10
+    chance.shuffle(chosen)
+    steps = [
+        Planned(number, it, chance.randrange(PLACES), pace.limited)
+        for number, it in enumerate(chosen, PLACES + 1)
+    ]
+    return plan._replace(
+        seed=TOUR,
+        pace=pace,
+        nodes=2,
+        agents=2,
+        users=[("operator", None, True), ("developer", PROJECT, False)],
+        fields=list(FIELDS),
+        kinds=list(ACTIONS),
+        steps=[*plan.steps[:PLACES], *steps],
     )

@@ -52,16 +52,26 @@ def paths_of(body):
 class Step(Draw):
     def __init__(self, life, chance, number, place, client):
         job = life.record.jobs.get(life.places[place])
-        super().__init__(life, chance, client.user, job if job and job.deleted == NEVER else None)
-        self.number, self.place, self.client, self.world = number, place, client, life.world
+        super().__init__(
+            life, chance, client.user, job if job and job.deleted == NEVER else None, place
+        )
+        self.number, self.client, self.world = number, client, life.world
+        self.operation, self.answer = "", None
         self.changed, self.has_edited, self.has_left_traces = [], False, False
 
     async def perform(self, it):
         if it.needs_job and self.job is None:
             it = OPERATIONS["create"]
+        self.operation = it.name
         await it.run(self, self.route(*it.routes))
         if self.chance.random() < self.pace.looks:
             self.life.look_after(REPORTED)
+
+    async def prepare(self, generator, route):
+        """Call another generator first. Its success isn't that of this step's."""
+        own, self.operation = self.operation, ""
+        await generator(self, route)
+        self.operation = own
 
     def route(self, *routes):
         """Choose a way that the user has; for a person who has none, the administrator acts."""
@@ -100,9 +110,10 @@ class Step(Draw):
             answer = await self.client.form(path.removeprefix("/ui/"), body or {})
         else:
             answer = await self.client.api(method, path, body)
+        self.answer = answer
         is_done = answer.status < 400 and "sign-in?back" not in answer.headers.get("location", "")
         if is_done:
-            self.world.used.add(route)
+            self.world.used |= {route, self.operation}
         refusal = re.search(
             r'"detail":"(.{0,150}?)",|class="(?:problem|error)[^>]*>([^<]{0,150})', answer.text
         )

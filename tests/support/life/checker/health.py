@@ -62,7 +62,7 @@ class Health:
         # The manual promises no stall in these times.
         self.excused = joined(
             [
-                *self.held,
+                *((it.begin, it.removed) for it in record.holds_of(job)),
                 *self.each,
                 *job.parked,
                 *job.when(lambda it: not it["enabled"] or it["action"]["kind"] == "external"),
@@ -98,6 +98,11 @@ class Health:
             return []
         found = (it for it in self.failures if after < it.ended and it.closed <= now)
         return sorted(found, key=lambda it: it.ended)
+
+    def _lasting(self, begin: float, end: float) -> list[Row]:
+        """Return the failures that last for a whole time."""
+        still = {it.id for it in self._failed(end)}
+        return [it for it in self._failed(begin) if it.id in still]
 
     def _stalls(self, now: float) -> list[tuple[float, str]]:
         """Return the work that has been overdue long enough, each with its latest beginning."""
@@ -211,8 +216,7 @@ class Health:
 
     def _check_views(self, look: Look) -> Iterator[Violation]:
         job, now = self.job, look.at
-        failed, stalls = self._failed(now - 2), self._stalls(now)
-        failed = failed if failed and self._failed(now) else []
+        failed, stalls = self._lasting(now - 2, now), self._stalls(now)
         possible = self._possible(now, RECOVERED)
         shows = {view: job.id in listed for view, listed in look.views.items()}
         if len(set(shows.values())) > 1:
@@ -255,7 +259,7 @@ class Health:
             return
         told = [it for it in self.job.messages if it.at <= now and it.event in {*BAD, "recovered"}]
         is_open = bool(told) and told[-1].event != "recovered"
-        failed, stalls = self._failed(now - RECOVERED) and self._failed(now), self._stalls(now)
+        failed, stalls = self._lasting(now - RECOVERED, now), self._stalls(now)
         if (failed or stalls) and not is_open:
             what = stalls[0][1] if stalls else f"run {failed[0].id} failed"
             yield self.job.broken(now, "stopped in silence", what)
@@ -279,9 +283,7 @@ class Health:
         if event == "recovered":
             if not spell:
                 return "recovery without an alert"
-            is_bad = set(map(id, self._failed(now - RECOVERED))) & set(
-                map(id, self._failed(now + 2))
-            )
+            is_bad = self._lasting(now - RECOVERED, now + 2)
             lasting = {what for _, what in self._stalls(now + 2)}
             lasting &= {what for _, what in self._stalls(now - 30)}
             return "false recovery" if is_prompt and (is_bad or lasting) else ""

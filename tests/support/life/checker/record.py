@@ -150,13 +150,17 @@ class Job:
 
 @dataclass
 class Hold:
-    """``choice``: what its release does with the slots that have passed."""
+    """``choice``: what its release does with the slots that have passed.
+
+    ``removed`` is after its ``end`` if no node was up then.
+    """
 
     scope: str
     target: int
     begin: float
     end: float = NEVER
     choice: str = ""
+    removed: float = NEVER
 
 
 @dataclass
