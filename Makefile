@@ -122,7 +122,7 @@ bench-redis: test-setup ## three nodes on PostgreSQL, with and without Redis: te
 bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: five minutes)
 	$(BIN)/python bench/attacks.py $(ARGS)
 
-sim: setup ## replay one simulated cluster: make sim SEED=42
+sim: setup ## replay one simulated cluster: make sim SEED=42; ARGS=--life for the life of jobs
 	$(BIN)/python -m support.sim --seed $(SEED) $(ARGS)
 
 sim-soak: setup ## simulate many clusters: make sim-soak SEEDS=1-5000

@@ -138,6 +138,10 @@ async def change_kind(step, route):
     step.afterwards(step.pick(3, 3, 10, 60), lambda it: give(it, ["http"]))
 
 
+async def _make_external(step, route):
+    await _fill_in(step, route, f"jobs/{step.job.id}/edit", "Save", {"kind": "external"})
+
+
 def _typed(name, value):
     """Return a change as a person types it into the form; None = this test can't."""
     if name in {"name", "description", "timezone", "overlap", "delivery", "run_on", "on_day_off"}:
@@ -174,6 +178,8 @@ async def adjust(step, route):
     "POST /ui/jobs/{id}/ping-url",
 )
 async def change_url(step, route):
+    if "ping" in route and step.job.body["action"]["kind"] != "external":
+        await step.prepare(_make_external, "POST /ui/jobs/{id}/edit")
     await step.send(route, step.job.id)
 
 
