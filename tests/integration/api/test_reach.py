@@ -1,4 +1,4 @@
-"""Rights follow what a job can reach. ``tests/sim/test_rights.py`` tries random sequences."""
+"""Rights follow what a job can reach. ``tests/sim/test_life.py`` tries random sequences."""
 
 import pytest
 from msgspec.structs import replace

@@ -7,7 +7,6 @@ import logging
 import sys
 
 from support.life import __main__ as life
-from support.sim.health import simulate_health
 from support.sim.scenario import Result, draw, simulate
 
 SHOWN = 15
@@ -28,7 +27,6 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--needs", action=choice, help="jobs wait for others (default: by the seed)"
     )
-    parser.add_argument("--health", action="store_true", help="break jobs, and check the alerts")
     parser.add_argument(
         "--life", action="store_true", help="play lives of jobs; has its own --help"
     )
@@ -39,19 +37,13 @@ def main(arguments: list[str] | None = None) -> int:
     seeds = range(int(first), int(last or first) + 1) if first else [given.seed]
     bad = 0
     for seed in seeds:
-        if given.health:
-            found = simulate_health(seed)
-            bad += bool(found)
-            for violation in found:
-                print(f"seed {seed}: {violation.kind}: {violation.detail}")
-            continue
         chosen = {name: getattr(given, name) for name in ("store", "minutes", "agents", "needs")}
         result = simulate(draw(seed, **chosen))
         bad += bool(result.violations)
         _show(result, brief=len(seeds) > 1)
         if len(seeds) > 1 and seed % 10 == 0:  # a soak is usually stopped before its end
             print(f"up to seed {seed}: {bad} with violations", flush=True)
-    if len(seeds) > 1 or given.health:
+    if len(seeds) > 1:
         print(f"{len(seeds)} seeds, {bad} with violations")
     return 1 if bad else 0
 
