@@ -11,6 +11,7 @@ from everbell import Everbell
 from everbell.domain.schedule.base import to_us
 from everbell.shapes.job import Draft
 from everbell.testing.kit import freeze
+from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.ledger import backfill, explain_run, verify
@@ -123,6 +124,8 @@ def test_a_slot_does_not_move_into_the_past_and_the_command_runs_it_once():
         _, [coming] = time.perform(preview.job_slots(time.services, job, 1))
         assert coming.at_us == us(slot) == us("2026-12-24T09:00Z")
         assert "kept this time when the job was changed" in coming.note
+        why = time.perform(explain_run.why(time.services, job, us("2026-12-24T12:00Z")))
+        assert "stayed on 2026-12-24 09:00:00 UTC" in why.verdict.text
         wanted = backfill.BackfillRequest(us("2026-12-01T00:00Z"), to_us(time.now))
         assert not time.perform(backfill.backfill(time.services, LOCAL, job, wanted)).slots
         instead = skipping.SkipRequest(us(slot), instead=True)
@@ -131,6 +134,21 @@ def test_a_slot_does_not_move_into_the_past_and_the_command_runs_it_once():
         time.advance_to("2027-01-10T00:00:00Z")
         assert days(time) == ["11-25", "12-23"]
         assert_verified(time)
+
+
+def test_why_does_not_advise_to_run_a_due_slot_that_has_moved():
+    app = program("0 9 24 * *", on_day_off="next")
+    with freeze(app, "2027-03-20T00:00:00Z") as time:
+        job = time.perform(app.jobs["pay"].stored())
+        time.perform(holds.add(time.services, LOCAL, "job", job.id))
+        time.advance_to("2027-03-24T12:00:00Z")
+        assert "moves to 2027-03-25" in edit(time, app, exclude=("2027-03-24",))[0]
+        job = time.perform(app.jobs["pay"].stored())
+        why = time.perform(explain_run.why(time.services, job))
+        assert (why.slot.run.reason, why.hint) == (
+            "rescheduled",
+            "see what is planned: everbell job next pay",
+        )
 
 
 @pytest.mark.parametrize(

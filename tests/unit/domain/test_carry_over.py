@@ -1,5 +1,6 @@
 """Each occurrence is decided once, however the calendar of its job changes."""
 
+import copy
 import random
 from datetime import date, datetime, timedelta
 from itertools import permutations
@@ -176,7 +177,9 @@ def test_a_job_that_begins_or_ceases_to_move_its_runs_does_not_repeat_one(ways):
 def test_a_due_run_that_moves_ahead_is_not_reported_as_skipped():
     it = payday("2027-03-23T12:00")
     it.is_held = True
-    assert it.advance("2027-03-24T09:00").change(exclude=("2027-03-24",)) == ()
+    assert it.advance("2027-03-24T09:00").change(exclude=("2027-03-24",)) == (
+        "the due run of job `pay` moves to 2027-03-25 09:00:00 UTC",
+    )
     it.is_held = False
     assert it.advance("2027-04-01T00:00").ran == ["03-25T09:00"]
 
@@ -307,4 +310,16 @@ def test_beside_an_older_node_a_change_has_no_pins_and_says_what_that_does(at, w
     assert said in note
     assert "a node of an earlier version is running" in note
     assert it.job.definition.pins == ()
+    twin = copy.deepcopy(it)
     assert len(it.advance("2027-04-01T00:00").ran) == (2 if way == "next" else 0)
+    # Once that node is gone, the ledger decides, so an undo puts the month right.
+    twin.can_pin = True
+    assert twin.change(exclude=()) == ()
+    assert twin.advance("2027-04-01T00:00").ran == ["03-24T09:00"]
+
+
+def test_a_run_stays_decided_when_its_row_is_deleted():
+    it = payday("2027-03-24T12:00")
+    new = replace(it.job, definition=replace(it.job.definition, exclude=("2027-03-24",)))
+    past = Past(from_us=it.now - REACH_US, versions=it.versions, complete_us=it.now)
+    assert carry_over(it.job, new, past, it.now).job.next_slot_us == us("2027-04-26T09:00")

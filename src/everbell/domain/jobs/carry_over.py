@@ -41,14 +41,15 @@ Times = Mapping[str, int | None]
 class Past(NamedTuple):
     """What the store knows about the slots of a job. ``follows_days`` says when that matters.
 
-    ``rows``: the slots from ``from_us`` on that a row has decided. ``can_pin``: every live node
-    can read pins.
+    ``rows``: the slots from ``from_us`` on that a row has decided. Before ``complete_us``, rows
+    may have been deleted or merged. ``can_pin``: every node that needs the job can read pins.
     """
 
     can_pin: bool = True
     from_us: int = 0
     rows: Collection[int] = ()
     versions: Sequence[JobVersion] = ()
+    complete_us: int = 0
 
 
 class Carried(NamedTuple):
@@ -92,7 +93,7 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
     due = due_slots(cursor_us, before, now_us, ranges=ranges)
 
     # 1. Occurrences with a name keep their times where the calendar would repeat or lose them.
-    moved: set[int] = set()
+    moved: dict[int, int] = {}
     is_named = (
         before is not None and calendar is not None and _has_names(old, new, before, calendar)
     )
@@ -101,7 +102,7 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
         was, wanted = _times(old, months), occurrences(calendar, months)
         moment = _Moment(old, past, now_us)
         times = _decide(was, wanted, moment)
-        moved = {at for name, at in was.items() if at and times.get(name) not in {None, at}}
+        moved = {at: to for name, at in was.items() if at and (to := times.get(name)) and to != at}
         pins = _pins(times, wanted, max(past.from_us, old.created_us))
         fresh = [it for it in pins if it not in old.definition.pins or not old.enabled]
         notes += _limited(new, _pin_notes(new, calendar, fresh, moment))
@@ -125,6 +126,9 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
     reason = "quarantined" if old.quarantined and not new.quarantined else reason
     if reason == "rescheduled" and (dropped := [it for it in gone if it not in moved]):
         notes.append(_dropped_note(new, before, dropped))
+    if reason == "rescheduled" and calendar is not None:
+        ahead = (local_text(moved[it], ZoneInfo(calendar.tz)) for it in gone if it in moved)
+        notes += _limited(new, (f"the due run of {_the(new)} moves to {it}" for it in ahead))
     # A range can't contain a slot that stays.
     split = bisect_left(gone, kept[0]) if kept else len(gone)
     marks = (
@@ -216,15 +220,21 @@ class _Moment(NamedTuple):
 
     def is_decided(self, at_us: int) -> bool:
         """Return whether a slot has a row, or had one before it was deleted for its age."""
+        if at_us in self.past.rows or at_us > self.past.complete_us:
+            return at_us in self.past.rows
+        return not (self.is_open(at_us) or self.was_off(at_us))
+
+    def is_open(self, at_us: int) -> bool:
+        """Return whether a time is ahead, or due."""
         cursor_us = self.job.next_slot_us if self.job.enabled else None
-        is_open = at_us > self.now_us or (cursor_us is not None and at_us >= cursor_us)
-        return at_us in self.past.rows or not (is_open or self.was_off(at_us))
+        return at_us > self.now_us or (cursor_us is not None and at_us >= cursor_us)
 
 
 def _decide(was: Times, wanted: Times, moment: _Moment) -> Times:
     """Return the slot that each occurrence has after a change. The first rule that fits applies."""
     now_us, rows = moment.now_us, moment.past.rows
-    reached = {at for at in was.values() if at and (at <= now_us or at in rows)}
+    slots = {at for at in was.values() if at}
+    reached = {at for at in slots if moment.is_decided(at) or (at <= now_us and moment.is_open(at))}
     # Slots that stay only because their occurrences do, although these belong elsewhere now.
     taken = {at for name, at in was.items() if at in reached and wanted.get(name)}
     taken -= {at for name, at in was.items() if wanted.get(name) == at}
@@ -236,12 +246,8 @@ def _decide(was: Times, wanted: Times, moment: _Moment) -> Times:
             times[name] = old_us
         elif new_us is None:
             times[name] = None
-        elif (
-            new_us in reached
-            and new_us not in taken
-            and (new_us > now_us or not moment.was_off(new_us))
-        ):
-            times[name] = new_us  # it joins an occurrence that belongs there too
+        elif new_us not in taken and (new_us in rows or new_us in reached):
+            times[name] = new_us  # it joins a slot that is decided or due
         elif new_us > now_us:
             moving[name] = new_us
         else:
@@ -317,8 +323,6 @@ def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Momen
         stays, other = local_text(it.at_us, zone), local_text(it.calendar_us, zone)
         if it.at_us == it.calendar_us + US:
             continue
-        if it.at_us <= now_us and moment.was_off(it.at_us) and it.at_us not in past.rows:
-            continue
         if moment.is_decided(it.at_us):
             if it.calendar_us <= now_us or it.is_shared:
                 continue
@@ -327,6 +331,8 @@ def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Momen
             else:
                 skip = f"everbell job skip-next {name} --slot {time_text(it.calendar_us)}"
                 yield f"{_the(job)} repeats the run of {stays} on {other}{_OLDER}; see `{skip}`"
+        elif not moment.is_open(it.at_us):
+            continue  # it passed while the job was disabled
         elif not past.can_pin:
             yield f"{_the(job)} loses the run of {stays}{_OLDER}; see `everbell job run {name}`"
         else:

@@ -67,9 +67,11 @@ class PinnedSchedule(Schedule):
         return ""
 
     def note_between(self, first_us: int, end_us: int) -> str:
-        """Return why a slot of the calendar in ``[first, end)`` is none; "" = there is no such."""
+        """Return how ``[first, end)`` differs from the calendar; "" = it doesn't."""
         for it in self._pins:
-            if it.calendar_us is not None and first_us <= it.calendar_us < end_us:
+            if it.calendar_us and any(
+                first_us <= at < end_us for at in (it.calendar_us, it.at_us or 0)
+            ):
                 run = f"the run of {self._text_of(it.calendar_us)}"
                 if it.at_us is None:
                     return f"the time of {run} had passed when the job got this schedule"

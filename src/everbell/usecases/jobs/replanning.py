@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from everbell.domain.cluster.formats import older_nodes
@@ -16,7 +18,8 @@ from everbell.domain.jobs.carry_over import (
     replans,
 )
 from everbell.domain.jobs.edits import restarted, with_stored_parts
-from everbell.domain.run import PLANNED
+from everbell.domain.records import Node
+from everbell.domain.run import ACTIVE, PLANNED
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases.context import Services
 
@@ -38,9 +41,10 @@ async def carried(
     """
     if not replans(old, new):
         return Carried(new)
-    can_pin = not older_nodes(await services.store.list_nodes(), now_us, READS_PINS)
+    older = older_nodes(await services.store.list_nodes(), now_us, READS_PINS)
 
     async def one(old: Job, new: Job) -> Carried:
+        can_pin = not await _needs_job(services, older, old)
         past = await _past(services, old, new, now_us, can_pin=can_pin)
         return await services.offload.run(lambda: carry_over(old, new, past, now_us, ranges=ranges))
 
@@ -63,6 +67,14 @@ async def preview(services: Services, job: Job, wanted: Definition, *, enabled: 
     return await carried(services, job, new, now_us)
 
 
+async def _needs_job(services: Services, nodes: Sequence[Node], job: Job) -> bool:
+    """Return whether one of the nodes must read a job. One that finishes only needs its own."""
+    if not nodes or not all(it.is_finishing for it in nodes):
+        return bool(nodes)
+    where = RunFilter(job_id=job.id, states=ACTIVE, nodes=tuple(it.id for it in nodes))
+    return bool(await services.store.list_runs(where, 1))
+
+
 async def _past(services: Services, old: Job, new: Job, now_us: int, *, can_pin: bool) -> Past:
     if not follows_days(old.definition, new.definition):
         return Past(can_pin)
@@ -72,4 +84,6 @@ async def _past(services: Services, old: Job, new: Job, now_us: int, *, can_pin:
     runs = await services.store.list_runs(where, _ROWS)
     # The occurrence of a slot that was rescheduled has moved, or is gone.
     rows = {it.key.slot_us for it in runs if (it.state, it.reason) != ("skipped", "rescheduled")}
-    return Past(can_pin, from_us, rows, await services.store.job_versions(old.id))
+    unread_us = runs[-1].key.slot_us if len(runs) == _ROWS else 0
+    complete_us = max(now_us - kept_us, old.ranged_until_us, unread_us)
+    return Past(can_pin, from_us, rows, await services.store.job_versions(old.id), complete_us)

@@ -432,6 +432,8 @@ class _Explainer:
             return f"see its output: everbell logs {name}" if self._job.parked else ""
         if state in {"failed", "timed_out", "lost"}:
             return f"see its output: everbell run logs {run.id}"
+        if state == "skipped" and run.reason == "rescheduled":  # it may still come, at another time
+            return f"see what is planned: everbell job next {name}"
         if state == "skipped" and run.reason == "overlap":
             return f"to queue such runs instead: everbell job edit {name} --overlap queue"
         return f"to run it now: everbell job run {name}" if state in {"missed", "skipped"} else ""
