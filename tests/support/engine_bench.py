@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from everbell.config.schema import Callbacks, Engine, Execution, NodeSettings, Settings
 from everbell.domain.job import US, Action, CommandAction, Definition, Job
 from everbell.domain.records import Hold, Project
+from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.runs.run_rules import Moment
 from everbell.engine.dependencies import NodeDependencies, Transports
@@ -101,8 +102,11 @@ class FakeStore:
         await self._maybe()
         return Project(id=1, uuid="p", name="p", description="", created_us=0, updated_us=0)
 
-    async def remember(self, scope: str, key: str, value: bytes, now_us: int) -> bytes:
-        return value
+    async def remember(self, scope: str, key: str, value: bytes, now_us: int) -> bytes | None:
+        return None if scope == ATTENTION else value
+
+    async def recall(self, scopes: Sequence[str], key: str) -> list[tuple[str, str, bytes]]:
+        return []
 
     async def read_input(self, key: RunKey) -> str:
         await self._maybe()
