@@ -363,6 +363,7 @@ async def use_urls(step, _):
             del client.urls[url]
         if answer.status < 300:
             step.world.used |= {route, "use_urls"}
+            step.world.stay(3)  # another node may have to poll for a ping
 
 
 async def try_out(step, _):
