@@ -246,6 +246,8 @@ def test_each_due_slot_either_stays_due_or_gets_its_row(before, after):
     it.job, left, notes = carry_over(old, new, Past(), now_us)
     kept = it.schedule.slots_us(it.job.next_slot_us - 1, 999, now_us)
     assert kept == sorted({*due} & {*also})
+    pinned = [pin.calendar_us for pin in it.job.definition.pins]
+    assert pinned == [at for at in also if kept and at > kept[0] and at not in kept]
     marks = left.marks if left else ()
     covered = [
         at for one in marks for at in due if one.slot_us <= at <= (one.until_us or one.slot_us)
@@ -255,7 +257,10 @@ def test_each_due_slot_either_stays_due_or_gets_its_row(before, after):
     assert len(marks) == (1 if not kept and len(due) > SINGLE_ROWS_MAX else len(covered))
     assert (left and left.cursor_us) == (due[0] if due else None)
     verb = "is" if len(covered) == 1 else "are"
-    assert [f"JST of job `pay` {verb} skipped" in note for note in notes] == [True] * bool(covered)
+    runs = "run of" if len(covered) == 1 else f"{len(covered)} runs up to"
+    for note in notes:
+        assert note.startswith(f"the due {runs} 2027") and f"JST of job `pay` {verb} skip" in note
+    assert len(notes) == bool(covered)
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Mars/Olympus"])
@@ -264,6 +269,7 @@ def test_a_quarantined_job_continues_from_now_and_can_always_be_disabled(zone):
     new, now_us = it.job, us("2027-01-10T02:40")
     old = replace(new, quarantined="why", definition=replace(new.definition, timezone=zone))
     assert replans(old, replace(old, quarantined=""))
+    assert not replans(old, old) and not replans(new, new)
     job, left, notes = carry_over(old, new, Past(), now_us)
     assert (job.next_slot_us, notes) == (us("2027-01-10T03:00"), ())
     assert [one.reason for one in left.marks] == ["quarantined"] * 2 if zone == "UTC" else not left

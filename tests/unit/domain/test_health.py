@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-import pytest
+import random
 
-from everbell.domain.health.health import Facts, problems
-from everbell.domain.job import US, CommandAction, Definition, Job
+import pytest
+from msgspec.structs import replace
+
+from everbell.domain.health.health import Facts, HealthRecord, problems, to_remember
+from everbell.domain.job import US, CommandAction, ContainerAction, Definition, Job
+from everbell.domain.machines.containers import GONE_TAG
 from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.times import time_text
+from support.effort import EFFORT
 
 MINUTE = 60 * US
 
@@ -35,10 +41,16 @@ def codes(runs, now, **given):
     return [it.code for it in found(runs, now, **given)]
 
 
-def found(runs, now, *, overlap="skip", failures=0, **given):
-    definition = Definition(
-        name="a", action=CommandAction(argv=("a",)), schedule="@every 5m", overlap=overlap
-    )
+def found(runs, now, **given):
+    return problems(facts_of(runs, **given), at(now))
+
+
+def facts_of(runs, **given):
+    def part(kind):
+        return {name: given.pop(name) for name in [*given] if name in kind.__struct_fields__}
+
+    usual = {"name": "a", "action": CommandAction(argv=("a",)), "schedule": "@every 5m"}
+    definition = Definition(**usual | {"overlap": "skip"} | part(Definition))
     job = Job(
         id=1,
         uuid="u",
@@ -49,17 +61,15 @@ def found(runs, now, *, overlap="skip", failures=0, **given):
         created_us=at(-100),
         updated_us=at(-100),
         next_slot_us=None,
-        failures=failures,
     )
     passed = [it for it in runs if it.state in {"skipped", "missed", "cancelled"}]
-    facts = Facts(
-        job=job,
+    return Facts(
+        job=replace(job, **part(Job)),
         results=[it for it in runs if it.state in FINAL and it not in passed],
         passed=passed,
         unfinished=[it for it in runs if it.state not in FINAL],
         **given,
     )
-    return list(problems(facts, at(now)))
 
 
 OVERLAP = run(5, "skipped", reason="overlap")
@@ -86,7 +96,7 @@ HEALTHY = {
 UNHEALTHY = {
     "failed": ([run(0, "failed", 0, 1), run(5, "cancelled", 5, 6)], {"failures": 1}),
     "lost": ([run(0, "lost", 0, 1), run(5, "skipped", reason="nothing_to_do")], {}),
-    "gave_up": ([run(0, "failed", None, 1, reason="needs")], {}),
+    "gave_up": ([run(0, "failed", None, 1, reason="needs", error="gave up")], {}),
     "no_machine": ([run(0, "queued", attempt=2, trigger="chain")], {"no_machine": "it is off"}),
     "no_contact": (
         [good(-50, 30), run(0, "running", 0, node="a"), good(15)],
@@ -139,3 +149,102 @@ def test_the_hint_shows_the_run_that_failed_also_if_a_later_one_ended_first():
     failed = run(0, "failed", 0, 9)
     [problem] = found([failed, good(5)], 20, failures=1, overlap="allow")
     assert problem.hint == f"everbell run logs {failed.id}"
+
+
+MISSED = [run(0, "missed", reason="misfire"), run(5, "missed", reason="misfire", until_us=at(15))]
+FAILED = [run(0, "failed", 0, 1), run(5, "timed_out", 5, 6, error="timed out")]
+QUEUED = [run(5, "queued"), run(0, "queued")]
+GONE = {"enabled": False, "tags": (GONE_TAG,), "record": HealthRecord(gone_us=at(3))}
+# Runs and facts, then the problem: code, since, slots of its run and its blocker, hint and cause.
+EXPLAINED = [
+    (FAILED, {"failures": 2}, "failed", 1, 5, None, "logs a", "its last 2 runs failed: timed out"),
+    ([], {"failures": 1}, "failed", -100, None, None, "logs a", "its last run failed"),
+    (
+        FAILED[:1],
+        {"failures": 1, "deleted": {FAILED[0].key}},
+        *("failed", 1, None, None, "job run a", "its last run failed"),
+    ),
+    (
+        FAILED,
+        {"failures": 2, "parked": "why"},
+        "parked",
+        1,
+        5,
+        None,
+        "job resolve a",
+        "the job is parked",
+    ),
+    ([], {"quarantined": "?"}, "unreadable", -100, None, None, "why a", "the job waits for a node"),
+    (*UNHEALTHY["lost"], "lost", 1, 0, None, "why a", "its last run was lost: "),
+    (*UNHEALTHY["gave_up"], "gave_up", 1, 0, None, "why a", "its last run gave up"),
+    (*UNHEALTHY["no_machine"], "no_machine", 0, 0, None, "why a", "it is off"),
+    (*UNHEALTHY["no_contact"], "no_contact", 2, 0, None, "why a", "no contact with the machine"),
+    (
+        *UNHEALTHY["hanging"],
+        *("hanging", 10, 0, 0, "run cancel {0}", "run {0} has been running since {t0}, and 3 more"),
+    ),
+    (*UNHEALTHY["replaced"], "replaced", 5, 10, None, "why a", "its last 3 runs were replaced"),
+    ([], {"undecided_us": at(5)}, "waiting", 5, None, None, "why a", "no node plans its runs"),
+    (QUEUED, {}, "waiting", 0, 0, None, "why a", "no node takes its runs"),
+    (
+        QUEUED,
+        {"limits": ("db", "disk")},
+        *("waiting", 0, 0, None, "why a", "waiting for the shared limit `db` or `disk`"),
+    ),
+    (QUEUED[1:], {"run_on": "each"}, "waiting", 0, 0, None, "run cancel {0}", "run {0} can't"),
+    ([run(0, "claimed")], {}, "waiting", 0, 0, 0, "run cancel {0}", "run {0} is claimed, but"),
+    (
+        [run(0, "claimed", attempt=2)],
+        {},
+        *("waiting", 0, 0, 0, "run cancel {0}", "run {0} waits for attempt 2 at {t0}"),
+    ),
+    (
+        [run(0, "running", 0), OVERLAP],
+        {},
+        *("hanging", 5, 0, 0, "run cancel {0}", "run {0} has been running since {t0}"),
+    ),
+    (MISSED, {}, "missed", 0, 5, None, "job run a", "its latest run was missed: "),
+    (MISSED, {"is_cut": True}, "missed", -100, 5, None, "job run a", "its latest run was missed"),
+    ([good(-9), *MISSED], {"is_cut": True}, "missed", -8, 5, None, "job run a", "its latest run"),
+    (
+        [],
+        {"action": ContainerAction(container="db", argv=("a",)), **GONE},
+        *(
+            "container_gone",
+            3,
+            None,
+            None,
+            "job resolve a",
+            "it was disabled, because the container `db`",
+        ),
+    ),
+]
+
+
+@pytest.mark.parametrize("case", EXPLAINED, ids=lambda it: it[2])
+def test_a_problem_says_since_when_which_run_and_what_to_do(case):
+    runs, given, code, since, slot, blocker, hint, cause = case
+    [it], first = found(runs, 20, **given), run(0, "queued").id
+    slots = [one and one.key.slot_us for one in (it.run, it.blocker)]
+    assert (it.code, it.since_us, *slots) == (code, at(since), at(slot), at(blocker))
+    assert it.hint == f"everbell {hint.format(first)}"
+    assert it.cause.startswith(cause.format(first, t0=time_text(at(0))))
+    assert it.is_stall is (code not in {"failed", "parked", "unreadable", "lost", "gave_up"})
+
+
+@pytest.mark.parametrize("seed", range(3 * EFFORT))
+def test_a_record_shows_the_same_problems_as_the_runs_that_it_outlives(seed):
+    rng = random.Random(seed)
+    for _ in range(100):
+        runs, failures = [], 0
+        for slot in range(0, 5 * rng.randrange(9), 5):
+            state = rng.choice(sorted(FINAL))
+            began = None if state in {"missed", "skipped"} else slot
+            runs.append(run(slot, state, began, slot + 1))
+            failures = 0 if state == "succeeded" else failures + (state in {"failed", "timed_out"})
+        facts = facts_of(runs, failures=failures)
+        record = to_remember(facts, at(60), is_reported=False)
+        before = [(it.code, it.since_us, it.cause) for it in problems(facts, at(60))]
+        assert (record is None) is (not before)
+        after = found(record.runs, 60, failures=failures, record=record) if record else []
+        assert [(it.code, it.since_us, it.cause) for it in after] == before

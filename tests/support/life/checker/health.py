@@ -312,8 +312,12 @@ class Health:
         return sum(b - a for a, b in without([(slot, end)], self.paused)) > LATE - SLACK
 
     def _is_accounted_for(self, row: Row) -> bool:
-        """Return whether a newer slot has replaced a cancelled run, or an alert has followed."""
-        newer = (it for it in self.rows if it.is_planned and it.slot > row.slot)
+        """Return whether a newer run has replaced a cancelled one, or an alert has followed."""
+        newer = (
+            it
+            for it in self.rows
+            if it.slot > row.slot and (it.is_planned or it.seen <= row.seen)  # planned too late
+        )
         is_told = any(row.closed - 2 <= it.at <= row.closed + REPORTED for it in self.job.messages)
         is_late = row.closed > min(self.record.end, self.job.deleted) - REPORTED
         return is_told or is_late or any(it.seen <= row.closed + 1 for it in newer)
