@@ -296,15 +296,20 @@ def test_cancelling_one_of_the_waiting_runs_repeats_no_alert():
     story(tell)
 
 
-def test_a_parked_job_is_reported_once_and_works_again_only_when_it_is_resolved():
+@pytest.mark.parametrize("park_after", [1, 2])
+def test_a_parked_job_is_reported_once_and_works_again_only_when_it_is_resolved(park_after):
     async def tell(small):
-        it = await Watched(small).create(("parked", *TURNS), on_failure=OnFailure(park_after=1))
-        small.script["a", "work"] = [(0, FAILED), (0, FAILED), (0, DONE)]
-        for _ in range(3):
+        it = await Watched(small).create(
+            ("parked", *TURNS), on_failure=OnFailure(park_after=park_after)
+        )
+        ends = [FAILED, FAILED, DONE] * 2
+        small.script["a", "work"] = [(0, end) for end in ends]
+        told = ["failure", "parked"][-park_after:]
+        for number in range(1, len(ends) + 1):
             await small.start(it.job)
-            assert await it.check() == ["parked"]
+            assert await it.check() == told[:number]
         await jobs.resolve(small.services, LOCAL, it.job.id)
-        assert await it.check() == ["parked", "recovered"]
+        assert await it.check() == [*told, "recovered"]
 
     story(tell)
 

@@ -181,9 +181,9 @@ class Spells:
         count = failures_in_a_row(job, *await self._results(alert)) + 1
         counted = job.failures + (end.failures == "count")
         new = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=counted >= after)
+        if job.parked and spell is not None and spell.on == "parked" and spell.run != run.id:
+            return None  # it can't get worse
         if 0 < end.park_after <= counted and has_event(alert, "parked"):
-            if job.parked and spell is not None and spell.on == "parked" and spell.run != run.id:
-                return None
             await self.note(alert, replace(new, on="parked"))
             return "parked", counted
         has_given_up = end.state == "failed" and end.failures == "keep"  # reported at once

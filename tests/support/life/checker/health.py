@@ -57,7 +57,7 @@ class Health:
         self.dropped = [it for it in self.rows if _is_dropped(it)]
         self.each = job.when(is_each)
         self.held, self.served = record.held(job), record.served(job)
-        self.paused = self.held + without(record.served(job, drained=True), self.served)
+        self.paused = self.held + without(record.served(job, drained=True), record.machines(job))
         self.sending = record.working(lambda it: not it.is_agent)
         # The manual promises no stall in these times.
         self.excused = joined(

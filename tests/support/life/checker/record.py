@@ -263,14 +263,18 @@ class Record:
 
     def served(self, job: Job, *, drained: bool = False) -> Spans:
         """Return when a node was working, and a machine that can run the job."""
-        machines = joined(
+        nodes = self.working(lambda it: not it.is_agent, drained=drained)
+        return both(self.machines(job, drained=drained), nodes)
+
+    def machines(self, job: Job, *, drained: bool = False) -> Spans:
+        """Return when a machine that can run the job was working."""
+        return joined(
             span
             for begin, end, body in job.periods()
             for span in both(
                 [(begin, end)], self.working(lambda it, of=body: it.runs(of), drained=drained)
             )
         )
-        return both(machines, self.working(lambda it: not it.is_agent, drained=drained))
 
 
 def joined(spans: Iterable[tuple[float, float]]) -> Spans:
