@@ -20,7 +20,7 @@ Prefix = Literal[
     "ping",  # run id: the pings of an external job
     "sent",  # run id: the addresses that have received a message
     "alert",  # alert id, start of a period: its events
-    "first",  # alert id, start of a period: its first event
+    "first",  # alert id, start of a period: its first event; by job id, when each job had one
     "closed",  # the topic of a period: the events that its summary counts
     "periods",  # alert id: when its periods began
     "urgent periods",  # alert id: the same for short periods

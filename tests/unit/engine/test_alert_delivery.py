@@ -9,6 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from everbell.config.schema import Notifications
+from everbell.core.alerts.alerts import messages, read_alerts
+from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.job import NEW_ALERT_ON, CommandAction, Definition, HttpAction, NotifyAction
 from everbell.domain.run import Outcome
 from everbell.executors.notify import chat
@@ -320,5 +322,23 @@ def test_a_run_that_is_suddenly_short_is_reported_once(before, then, count):
         assert receivers.titles(MAIL) == ["backup ended much sooner than usual"] * count
         for *_, text in receivers.received:
             assert "Took 1m30s Usually 5m" in " ".join(text.split())
+
+    story(tell)
+
+
+@pytest.mark.parametrize("earlier_us", [0, 1000])
+def test_an_event_that_is_stored_late_does_not_pass_for_the_one_that_was_sent(earlier_us):
+    async def tell(small):
+        receivers, store, clock = Receivers(small), small.store, small.clock
+        await receivers.alert(MAIL, on=("failure", "late"), per_hour=360)
+        [alert], job = await read_alerts(store, None), await small.job("backup")
+        now_us = clock.now_us()
+        for on, at_us in (("late", now_us), ("failure", now_us - earlier_us)):
+            event = AlertEvent(on, f"{job.id}-{now_us}", job.id, job.name, at_us, 1)
+            for run in await messages(store, clock, alert, event, ""):
+                await store.enqueue(run, clock.now_us())
+            await passes(5)
+        await passes(3600)
+        assert ["failed" in title for title in receivers.titles(MAIL)] == [False, True]
 
     story(tell)

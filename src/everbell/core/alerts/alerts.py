@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Iterable
 
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from everbell.core.health.health import RESULTS, Examiner
 from everbell.core.lookup import all_jobs
@@ -106,6 +107,7 @@ async def messages(
                 most = urgent_per_hour(definition.action)
                 period = await _urgent_period(store, alert, most, clock.now_us()) or period
         scope = scope_of(RunKey(period.start_us, alert.id))
+        event = await _in_order(store, alert, period, event, clock.now_us())
         await store.remember(scope, name_of(event), encode_event(event), clock.now_us())
         if clock.now_us() < period.end_us + MARGIN_US // 2:
             break
@@ -128,6 +130,18 @@ async def messages(
         )
         for part, due_us in runs
     )
+
+
+async def _in_order(
+    store: DefinitionStore, alert: Job, period: Period, event: AlertEvent, now_us: int
+) -> AlertEvent:
+    """Return an event with a time after its job's first one in the period, which may be sent.
+
+    Every release takes the earliest event of a run for the one that was sent at once.
+    """
+    scope, at = topic("first", alert.id, period.start_us), str(event.at_us).encode()
+    first = await store.remember(scope, str(event.job_id), at, now_us)
+    return event if first is None else replace(event, at_us=max(event.at_us, int(first) + 1))
 
 
 async def close_period(store: DefinitionStore, scope: Topic, now_us: int) -> list[AlertEvent]:
