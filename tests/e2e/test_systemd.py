@@ -9,22 +9,25 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from everbell.config.secrets import load_secrets
-from support import real_cron
+from support import real_cron, untidy_machine
+from support.booted_machine import CHECKOUT, Machine, call
+from support.effort import EFFORT
 from support.nodes import NodeProcess, until
 from support.restarts import Gate, output_of
 
 pytestmark = [pytest.mark.timeout(480), pytest.mark.xdist_group("systemd")]
-CHECKOUT = Path(__file__).resolve().parents[2]
 HOME = "/var/lib/everbell"
 WHO = "id -u; grep Seccomp: /proc/self/status"
 PROGRAM = "/opt/everbell/bin/everbell"
@@ -36,85 +39,6 @@ PYTHON = (
     " SSL_CERT_FILE=/dev/null; exec /opt/everbell/bin/python"
 )
 UIDS = 1_900_000_000
-
-
-class Machine:
-    """A container in which systemd is the first process; it shares the network of this machine."""
-
-    def __init__(self, place: Path) -> None:
-        self.place = place
-        self.root = place / "root"
-        self._servers = contextlib.ExitStack()
-        for name in ("root", "changed", "work"):
-            (place / name).mkdir()
-        options = f"lowerdir=/,upperdir={place}/changed,workdir={place}/work"
-        call("mount", "-t", "overlay", "overlay", "-o", options, str(self.root))
-        for target in ("multi-user", "timers"):  # no service of this machine starts there
-            wanted = self.root / f"etc/systemd/system/{target}.target.wants"
-            shutil.rmtree(wanted, ignore_errors=True)
-        (self.root / "etc/machine-id").write_text("")
-        for parent in (Path(sys.base_prefix), *Path(sys.base_prefix).parents):
-            inside = self.root / parent.relative_to("/")
-            inside.chmod(inside.stat().st_mode | 0o055)
-        words = [
-            "systemd-nspawn", f"--directory={self.root}", f"--bind-ro={CHECKOUT}:/opt/checkout",
-            f"--bind-ro={sys.prefix}:/opt/venv",
-            "--system-call-filter=adjtimex clock_adjtime",  # as on a real machine
-            "--register=no", "--keep-unit", "--console=pipe", "--boot",
-        ]  # fmt: skip
-        with (place / "console").open("wb") as console:
-            self.process = subprocess.Popen(
-                words, stdin=subprocess.DEVNULL, stdout=console, stderr=console
-            )
-
-    def boot(self) -> None:
-        """Wait until the container has booted."""
-        self.leader = until(self._leader, 20, "systemd started")
-        until(lambda: self.run("systemctl", "is-system-running", check=False).strip()
-              in {"running", "degraded"}, 60, "the container has booted")  # fmt: skip
-
-    def _leader(self) -> str:
-        assert self.process.poll() is None, (self.place / "console").read_text()
-        children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text()
-        for child in children.split():
-            with contextlib.suppress(OSError):  # a helper that has just ended
-                if os.readlink(f"/proc/{child}/exe").endswith("/systemd"):
-                    return child
-        return ""
-
-    def run(self, *words: str, check: bool = True) -> str:
-        """Run a command as root in the container; return its output."""
-        inside = ["nsenter", "--target", self.leader, "--all", *words]
-        done = subprocess.run(inside, capture_output=True, text=True, timeout=90, check=False)
-        assert not check or done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
-        return done.stdout
-
-    def serve(self, command: str) -> None:
-        """Start a server in the container that prints "ready", and ends with its input."""
-        inside = ["nsenter", "--target", self.leader, "--all", "sh", "-c", command]
-        server = subprocess.Popen(inside, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert self._servers.enter_context(server).stdout.readline() == b"ready\n"
-
-    def close(self) -> None:
-        """Power the container off and forget its files."""
-        self._servers.close()
-        self.process.terminate()
-        with contextlib.suppress(subprocess.TimeoutExpired):  # a busy machine
-            self.process.wait(20)
-        self.process.kill()
-        self.process.wait()
-        call("umount", "--lazy", str(self.root))
-
-    def file(self, path: str, text: str, mode: int = 0o644) -> None:
-        """Write a file in the container."""
-        place = self.root / path.lstrip("/")
-        place.parent.mkdir(parents=True, exist_ok=True)
-        place.write_text(text)
-        place.chmod(mode)
-
-
-def call(*words: str) -> None:
-    subprocess.run(words, check=True, timeout=30)
 
 
 @pytest.fixture(scope="module")
@@ -188,6 +112,19 @@ def test_the_service_starts_restarts_and_stops(machine: Machine, node: NodeProce
         until(lambda: state(machine)[0] == "active" and is_ready(node), 40, command)
 
     restart_after("kill -KILL {supervisor}")
+
+    for _ in range(EFFORT > 1):  # the run is repeated only when the dead node's lease has ended
+        words = ["sh", "-c", "echo $$ $PPID; exec sleep 300"]
+        action = {"kind": "command", "argv": words, "cwd": "/", "user": "daemon"}
+        node.make("/jobs", {"name": "orphan", "action": action})
+        run = node.make("/jobs/orphan/runs", {})["id"]
+        pid, launcher = until(partial(output, node, run), 20, "it has started").split()
+        restart_after(
+            f"kill -STOP {launcher} {{node}}; kill -KILL {launcher} {{node}} {{supervisor}}"
+        )
+        until(lambda run=run: "killed what an earlier" in output(node, run), 60, "it is repeated")
+        assert not machine.run("sh", "-c", f"cat /proc/{pid}/cmdline || true")
+        node.make(f"/runs/{run}/cancel", {})
 
     machine.file("/etc/systemd/system/everbell.service.d/test.conf", "[Service]\nWatchdogSec=2\n")
     machine.run("systemctl", "daemon-reload")
@@ -532,6 +469,9 @@ def test_an_agent_is_installed_with_one_command(machine: Machine, node: NodeProc
 def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -> None:
     """The last test, because it uninstalls the service. It waits for two of cron's minutes."""
     real_cron.install(machine)
+    untidy_machine.install(machine, seeds=EFFORT)
+    real_cron.sh(machine, "useradd -m leaver; echo '@yearly true' | crontab -u leaver -")
+    real_cron.sh(machine, "sed -i '/^@yearly/i # leaving' /var/spool/cron/crontabs/leaver")
     drop_in(machine, "")
     as_root(machine, "service install --no-sandbox -y")
     as_root(machine, "job create own --cron @yearly -- true")
@@ -554,9 +494,12 @@ def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -
     assert "run as that user: ann, bob," in doctor
     assert "moved slow.timer" in as_root(machine, move)
     assert "tick.timer" not in machine.run("systemctl", "list-timers")
+    _expire_an_account_and_boot(machine)
     each = {"root root one", "ann ann two", "shop bob", "timer-system root", "timer-ann ann"}
     expected = each | {"timer-bob bob"}
     until(lambda: real_cron.ticks(machine, "everbell") == expected, 30, "Everbell runs them")
+    moved_minute = real_cron.last_minute(machine, "everbell")
+    until(lambda: not node.runs("&state=running") + node.runs("&state=claimed"), 30, "all ended")
     exported = as_root(machine, "export --crontab --user ann")
     assert {"WORD=two", f"* * * * * {real_cron.TICK} ann"} <= set(exported.splitlines())
 
@@ -575,3 +518,26 @@ def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -
     until(lambda: real_cron.ticks(machine, "original", ran) == each, 30, "the originals run")
     assert not json.loads(as_root(machine, "job get slow --json"))["data"]["enabled"]
     assert "nothing to change" in as_root(machine, "service uninstall")
+    _compare_minutes(machine, plan, moved_minute, real_cron.last_minute(machine, "original"))
+
+
+def _expire_an_account_and_boot(machine: Machine) -> None:
+    as_root(machine, "job run leaving --wait")
+    machine.run("usermod", "--expiredate", "1", "leaver")
+    assert "the account leaver has expired" in as_root(machine, "job run leaving --wait || true")
+    assert ("booted", "root") not in untidy_machine.ran(machine, by="everbell")
+    # To a node, the container has booted again.
+    real_cron.sh(machine, "touch -h /run/systemd/inaccessible; systemctl restart everbell")
+    until(lambda: ("booted", "root") in untidy_machine.ran(machine, by="everbell"), 20, "at boot")
+
+
+def _compare_minutes(machine: Machine, plan: str, moved: str, restored: str) -> None:
+    """The same commands ran as the same users, and none of them in a file that is called dead."""
+    with_everbell = untidy_machine.each_minute(machine, moved)
+    with contextlib.suppress(AssertionError):
+        until(lambda: untidy_machine.each_minute(machine, restored) == with_everbell, 5, "all ran")
+    assert with_everbell == untidy_machine.each_minute(machine, restored)
+    assert len(untidy_machine.each_minute(machine, moved, "everbell")) > 10
+    dead = " ".join(re.findall(r"(?m)^stays: (.*) \(cron (?:ignores [ti]|doesn't run)", plan))
+    left = {name for name, _ in untidy_machine.each_minute(machine, moved, "original")}
+    assert left & set(re.findall(r"case\d+", dead)) == set()

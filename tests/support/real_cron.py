@@ -100,3 +100,9 @@ def ticks(machine, by: str, since: int = 0) -> set[str]:
     return {
         " ".join([*it[:2], *it[4:]]) for it in lines[log.count("\n", 0, since) :] if it[2] == by
     }
+
+
+def last_minute(machine, by: str) -> str:
+    """Return the last minute in which ``by`` ran the line of /etc/cron.d/shop."""
+    lines = (it.split() for it in (machine.root / "srv/ticks/log").read_text().splitlines())
+    return max(it[3] for it in lines if (it[0], it[2]) == ("shop", by))

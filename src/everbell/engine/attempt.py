@@ -20,6 +20,7 @@ from everbell.core.secrets.redaction import RedactedSink
 from everbell.domain.attempts.settle import Defaults
 from everbell.domain.errors import Bug
 from everbell.domain.job import Job
+from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
 from everbell.domain.secrets.secrets import derive_webhook_secret
@@ -105,6 +106,7 @@ class AttemptRunner:
             data=prepared.data,
             timeout_s=prepared.timeout_s,
             leftovers=prepared.leftovers,
+            ends_with_account=ends_with_account(job.definition),
             webhook_secret=derive_webhook_secret(self._secret_key, project.uuid),
             secrets=prepared.secrets,
             parent=prepared.parent,

@@ -152,6 +152,8 @@ class Order(Claim, frozen=True, kw_only=True):
     secrets: tuple[str, ...] = ()
     refusal: str = ""
     leftovers: Leftovers = "wait"
+    ends_with_account: bool = False
+    crashes: int = 0
 
 
 class Stop(Claim, frozen=True, kw_only=True):

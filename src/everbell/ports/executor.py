@@ -25,6 +25,7 @@ class AttemptRequest(Record, frozen=True):
     ``secrets``: the values of the secrets in the action or the data.
     ``parent``: the previous run in a chain. ``leftovers``: as in the job.
     ``is_searched``: the sink must receive all output, even the part that it won't store.
+    ``ends_with_account``: the attempt fails if the account of its user has expired.
     ``holds``, called on the event loop, returns whether this node certainly still has the run: its
     lease is valid, and no other node has taken the run over.
     ``kill`` is set if a cancelled run must end now, without the usual time to clean up.
@@ -44,6 +45,7 @@ class AttemptRequest(Record, frozen=True):
     parent: Parent | None = None
     leftovers: Leftovers = "wait"
     is_searched: bool = False
+    ends_with_account: bool = False
     holds: Callable[[], bool] = lambda: True  # for runs that can't be taken over
     kill: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
 

@@ -1,5 +1,7 @@
 """Jobs with the tag @reboot run once for each boot of their machine."""
 
+import os
+
 import pytest
 
 from everbell.ports.store import RunFilter
@@ -48,3 +50,23 @@ def test_the_boot_is_read_from_the_kernel(tmp_path):
     (tmp_path / "sys/kernel/random/boot_id").write_text("ab-cd\n")
     (tmp_path / "stat").write_text("cpu 1 2\nbtime 17\nprocesses 3\n")
     assert boot.this_boot(tmp_path) == ("ab-cd", 17_000_000)
+
+
+async def test_a_timer_with_a_schedule_also_runs_at_boot(world, tmp_path):
+    job = {"name": "a", "schedule": "@every 24h", "tags": ["@reboot"]}
+    job["action"] = {"kind": "http", "url": "http://example.com/hook"}
+    made = await world.local.post("/apply", {"jobs": [job], "owner": "systemd:web1"})
+    assert made.status == 200, made.text
+    world.clock.us += HOUR
+    assert await started(world, tmp_path, "first", world.clock.us) == 1
+
+
+async def test_a_boot_of_a_container_that_1_1_recorded_is_not_repeated(world, tmp_path):
+    await world.job(schedule=None, tags=["@reboot"])
+    at_us = world.clock.us + HOUR
+    last = tmp_path / boot.FILE_NAME
+    last.write_text("kernel\n")
+    os.utime(last, (at_us / 1e6 + 5,) * 2)
+    world.clock.us += 3 * HOUR
+    assert await started(world, tmp_path, "kernel+1", at_us) == 0
+    assert await started(world, tmp_path, "kernel+2", at_us + HOUR) == 1

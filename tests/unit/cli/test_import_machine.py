@@ -1,10 +1,8 @@
 """`everbell import machine`, on a directory that stands for the root of a machine."""
 
 import itertools
-import json
 import os
 import pwd
-import shutil
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
@@ -15,61 +13,14 @@ from everbell.cli.importing import import_machine
 from everbell.cli.importing.moving import originals, record
 from everbell.compat.crontab.moved import MARK, switched_off, switched_on
 from everbell.telemetry.clock import SystemClock
+from support.fake_machine import MOVE, RUN_PARTS, SPOOL, UNITS, Killed, fake_machine
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
-SPOOL = "var/spool/cron/crontabs"
-UNITS = "etc/systemd/system"
-RUN_PARTS = "17 * * * * root cd / && run-parts --report /etc/cron.hourly\n"
-MOVE = ("import", "machine", "--move", "--yes")
-
-
-class Machine:
-    def __init__(self, root, cli):
-        self.root, self.cli = root, cli
-
-    def write(self, name, text, user="root"):
-        file = self.root / name
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_bytes(text.encode("latin-1"))
-        file.chmod(0o600 if SPOOL in name else 0o644)
-        shutil.chown(file, user)
-        return file
-
-    def timer(self, name, lines="OnCalendar=daily"):
-        self.write(f"{UNITS}/{name}.service", f"[Service]\nExecStart=/bin/echo {name}\n")
-        file = self.write(f"{UNITS}/{name}.timer", f"[Timer]\n{lines}\n")
-        link = self.root / UNITS / "timers.target.wants" / file.name
-        link.parent.mkdir(exist_ok=True)
-        link.symlink_to(file)
-        return link
-
-    def fill(self):
-        self.write(f"{SPOOL}/root", "A=1\n# backup\n0 1 * * * echo same\n")
-        self.write(f"{SPOOL}/daemon", "# backup\n0 1 * * * echo same\n", "daemon")
-        self.write("etc/crontab", f"{RUN_PARTS}# backup\n0 2 * * * root echo same\n")
-        self.write("etc/cron.d/shop", "0 3 * * * daemon echo shop\n")
-        self.timer("backup")
-
-    def __call__(self, *words):
-        assert self.cli(*words) == 0, self.cli.err
-        return self.cli.out + self.cli.err
-
-    def jobs(self):
-        self("job", "list", "--json")
-        return {it["name"]: it for it in json.loads(self.cli.out)["data"]}
-
-    def files(self):
-        found = (it for it in self.root.rglob("*") if "everbell-moved" not in str(it))
-        return {it: (it.read_bytes(), it.stat().st_uid) for it in found if it.is_file()}
 
 
 @pytest.fixture
 def machine(ready, cron_root, monkeypatch):
-    monkeypatch.setattr("everbell.compat.crontab.files.ETC", cron_root / "etc")
-    monkeypatch.setattr("everbell.compat.systemd.units.SYSTEM", (cron_root / "etc",))
-    monkeypatch.setattr("everbell.cli.importing.import_systemd.DEFAULT", cron_root / UNITS)
-    monkeypatch.setattr(originals, "wait_for_quiet", lambda: None)
-    return Machine(cron_root, ready)
+    return fake_machine(ready, cron_root, monkeypatch)
 
 
 @pytest.fixture
@@ -166,7 +117,7 @@ def test_a_move_needs_a_node(machine):
 
 
 def test_other_lines_stay_and_later_imports_keep_the_moved_jobs(running):
-    text = "# caf\xe9\r\nA=1\n# dump\n0 1 * * * echo dump all\r\nB=2\n61 * * * * echo bad\n"
+    text = "# caf\xe9\r\nA=1\n# dump\n0 1 * * * echo dump all\r\nB=2\n0 0 31 2 * echo bad\n"
     file = running.write(f"{SPOOL}/daemon", text, "daemon")
     assert running.cli(*MOVE) == 2
     running(*MOVE, "--skip-bad")
@@ -178,7 +129,7 @@ def test_other_lines_stay_and_later_imports_keep_the_moved_jobs(running):
     moved = running.jobs()["dump"]
     assert moved["enabled"]
 
-    file.write_bytes(file.read_bytes().replace(b"61 * * * * echo bad", b"0 1 * * * echo dump"))
+    file.write_bytes(file.read_bytes().replace(b"0 0 31 2 * echo bad", b"0 1 * * * echo dump"))
     assert "no line any more" not in running("import", "crontab", str(file))
     assert "0 removed" in running("import", "crontab", str(file), "--prune", "--yes")
     running(*MOVE)
@@ -192,10 +143,6 @@ def test_other_lines_stay_and_later_imports_keep_the_moved_jobs(running):
     running.cli("doctor")
     assert "jobs that name a user run as that user: daemon" in running.cli.out
     assert ("may run twice" in running.cli.out, len(running.jobs())) == (False, 2)
-
-
-class Killed(BaseException):
-    pass
 
 
 def test_a_move_that_is_killed_at_any_step_is_reported_and_finished(running, monkeypatch):
@@ -323,3 +270,29 @@ def test_the_lines_of_an_expired_account_stay_and_limits_are_named(running):
     said = running(*MOVE)
     assert {it["action"]["env"].get("USER", "root") for it in running.jobs().values()} == {"root"}
     assert "the account daemon has expired" in said and "limits.d/shop.conf" in said
+
+
+@pytest.mark.parametrize(
+    ("is_cronie", "runs"), [(False, {"wide"}), (True, {"dotted", "open", "lost", "cut", "bad"})]
+)
+def test_the_installed_cron_decides_which_files_run(machine, is_cronie, runs):
+    line = "@daily root echo {}\n".format
+    if is_cronie:
+        machine.write("usr/sbin/crond", "")
+    machine.write("etc/cron.d/example.com", line("dotted"))
+    machine.write("etc/cron.d/a.rpmnew", line("new"))
+    machine.write("etc/cron.d/wide", line("wide")).chmod(0o755)
+    machine.write(f"{SPOOL}/root", "@daily echo open\n").chmod(0o644)
+    machine.write("etc/cron.d/lost", line("lost") + "@daily gone echo gone\n")
+    machine.write("etc/cron.d/cut", line("cut") + line("last").strip())
+    machine.write("etc/cron.d/bad", line("bad") + "0 0 L * * root echo last\n")
+    assert "stays: " in machine("import", "machine")
+    assert {it["action"]["argv"][2].split()[1] for it in machine.jobs().values()} == runs
+    said = machine("import", "crontab", str(machine.root / "etc/cron.d/cut"), "--dry-run")
+    assert ("cron ignores this whole file" in said) != is_cronie
+
+
+def test_a_timer_whose_condition_cannot_be_tested_stays(running):
+    link = running.timer("sync", "OnCalendar=daily\n[Unit]\nConditionEnvironment=A")
+    assert "stays: sync.timer (can't test ConditionEnvironment=A" in running(*MOVE)
+    assert (running.jobs(), link.exists()) == ({}, True)

@@ -49,7 +49,7 @@ def test_a_timer_becomes_a_job_and_the_rest_is_listed(ready):
     assert (job["jitter"], job["timeout"], job["misfire"]["window"]) == (600, 3600, 300)
     assert action["argv"] == ["/bin/dump", "shop one", "dump"]
     assert (action["cwd"], action["umask"], action["env"]["DB"]) == ("/srv", "0077", "shop one")
-    assert job["check"]["argv"] == ["systemd-analyze", "condition", "ConditionACPower=true"]
+    assert job["check"]["argv"][4:] == ["ConditionACPower=true"]
     for text in (
         "WakeSystem=yes",
         "Nice=5, ProtectHome=yes\n",
@@ -235,14 +235,14 @@ def test_a_setting_that_can_break_the_job_says_what_will_happen(ready):
     units(
         service=f"{TRUE}\nNice=10\nSuccessExitStatus=2 SIGHUP\nCacheDirectory=a\n"
         "SetCredential=db:hunter2"
-        "\n[Unit]\nWants=network-online.target prune.service\nConditionFirmware=uefi"
+        "\n[Unit]\nWants=network-online.target prune.service\nConditionUnheardOf=1"
     )
     said = imported(ready)[1]
     for text in (
         "SuccessExitStatus=SIGHUP is not carried over: a run that ends in that way fails",
         "Wants=prune.service is not carried over: that service no longer starts",
         "CacheDirectory=a is not carried over: the directory isn't created",
-        "ConditionFirmware=uefi is not carried over: the job runs without that test",
+        "can't test ConditionUnheardOf=1: systemd-analyze can't answer that here; as a job, each",
         "without these settings of dump.service: Nice=10\n",
     ):
         assert text in said
@@ -256,6 +256,7 @@ def test_a_setting_that_can_break_the_job_says_what_will_happen(ready):
         ("ConditionPathExists=!/etc", 1, 0, "ran\n"),
         ("ConditionPathExists=|/none\nConditionPathIsDirectory=|%E", 0, 0, "ran\n"),
         ("ConditionPathExists=/none\nConditionHost=", None, 0, "ran\n"),
+        ("ConditionUnheardOf=1", 2, 0, "ran\n"),
         ("AssertPathExists=/none", None, 1, ""),
         ("ExecCondition=/bin/sh -c 'exit 254'", None, 0, ""),
         ("ExecCondition=/bin/sh -c 'exit 255'", None, 255, ""),
@@ -339,3 +340,19 @@ def test_a_users_timer_never_replaces_that_of_another_account(ready, home):
     assert jobs.keys() == {"dump", f"{account.pw_name}-dump"}
     assert jobs["dump"] == system
     assert jobs_of(ready, directory / "dump.timer", "units") == jobs
+
+
+def test_a_systemd_without_the_verb_fails_the_check(ready, tmp_path, monkeypatch):
+    (tmp_path / "systemd-analyze").symlink_to("/bin/false")  # as version 239 answers
+    monkeypatch.setattr("everbell.compat.systemd.jobs.PATH", f"{tmp_path}:/usr/bin:/bin")
+    units(service=f"{TRUE}\nConditionPathExists=/etc")
+    jobs, said = imported(ready)
+    check = jobs["dump"]["check"]
+    assert subprocess.run(check["argv"], env=check["env"], check=False).returncode == 2
+    assert "each run fails" in said
+
+
+def test_a_path_that_the_sandbox_hides_is_reported(ready, monkeypatch):
+    monkeypatch.setattr("everbell.cli.importing.import_systemd.is_sandboxed", lambda _: True)
+    units(service=f"{TRUE}\nConditionPathExists=/tmp/flag")
+    assert "the service's sandbox hides that path" in imported(ready)[1]

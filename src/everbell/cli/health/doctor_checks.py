@@ -251,7 +251,7 @@ def moves() -> Iterable[Finding]:
         from everbell.cli.importing.moving import originals  # most machines have no move
 
         done = [it for it in moved if it.is_done]
-        back = [it.name for it in done if originals.jobs_on(it) or originals.jobs_rescheduled(it)]
+        back = [it.name for it in done if originals.jobs_on(it)]
     except UserError as error:
         yield Finding(BAD, "move", error.message, error.hint)
         return

@@ -145,7 +145,7 @@ def report(read: Sequence[Crontab], skipped: Sequence[str], *, notes: bool, gene
             if same[0].hint:
                 say(f"  hint: {same[0].hint}")
     for name in skipped if notes else ():
-        note(f"{name} is skipped, as cron does: only A-Z, 0-9, _ and - are allowed in its name")
+        note(f"{name} is skipped, as cron does, because of its name")
 
 
 def finding(found: Crontab, one: Finding) -> dict[str, Any]:

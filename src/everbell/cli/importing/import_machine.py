@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import click
@@ -52,7 +52,7 @@ def machine(**given: Any) -> int | None:
     host, _ = importing.machine(None, watch=False)
     api = connect(state(), changes=not given["dry_run"])
     is_moving = given["move"] and not given["dry_run"]
-    with record.locked() if is_moving else contextlib.nullcontext():
+    with _moving() if is_moving else contextlib.nullcontext():
         if interrupted := record.unfinished(record.load()):
             say(f"warning: {plain(interrupted[0])}")
             if is_moving:
@@ -60,6 +60,18 @@ def machine(**given: Any) -> int | None:
             else:
                 say(f"  hint: {interrupted[1]}")
         return _import(api, host, given)
+
+
+@contextlib.contextmanager
+def _moving() -> Iterator[None]:
+    """Keep other moves out, and say what is left to do if this one ends early."""
+    with record.locked():
+        before = record.load()
+        try:
+            yield
+        finally:
+            if (now := record.load()) != before and (left := record.unfinished(now)):
+                say(f"warning: {plain(left[0])}\n  hint: {left[1]}")
 
 
 def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:

@@ -20,9 +20,11 @@ from everbell.cli.output import count, print_json
 from everbell.compat.both_days import NotImported
 from everbell.compat.crontab.files import decoded
 from everbell.compat.systemd.accounts import account_of
+from everbell.compat.systemd.conditions import untestable
 from everbell.compat.systemd.jobs import Imported, import_timer, with_additions
 from everbell.compat.systemd.service import Manager
 from everbell.compat.systemd.units import Directories
+from everbell.config.service import is_sandboxed
 from everbell.core.importing import local_zone
 from everbell.domain.errors import ConflictError
 
@@ -101,14 +103,15 @@ def fit_timers(
     prefix: str | None = None,
     *,
     keeps_users: bool = True,
-    finds_names: bool = False,
+    known: Mapping[Timer, Sequence[str]] | None = None,
 ) -> dict[Timer, list[dict[str, Any]]]:
     """Return the jobs to apply for each timer. Raises ConflictError if a name is taken.
 
-    With ``finds_names``, such a job gets another name, and one with a prefix is found again.
+    With ``known``, such a job gets another name, and one with a prefix is found again. It has the
+    names that the jobs of moved timers have now; "" for a job that is gone.
     """
     owner = owner_of(host)
-    _name_jobs(read, stored, prefix, owner, finds_names=finds_names)
+    _name_jobs(read, stored, prefix, owner, known)
     for imported in () if keeps_users else read.values():
         for body in imported.bodies:
             body["action"].pop("user", None)
@@ -138,18 +141,21 @@ def _name_jobs(
     stored: Mapping[str, Any],
     prefix: str | None,
     owner: str,
-    *,
-    finds_names: bool,
+    known: Mapping[Timer, Sequence[str]] | None,
 ) -> None:
     """Give the jobs their names and their first state, in place.
 
     A user's timer gets the user's name in front if its own belongs to another account's timer.
     """
-    taken: set[str] = set()
+    taken = {name for names in (known or {}).values() for name in names}
     imported = {name: job for name, job in stored.items() if job["owner"] == owner}
     for timer in sorted(read, key=lambda it: it.units.account is not None):
         own = {it for it, job in imported.items() if _is_of(timer, job)}
+        recorded = iter((known or {}).get(timer, ()))
         for body in read[timer].bodies:
+            if name := next(recorded, ""):
+                body["name"] = name
+                continue
             name, longer = (
                 "-".join(filter(None, (prefix, user, body["name"])))
                 for user in ("", timer.units.user)
@@ -160,7 +166,7 @@ def _name_jobs(
                 name = longer
             if name not in own and f"{name}{_SUFFIX}" in own - taken:
                 name += _SUFFIX
-            elif finds_names and name not in own - taken:
+            elif known is not None and name not in own - taken:
                 same = (it for it in sorted(own - taken) if _work(stored[it]) == _work(body))
                 free = name + _SUFFIX if name in stored or name in taken else name
                 name = next((it for it in same if it.endswith(f"-{body['name']}")), free)
@@ -248,8 +254,13 @@ def read_timers(
             user = imported.bodies[0]["action"].get("user")
             if user and is_local and keeps_users and account_of(user) is None:
                 raise NotImported(f"there is no user {user!r} on this machine; see User=")
+            said = [("warning", text) for text in imported.warnings]
+            if is_local and (check := imported.bodies[0].get("check")):
+                in_sandbox = is_sandboxed(state().load(notes=False).directory)
+                why = untestable(check, timer.units.account, is_sandboxed=in_sandbox)
+                said += [("warning", f"{why}; as a job, each run fails")] if why else []
+                imported = imported._replace(untestable=why)
             read[timer] = imported
-            said = [("warning", text) for text in read[timer].warnings]
         except NotImported as error:
             said = [("error", str(error))]
         for level, message in said:

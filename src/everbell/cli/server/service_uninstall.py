@@ -6,6 +6,7 @@ import contextlib
 import os
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -75,8 +76,13 @@ def uninstall(
         names = _some([it.name for it in moved])
         restore = click.confirm(f"Switch {names} on again?", default=True, err=True)
     back = [(it, _to_restore(it, jobs)) for it in moved if restore is not False]
-    steps = [*_stop_steps(kind, is_readable=api is not None)]
-    steps += [Step(_restore_text(it, own), partial(_restore, api, it, own)) for it, own in back]
+    stops = [*_stop_steps(kind, is_readable=api is not None)]
+    restores = [
+        Step(_restore_text(it, own, jobs), partial(_restore, api, it, own)) for it, own in back
+    ]
+    # A stop waits for running jobs, and meanwhile no slot would run. But only a stop keeps jobs
+    # that can't be disabled from running beside their originals.
+    steps = [*restores, *stops] if api else [*stops, *restores]
     steps += _remove_steps(kind, delete_data=delete_data)
     for step in steps:
         say(f"will {plain(step.text)}")
@@ -89,8 +95,7 @@ def uninstall(
             raise ConflictError("jobs were moved meanwhile", hint="run this command again")
         if back:
             originals.wait_for_quiet()
-        for step in steps:
-            step.do()
+        _take(steps, [] if api else [job.name for _, own in back for job in own])
     say(f"{kind.unit.name} is uninstalled")
     if agent:
         note("on the server, `everbell agent remove NAME` revokes its credential")
@@ -99,6 +104,16 @@ def uninstall(
     if record.directory().exists():
         note(f"{record.directory()} keeps the record of the move, and copies of the crontabs")
     note(f"the program stays: {service.own_program()}")
+
+
+def _take(steps: Sequence[Step], paused: Sequence[str]) -> None:
+    """Take the steps, and name the time in which the ``paused`` jobs ran nowhere."""
+    began = time.strftime("%H:%M:%S")
+    for step in steps:
+        step.do()
+    if paused:
+        ended = time.strftime("%H:%M:%S")
+        say(f"warning: a slot between {began} and {ended} may have run nowhere: {_some(paused)}")
 
 
 def _is_of(kind: Kind, original: Original) -> bool:
@@ -149,18 +164,24 @@ def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[M
 def _to_restore(original: Original, jobs: Jobs | None) -> list[MovedJob]:
     """Return the jobs to give back: not those that a person has disabled or deleted since."""
     on = originals.jobs_on(original)
-    there = [*originals.jobs_off(original), *on]
+    there = list(dict.fromkeys([*originals.jobs_off(original), *on]))
     if jobs is None or not original.is_done:
         return there
     return [it for it in there if it in on or jobs.get(it.uuid, {}).get("enabled")]
 
 
-def _restore_text(original: Original, jobs: Sequence[MovedJob]) -> str:
-    names = _some([it.name for it in original.jobs if it not in jobs])
-    if not jobs:
-        return f"leave {original.name} as it is: disabled or removed since the move: {names}"
-    what = f"{count(len(jobs), 'line')} of {original.path}" if original.path else original.name
-    return f"restore {what}" + (f", but not what was disabled or removed: {names}" if names else "")
+def _restore_text(original: Original, back: Sequence[MovedJob], jobs: Jobs | None) -> str:
+    reasons: dict[str, list[str]] = {}
+    for it in original.jobs:
+        is_off = jobs is not None and not jobs.get(it.uuid, {}).get("enabled")
+        why = "disabled or removed since the move" if is_off else "the original is gone"
+        if it not in back:
+            reasons.setdefault(why, []).append(it.name)
+    others = "; ".join(f"{why}: {_some(names)}" for why, names in reasons.items())
+    if not back:
+        return f"leave {original.name} as it is: {others}"
+    what = f"{count(len(back), 'line')} of {original.path}" if original.path else original.name
+    return f"restore {what}" + (f", but not all; {others}" if others else "")
 
 
 def _restore(api: Api | None, original: Original, jobs: Sequence[MovedJob]) -> None:
@@ -190,6 +211,12 @@ def _say_what_stops(
         among = f", including {_some(names)}" if names else ""
         say(f"warning: all {'other ' * bool(ids)}jobs of this machine will stop{among}")
         return
+    timers = {job.uuid for it in moved if it.timer for job in it.jobs}
+    back = [jobs[it.uuid] for it in restored if it.uuid in jobs]
+    if names := [it["name"] for it in back if it["uuid"] in timers and AT_BOOT in it["tags"]]:
+        say(f"warning: systemd may start a timer with a boot trigger at once: {_some(names)}")
+    if names := [it["name"] for it in back if it["jitter"]]:
+        say(f"warning: a slot that still waits for its random delay won't run: {_some(names)}")
     changed = [it for it in restored if it.uuid in jobs and it.work != move.work_of(jobs[it.uuid])]
     if changed:
         names = [jobs[it.uuid]["name"] for it in changed]

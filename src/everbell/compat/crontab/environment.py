@@ -46,12 +46,16 @@ def cron_environment() -> CronEnvironment:
         if options.get("readenv") != "0" and (found := _variables(file)):
             variables |= found
             files.append(file)
-    is_cronie = any((ROOT / it / "crond").is_file() for it in ("usr/sbin", "usr/bin"))
     if not _inherits_path():
-        variables["PATH"] = CRONIE_PATH if is_cronie else CRON_PATH
+        variables["PATH"] = CRONIE_PATH if has_crond() else CRON_PATH
     variables.setdefault("PATH", _INHERITED_PATH)
     kept = {name: value for name, value in variables.items() if name not in _SET_BY_CRON}
     return CronEnvironment(kept, tuple(dict.fromkeys(files)), tuple(dict.fromkeys(unread)))
+
+
+def has_crond() -> bool:
+    """Return whether this machine's cron has the name of cronie's program."""
+    return any((ROOT / it / "crond").is_file() for it in ("usr/sbin", "usr/bin"))
 
 
 def _pam_env(service: str, depth: int = 0) -> Iterator[list[str]]:

@@ -12,12 +12,11 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from everbell.compat.crontab import daemons
 from everbell.compat.crontab.model import Crontab, Dialect, Finding, Source
 from everbell.compat.crontab.names import STDIN, Names, Owner
 from everbell.compat.crontab.parse import parse_crontab
 
-# Debian's cron skips other names in /etc/cron.d, such as backups left by editors and packages.
-CRON_D_NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
 _SPOOLS = (("cron", "crontabs"), ("cron", "tabs"), ("spool", "cron"))
 ETC = Path("/etc")
 
@@ -43,17 +42,19 @@ def read_crontabs(
         source = Source(name=shown, timezone=zone, system=system, prefix=start, now_us=now_us)
         text = read_text(file)
         source = replace(source, dialect=dialect, users=_users_in(text))
-        refused = _unsafe(path) if system and file != "-" else None
-        return [refused or parse_crontab(text, source, names)], []
+        is_file = system and file != "-"
+        return [
+            _checked(path, text, source, names) if is_file else parse_crontab(text, source, names)
+        ], []
     found, skipped = [], []
     for one in sorted(path.iterdir()):
-        if not one.is_file() or not CRON_D_NAME.match(one.name):
+        if not one.is_file() or daemons.ignored_name(one.name):
             skipped += [one.name] if one.is_file() and not one.name.startswith(".") else []
             continue
         start = f"{prefix}-{one.name}" if prefix else one.name
         source = Source(name=str(one), timezone=zone, system=True, prefix=start, now_us=now_us)
         source = replace(source, dialect=dialect)
-        found.append(_unsafe(one) or parse_crontab(read_text(str(one)), source, names))
+        found.append(_checked(one, read_text(str(one)), source, names))
     return found, skipped
 
 
@@ -131,16 +132,27 @@ def user_of(file: str) -> str:
         return _own_user() if os.getuid() else str(uid)
 
 
-def _unsafe(path: Path) -> Crontab | None:
-    """Refuse a file in /etc that cron refuses too: others could have put root's jobs into it."""
+def _checked(path: Path, text: str, source: Source, names: Names) -> Crontab:
+    """Parse a system crontab, and say so if it is in /etc and cron doesn't run it.
+
+    One that others can write is refused: they could have put root's jobs into it.
+    """
+    if not path.absolute().is_relative_to(ETC):
+        return parse_crontab(text, source, names)
     status = path.stat()
-    if not path.absolute().is_relative_to(ETC) or not (status.st_uid or status.st_mode & 0o022):
-        return None
-    message = f"cron ignores {path}, because a user other than root can write it"
-    found = Finding(
-        level="error", code="unsafe", message=message, line=1, hint="fix its owner and mode"
-    )
-    return Crontab(source=Source(name=str(path)), entries=(), findings=(found,))
+    if status.st_uid or status.st_mode & 0o022:
+        message = f"cron ignores {path}, because a user other than root can write it"
+        refusal = Finding(
+            level="error", code="unsafe", message=message, line=1, hint="fix its owner and mode"
+        )
+        return Crontab(source=Source(name=str(path)), entries=(), findings=(refusal,))
+    found = parse_crontab(text, source, names)
+    why = daemons.ignored_file(path, system=True) or daemons.ignored_text(text, system=True)
+    if not why or source.dialect != "cron" or not found.entries:
+        return found
+    message, hint = f"cron ignores this whole file, because {why}", "check that its jobs should run"
+    warning = Finding(level="warning", code="ignored", message=message, line=1, hint=hint)
+    return replace(found, findings=(warning, *found.findings))
 
 
 def _own_user() -> str:

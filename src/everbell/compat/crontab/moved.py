@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 MARK = "#moved-to-everbell# "
 """Turns a line into a comment."""
 TAG = "moved-to-everbell"
 """The tag of a job whose original is switched off. No import of its crontab removes it."""
+MAX_PAIRS = 250_000
+"""Comparisons of edited lines with jobs. With more, only equal commands and names match."""
+REDIRECT = re.compile(r"[12&]?>>?\s*/dev/null|2>&1")
 
 
 def lines_of(data: bytes) -> list[str]:
@@ -33,17 +37,37 @@ def switched_on(data: bytes, texts: Collection[str]) -> bytes:
     return _joined(lines)
 
 
-def is_rescheduled(text: str, lines: Collection[str]) -> bool:
-    """Return whether a moved line was replaced by one with the same command and other times."""
-    if MARK + text in lines or text in lines:
-        return False
-    command = _without_times(text)
-    return any(_without_times(it) == command for it in lines if not it.lstrip().startswith("#"))
+def returned(moved: Sequence[str], lines: Sequence[str], *, system: bool) -> dict[int, int]:
+    """Return which moved lines are back in a crontab: their index, by the index in ``lines``.
+
+    A line is back if it is there again, or if its comment is gone and a similar line is there.
+    """
+    waiting: dict[str, list[int]] = {}
+    for index, text in enumerate(moved):
+        waiting.setdefault(text, []).append(index)
+    found = {at: waiting[text].pop(0) for at, text in enumerate(lines) if waiting.get(text)}
+    there = set(lines)
+    gone = [it for text, left in waiting.items() if MARK + text not in there for it in left]
+    new = [at for at, it in enumerate(lines) if at not in found and re.match(r"\s*[\d*@~-]", it)]
+    if len(gone) * len(new) > MAX_PAIRS:
+        return found
+    scores = [(-_likeness(moved[it], lines[at], system), at, it) for it in gone for at in new]
+    for score, at, index in sorted(scores):
+        if -score >= 0.75 and at not in found and index in gone:
+            found[at] = index
+            gone.remove(index)
+    return found
 
 
-def _without_times(line: str) -> list[str]:
-    words = line.split()
-    return words[1 if line.lstrip().startswith("@") else 5 :]
+def _likeness(old: str, new: str, system: bool) -> float:
+    """Return the share of equal words in two commands of one user, and 0.25 for equal times."""
+    parts = []
+    for line in (old, new):
+        words, times = REDIRECT.sub("", line).split(), 1 if line.lstrip().startswith("@") else 5
+        parts.append((words[:times], words[times : times + system], set(words[times + system :])))
+    (when, user, command), (new_when, new_user, new_command) = parts
+    share = len(command & new_command) / max(len(command), len(new_command), 1)
+    return share + 0.25 * (when == new_when) if user == new_user else 0
 
 
 def _joined(lines: list[str]) -> bytes:

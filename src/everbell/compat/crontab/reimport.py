@@ -10,14 +10,11 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
 from everbell.compat.crontab.jobs import WITH_INPUT
-from everbell.compat.crontab.moved import TAG
+from everbell.compat.crontab.moved import MAX_PAIRS, REDIRECT, TAG
 from everbell.domain.machines.machines import AT_BOOT
 
 Body = Mapping[str, Any]
-MAX_PAIRS = 250_000
-"""Comparisons of edited lines with jobs. With more, only equal commands and names match."""
 _WORD = re.compile(r"\w+")
-_REDIRECT = re.compile(r">\s*/dev/null|2>&1")
 _SET_ONCE = ("umask", "keep_background")
 
 
@@ -34,7 +31,7 @@ def command_of(line: Body) -> str:
 def _words(job: Body) -> frozenset[str]:
     argv = _argv(job)
     text = " ".join(argv[4:] if WITH_INPUT in argv else argv[2:])
-    return frozenset(_WORD.findall(_REDIRECT.sub("", text)))
+    return frozenset(_WORD.findall(REDIRECT.sub("", text)))
 
 
 _KEYS: tuple[Callable[[Body], Hashable], ...] = (
@@ -45,14 +42,17 @@ _KEYS: tuple[Callable[[Body], Hashable], ...] = (
 )
 
 
-def match_lines(lines: Sequence[Body], jobs: Sequence[Body]) -> dict[int, str]:
+def match_lines(
+    lines: Sequence[Body], jobs: Sequence[Body], known: Mapping[int, str] | None = None
+) -> dict[int, str]:
     """Return the name of each line's job, by the index of the line. New lines have none.
 
-    Unchanged lines get their jobs first, then lines with a new time, then edited commands. A
-    job that was moved out of the crontab only matches an unchanged line: others are new lines.
+    ``known`` has those from the record of a move. Unchanged lines get their jobs next, then lines
+    with a new time, then edited commands. Other moved jobs only match an unchanged line.
     """
-    found: dict[int, str] = {}
-    free = {job["name"]: job for job in jobs}
+    found = dict(known or {})
+    taken = set(found.values())
+    free = {job["name"]: job for job in jobs if job["name"] not in taken}
 
     def match_equal(key: Callable[[Body], Hashable]) -> None:
         waiting: dict[Hashable, list[str]] = {}

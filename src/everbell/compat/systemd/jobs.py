@@ -7,10 +7,10 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 
 from everbell.compat.both_days import NotImported, every
-from everbell.compat.systemd import syntax
+from everbell.compat.systemd import conditions, syntax
 from everbell.compat.systemd.calendar import translate
 from everbell.compat.systemd.losses import left_out
-from everbell.compat.systemd.service import ANALYZE, PATH, Manager, Service
+from everbell.compat.systemd.service import PATH, Manager, Service
 from everbell.compat.systemd.units import Unit
 from everbell.domain.fields import DAY_S
 from everbell.domain.jobs.holidays import is_weekdays
@@ -32,11 +32,15 @@ _FROM_TIMER = {
 
 
 class Imported(NamedTuple):
-    """The jobs of one timer, what will differ from systemd, and the service that it starts."""
+    """The jobs of one timer, what will differ from systemd, and the service that it starts.
+
+    ``untestable``: why the check of its conditions will fail on this machine.
+    """
 
     bodies: list[dict[str, Any]]
     warnings: list[str]
     service: str
+    untestable: str = ""
 
 
 def import_timer(name: str, manager: Manager, zone: str) -> Imported:
@@ -50,8 +54,13 @@ def import_timer(name: str, manager: Manager, zone: str) -> Imported:
     service = Service(unit, manager)
     # systemd never repeats a run after a crash.
     body: dict[str, Any] = {"action": service.action(), "delivery": "at_most_once"}
-    if conditions := manager.tests("Condition", timer, unit):
-        body["check"] = {"kind": "command", "argv": conditions, "cwd": "/", "env": {"PATH": PATH}}
+    tests = [manager.tests("Condition", it) for it in (timer, unit)]
+    if all(any("=|" in it for it in own) for own in tests):
+        raise NotImported("both the timer and its service have conditions with `|`")
+    if tests[0]:
+        service.warnings.append("the timer's conditions are tested before each run, not only once")
+    if any(tests):
+        body["check"] = conditions.check_of([*tests[0], *tests[1]], PATH)
     descriptions = [manager.expand(it.last("Description"), it.name) for it in (unit, timer)]
     body |= {"description": descriptions[0] or descriptions[1]}
     if timeout_s := service.timeout_s():
@@ -75,7 +84,7 @@ def import_timer(name: str, manager: Manager, zone: str) -> Imported:
 def with_additions(body: dict[str, Any], job: dict[str, Any]) -> dict[str, Any]:
     """Return a timer's body with the other fields of its stored job, which has no defaults."""
     kept = {name: value for name, value in job.items() if name not in _FROM_TIMER}
-    if (check := kept.pop("check", None)) and check.get("argv", [])[:2] != ANALYZE:
+    if (check := kept.pop("check", None)) and not conditions.is_imported(check):
         body = body | {"check": check}  # a person's own
     if "expect" in body:
         body = body | {"expect": kept.get("expect", {}) | body["expect"]}

@@ -15,7 +15,7 @@ _CONSEQUENCES = {
     ("OnSuccess",): "it isn't started; use `--then JOB`",
     ("ExecStop",): "it isn't run; use `--then JOB:always`",
     ("Restart",): "a failed run isn't repeated; use `--retries` with `--delivery at-least-once`",
-    ("Condition", "Assert", "Requisite"): "the job runs without that test; use `--check`",
+    ("Assert", "Requisite"): "the job runs without that test; use `--check`",
     _STARTS_OTHERS: "that service no longer starts with the job; give it a job, and use `--then`",
     ("LoadCredential", "SetCredential", "ImportCredential"): "it is missing; use `everbell secret`",
     ("Group", "SupplementaryGroups"): "the job has only the groups of its user",

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from everbell.compat.both_days import NotImported
 from everbell.compat.systemd import syntax
 from everbell.compat.systemd.accounts import account_of
+from everbell.compat.systemd.conditions import ANALYZE
 from everbell.compat.systemd.units import Directories, Unit
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -49,13 +50,6 @@ _USER_DIRECTORIES = {
     "L": ".local/state/log",
     "S": ".local/state",
 }
-_TESTS = (
-    "PathExists PathExistsGlob PathIsDirectory PathIsSymbolicLink PathIsMountPoint FileNotEmpty"
-    " DirectoryNotEmpty FileIsExecutable ACPower Virtualization Host Architecture Security"
-    " KernelCommandLine KernelVersion Memory CPUs User Group"
-)
-"""The conditions that every ``systemd-analyze condition`` knows; it takes others for false."""
-ANALYZE = ["systemd-analyze", "condition"]
 LINGER = Path("/var/lib/systemd/linger")
 
 
@@ -91,17 +85,14 @@ class Manager(NamedTuple):
 
         return re.sub(r"%([A-Za-z0-9%])", value, text)
 
-    def tests(self, kind: str, *units: Unit) -> list[str]:
-        """Return a command that tests the ``Condition`` or ``Assert`` settings; [] = none."""
-        if self.is_local and not shutil.which(ANALYZE[0], path=PATH):
-            return []
-        settings = [
-            f"{kind}{test}={self.expand(value, unit.name).replace('%', '%%')}"
-            for unit in units
-            for test in _TESTS.split()
-            for value in unit.all(kind + test)
+    def tests(self, kind: str, unit: Unit) -> list[str]:
+        """Return the ``Condition`` or ``Assert`` settings, as arguments of ``systemd-analyze``."""
+        return [
+            f"{key}={self.expand(value, unit.name).replace('%', '%%')}"
+            for key in unit.unread()
+            if re.fullmatch(f"{kind}[A-Za-z]+", key)
+            for value in unit.all(key)
         ]
-        return settings and [*ANALYZE, *settings]
 
 
 class Service:
@@ -243,7 +234,7 @@ class Service:
             accept = f" || {{ code=$?; case $code in {codes}) ;; *) (exit $code) ;; esac; }}"
             steps = [(words, accept + end) for words, end in steps]
         if asserts:
-            steps.insert(0, (asserts, ""))
+            steps.insert(0, ([*ANALYZE, *asserts], ""))
         # `env` runs the program even if the shell has a command of that name.
         lines = [shlex.join(it if "/" in it[0] else ["env", *it]) + end for it, end in steps]
         return {"kind": "script", "text": "\n".join(["#!/bin/sh", "set -e", *lines, ""])}

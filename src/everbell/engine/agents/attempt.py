@@ -186,6 +186,7 @@ class AgentAttempt:
             state="running",
             attempt=order.attempt,
             token=order.token,
+            crashes=order.crashes,
         )
         parent = order.parent and {
             name: value for name, value in order.parent.items() if name in Parent.__struct_fields__
@@ -203,6 +204,7 @@ class AgentAttempt:
             secrets=order.secrets,
             parent=msgspec.convert(parent, Parent | None),
             leftovers=order.leftovers,
+            ends_with_account=order.ends_with_account,
             holds=self._holds,
             kill=self._kill,
         )

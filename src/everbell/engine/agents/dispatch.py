@@ -19,6 +19,7 @@ from everbell.domain.agents.agents import Agent, may_be_sent
 from everbell.domain.cluster.formats import stored_form
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import US, Job
+from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node, Project
 from everbell.domain.run import ACTIVE, Run
@@ -205,6 +206,8 @@ class Dispatcher:
             project_name=project.name,
             timeout_s=work.timeout_s,
             leftovers=work.leftovers,
+            crashes=run.crashes,
+            ends_with_account=ends_with_account(job.definition),
             output_bytes=self._results.output_limit(run.project_id),
         )
         if work.refusal is not None:

@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import hashlib
 import logging
 import secrets
 import socket
 import subprocess
 import sys
+from collections.abc import Collection
 from importlib.util import find_spec
 from pathlib import Path
 
 from everbell.executors.launcher import linux, main, messages
 from everbell.executors.launcher.members import Descendants
-from everbell.executors.launcher.messages import Order, Report
+from everbell.executors.launcher.messages import Ids, Order, Report
 from everbell.ports.executor import OutputSink
 
 log = logging.getLogger(__name__)
@@ -25,7 +27,30 @@ EXIT_S = 5.0
 """How long the launcher may take to end after its socket was closed."""
 KILL_ROUNDS = 5
 """Searches for the processes of a dead launcher, which may start others meanwhile."""
+RUN_MARKS = 2**16
+"""How many marks belong to one run."""
 PROGRAM = f"import sys; sys.path += sys.argv[1:]; from {main.__name__} import main; main()"
+
+
+def marks_of(run: str) -> range:
+    """Return the marks for the programs of a run, which are the same on every node."""
+    number = int.from_bytes(hashlib.sha256(run.encode()).digest())
+    first = number % (len(messages.MARKS) // RUN_MARKS) * RUN_MARKS
+    return messages.MARKS[first : first + RUN_MARKS]
+
+
+def kill_marked(marks: Collection[int], ids: Ids | None = None) -> bool:
+    """Kill processes that have lost their launcher; return whether there were any. Linux only.
+
+    ``ids``: their user, whose processes the system may hide from others.
+    """
+    found = False
+    for _ in range(KILL_ROUNDS if sys.platform == "linux" else 0):
+        with linux.reading_as(*ids[:2]) if ids else contextlib.nullcontext():
+            if not Descendants().kill_marked(marks):
+                break
+        found = True
+    return found
 
 
 class Launch:
@@ -35,8 +60,8 @@ class Launch:
     not started.
     """
 
-    def __init__(self, sink: OutputSink) -> None:
-        self.mark = messages.MARKS[secrets.randbelow(len(messages.MARKS))]
+    def __init__(self, sink: OutputSink, marks: range) -> None:
+        self.mark = secrets.choice(marks)
         self.sink = sink
         self.ended = asyncio.Event()
         self.report: Report | None = None
@@ -98,9 +123,7 @@ class _Connection:
             self._process.kill()
         if code := self._process.wait():
             log.error("the launcher of programs ended with code %d", code)
-            for _ in range(KILL_ROUNDS if sys.platform == "linux" else 0):
-                if not Descendants().kill_marked(self.launches):
-                    break
+            kill_marked(self.launches)
         while self.launches:
             launch = self.launches.popitem()[1]
             launch.is_lost = True
@@ -145,11 +168,13 @@ class Launcher:
     def __init__(self) -> None:
         self._connection: _Connection | None = None
 
-    def start(self, order: Order, sink: OutputSink) -> Launch:
+    def start(self, order: Order, sink: OutputSink, marks: range = messages.MARKS) -> Launch:
         """Request the start of a program. Raises OSError if no launcher can be started."""
         if self._connection is None or self._connection.is_closed:
             self._connection = _Connection()
-        launch = Launch(sink)
+        launch = Launch(sink, marks)
+        while launch.mark in self._connection.launches:
+            launch = Launch(sink, marks)
         self._connection.launches[launch.mark] = launch
         self._connection.send(messages.encode(messages.START, launch.mark, order))
         return launch

@@ -15,7 +15,7 @@ Ids = tuple[int, int, tuple[int, ...]]
 """User id, group id and additional groups."""
 
 MARKS = range(2**61, 2**62)
-"""Each run has a random number of this range, its mark."""
+"""Each program of a run has a random number of this range, its mark."""
 
 START, STOP, KILL = "start", "stop", "kill"
 """From the node. ``START`` has an ``Order``."""

@@ -17,7 +17,7 @@ from everbell.executors.process import environment
 from everbell.executors.process.empty_directories import EmptyDirectories
 from everbell.executors.process.programs import Program, check_command, process_action, program_of
 from everbell.executors.process.running import ProcessRunner, Spawn
-from everbell.executors.process.users import User, find_user
+from everbell.executors.process.users import User, check_account, find_user
 from everbell.ports.executor import AttemptRequest, OutputSink
 
 _SUFFIXES = {"sh": ".sh", "bash": ".sh", "python": ".py", "node": ".js"}
@@ -44,6 +44,8 @@ class CommandExecutor:
         try:
             check_action(action)
             user = find_user(self._settings, action, work.run.project_id)
+            if work.ends_with_account:
+                check_account(user)
             program = program_of(self._settings, action, user)
             has_daemons = action.keep_background or work.leftovers == "stop_group"
             async with self._directories.use(action, sink, is_reusable=not has_daemons) as (
@@ -69,6 +71,7 @@ class CommandExecutor:
                         timeout_s=work.timeout_s,
                         holds=work.holds,
                         kill=work.kill,
+                        work=work,
                     )
         except (RefusedError, ValidationError) as error:
             return Outcome(state="failed", error=error.message, retryable=False)

@@ -14,11 +14,11 @@ from pathlib import Path
 from everbell.domain.job import Leftovers, Record
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_STARTED, Deadline, WatchLater
-from everbell.executors.launcher.connection import Launch, Launcher
-from everbell.executors.launcher.messages import Order, Report, now_s
+from everbell.executors.launcher.connection import Launch, Launcher, kill_marked, marks_of
+from everbell.executors.launcher.messages import MARKS, Order, Report, now_s
 from everbell.executors.process.programs import NOT_A_PROGRAM
 from everbell.executors.process.users import User
-from everbell.ports.executor import LEASE_RECHECK_S, OutputSink
+from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
 
 ORDER_VALID_S = 0.5
 """If the launcher can't start a program within this time, the node checks its lease again."""
@@ -65,19 +65,26 @@ class ProcessRunner:
         timeout_s: float,
         holds: Callable[[], bool],
         kill: asyncio.Event,
+        work: AttemptRequest | None = None,
     ) -> Outcome:
         """Run a program until all its processes have ended, and return its outcome.
 
         ``cancel`` stops it, and ``kill`` ends its grace period. ``holds`` returns whether the run
-        may still start, see ``ports.executor.AttemptRequest``.
+        may still start, see ``ports.executor.AttemptRequest``. If a node died with an earlier
+        attempt of ``work``, what that left running on this machine is killed first.
         """
+        marks = MARKS if work is None else marks_of(f"{work.job_uuid} {work.run.id}")
+        if work is not None and work.run.crashes:
+            ids = spawn.user.ids if spawn.user else None
+            if await asyncio.to_thread(kill_marked, marks, ids):
+                sink.write("err", b"everbell: killed what an earlier attempt had left running\n")
         while True:
             while not holds() and not cancel.is_set():
                 await _wait(cancel, LEASE_RECHECK_S)
             if cancel.is_set():
                 return Outcome(state="cancelled", error=NOT_STARTED)
             try:
-                launch = self._launcher.start(self._order(spawn), sink)
+                launch = self._launcher.start(self._order(spawn), sink, marks)
             except OSError as error:
                 own = f"the node's {error.filename}" if error.filename else ""
                 return _not_started(spawn, "start", error.errno or errno.EINVAL, own)

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
 import re
+import sys
+import time
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
 from everbell.config.schema import Execution
-from everbell.domain.errors import MissingInProcess, MissingOnNode
+from everbell.domain.errors import MissingInProcess, MissingOnNode, RefusedError
 from everbell.domain.job import CommandAction, ScriptAction
+from everbell.domain.machines.accounts import expired_accounts
 from everbell.domain.machines.machines import COMMANDS_LABEL, USER_LABEL
+from everbell.executors.launcher import linux
 from everbell.executors.launcher.messages import Ids
 
 _CHANGE_USER = 1 << 6 | 1 << 7
 """CAP_SETGID and CAP_SETUID, see capabilities(7)."""
 _PRIVATE = 0o077
+SHADOW = Path("/etc/shadow")
 
 
 class User(NamedTuple):
@@ -59,6 +65,17 @@ def named_user(name: str) -> User:
     check_may_change_user(repr(name))
     groups = tuple(os.getgrouplist(name, entry.pw_gid))
     return User(entry.pw_name, entry.pw_dir, (entry.pw_uid, entry.pw_gid, groups))
+
+
+def check_account(user: User | None) -> None:
+    """Raise RefusedError if a local account has expired, as far as this node may read that."""
+    shadow, name = "", user.name if user else _name_of(os.geteuid())
+    as_root = linux.reading_as(0, 0) if sys.platform == "linux" else contextlib.nullcontext()
+    with as_root, contextlib.suppress(OSError):
+        shadow = SHADOW.read_text(errors="replace")
+    now_us = time.time_ns() // 1000  # noqa: TID251 - PAM uses this machine's clock too
+    if why := expired_accounts(shadow, now_us).get(name):
+        raise RefusedError(why, hint="renew the account, or delete the job")
 
 
 def _project_user(uid: int, project_id: int) -> User:

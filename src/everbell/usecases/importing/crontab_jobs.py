@@ -65,13 +65,15 @@ def fit(
     is_here: bool,
     prune: bool = False,
     has_delivery: bool = False,
+    known: Mapping[int, str] | None = None,
 ) -> Fitted:
     """Return the jobs to apply. Raises SameCrontab if ``take_over`` must be decided.
 
     ``is_here``: the jobs run on this machine. ``has_delivery``: the import sets ``delivery``.
+    ``known``: the job of a line, by the line's index, if a move has recorded it.
     """
     bodies, remarks = [dict(it) for it in lines], list[Remark]()
-    changes_owner = _name_jobs(bodies, jobs, owner, remarks, take_over=take_over)
+    changes_owner = _name_jobs(bodies, jobs, owner, remarks, known, take_over=take_over)
     for index, line in enumerate(bodies):
         # A job keeps what a crontab can't set, such as a timeout.
         if job := jobs.get(line["name"]):
@@ -125,6 +127,7 @@ def _name_jobs(
     jobs: Mapping[str, Any],
     owner: Owner,
     remarks: list[Remark],
+    known: Mapping[int, str] | None,
     *,
     take_over: bool | None,
 ) -> bool:
@@ -133,7 +136,7 @@ def _name_jobs(
     Raises SameCrontab for jobs that the same crontab has under another owner already.
     """
     own = {name: job for name, job in jobs.items() if job["owner"] == str(owner)}
-    matched = match_lines(bodies, list(own.values()))
+    matched = match_lines(bodies, list(own.values()), known)
     for index, name in matched.items():
         bodies[index]["name"] = name
     new = [body for index, body in enumerate(bodies) if index not in matched]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Collection, Iterable
 from pathlib import Path
@@ -42,6 +43,12 @@ def this_boot(proc: Path = Path("/proc")) -> Boot | None:
         seconds = (proc / "stat").read_text().partition("\nbtime ")[2].split()[0]
     except (OSError, IndexError):
         return None
+    # A container with its own systemd boots later than its kernel, and can do so again.
+    systemd = proc.parent / "run/systemd"
+    with contextlib.suppress(OSError):
+        if (systemd / "container").exists():
+            began = int((systemd / "inaccessible").lstat().st_mtime)  # made once, by each boot
+            return Boot(f"{found}+{began}", began * US)
     return Boot(found, int(seconds) * US)
 
 
@@ -55,10 +62,19 @@ async def start_jobs(
     last = directory / FILE_NAME
     tagged = all_jobs(services.store, JobFilter(tag=AT_BOOT))
     own = [job async for job in tagged if matches(job.definition.run_on, labels)]
-    if not own or (last.exists() and last.read_text(errors="replace").strip() == boot.id):
+    if not own or _is_recorded(last, boot):
         return
     await _queue(services, own, boot)
     last.write_text(f"{boot.id}\n")
+
+
+def _is_recorded(last: Path, boot: Boot) -> bool:
+    if not last.exists():
+        return False
+    known = last.read_text(errors="replace").strip()
+    # Version 1.1 recorded only the kernel's part of a container's boot.
+    is_same_kernel = boot.id.startswith(f"{known}+")
+    return known == boot.id or (is_same_kernel and last.stat().st_mtime * US >= boot.at_us)
 
 
 async def start_agent_jobs(services: Services, agent: Agent, boot_id: str, ago_s: float) -> None:
@@ -79,7 +95,9 @@ async def _queue(services: Services, own: Iterable[Job], boot: Boot) -> None:
     held = await services.store.list_holds()
     for job in own:
         it = job.definition
-        if it.schedule or it.on_each or job.created_us > boot.at_us:
+        # Only a timer can have both; on other jobs with a schedule, the tag is just a tag.
+        is_plain_tag = it.schedule and not it.owner.startswith("systemd:")
+        if is_plain_tag or it.on_each or job.created_us > boot.at_us:
             continue
         if not job.enabled or job.parked or holds.held_by(job, held):
             log.info("job %r doesn't run at this boot: it is disabled, parked or on hold", job.name)

@@ -35,11 +35,12 @@ def keep_copies(contents: Mapping[Path, bytes]) -> None:
 
 
 def note_stored(api: Api, project: str | None) -> None:
-    """Add the ids of the jobs, which are all stored and disabled now, to the record."""
+    """Add the ids of the jobs, which are all stored now, to the record."""
     stored = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
 
     def with_id(job: MovedJob) -> MovedJob:
-        return replace(job, uuid=stored[job.name]["uuid"], work=work_of(stored[job.name]))
+        found = stored[job.name]
+        return replace(job, uuid=found["uuid"], work=job.work or work_of(found))
 
     record.save(
         [
@@ -92,6 +93,8 @@ def _enable(api: Api, original: Original, stored: Mapping[str, Any]) -> tuple[Mo
     for job in original.jobs:
         if (found := stored[job.uuid]) is None:
             say(f"warning: `{plain(job.name)}` of {plain(original.name)} was deleted meanwhile")
+        elif job.keeps_state:
+            continue
         elif job in off:
             # An enabled job starts with its next slot, so it never catches up on one of cron's.
             _skip_delayed(api, api.call("jobs_enable", job.uuid)["data"])

@@ -15,7 +15,7 @@ from everbell.cli.importing.moving import record
 from everbell.cli.importing.moving.record import MovedJob, Original
 from everbell.cli.input_files import CRONTAB
 from everbell.cli.messages import say
-from everbell.compat.crontab import moved
+from everbell.compat.crontab import files, moved
 from everbell.compat.systemd.accounts import account_of, acting_as
 from everbell.telemetry.clock import SystemClock
 
@@ -72,14 +72,15 @@ def jobs_on(original: Original) -> list[MovedJob]:
     """Return the jobs that cron or systemd runs."""
     if not original.path:
         return list(original.jobs) if any(map(os.path.lexists, original.links)) else []
-    lines = set(moved.lines_of(_content(original)))
-    return [it for it in original.jobs if it.line in lines]
+    back = set(returned(original.path, original.jobs, _content(original)).values())
+    return [it for it in original.jobs if it in back]
 
 
-def jobs_rescheduled(original: Original) -> list[MovedJob]:
-    """Return the jobs whose command cron runs again, in a line that replaced the moved one."""
-    lines = set(moved.lines_of(_content(original))) if original.path else set()
-    return [it for it in original.jobs if moved.is_rescheduled(it.line, lines)]
+def returned(path: str, jobs: Sequence[MovedJob], data: bytes) -> dict[int, MovedJob]:
+    """Return the moved job of each line that is back in a crontab, even changed, by its number."""
+    system, lines = not files.is_spool(Path(path).parent), moved.lines_of(data)
+    found = moved.returned([it.line for it in jobs], lines, system=system)
+    return {at + 1: jobs[index] for at, index in found.items()}
 
 
 def is_running(original: Original) -> bool:

@@ -11,12 +11,16 @@ from pathlib import Path
 from everbell.cli.importing.moving import record
 from everbell.domain.errors import ConfigError
 
+_DATABASES = ("var/lib/dpkg/status", "var/lib/rpm", "usr/lib/sysimage/rpm")
+
 
 def packages_of(files: Iterable[Path]) -> dict[Path, str]:
     """Return the package of each file that has one. Raises ConfigError if that can't be known."""
     names = {file: _names(file) for file in files}
     asked = sorted({name for own in names.values() for name in own})
     found = (_of_dpkg(asked) | _of_rpm(asked)) if asked else {}
+    if not any((record.ROOT / it).exists() for it in _DATABASES):  # as on Arch Linux
+        found = {it: "the system" for it in asked if it.startswith(("/usr/lib/", "/lib/"))}
     return {file: found[name] for file, own in names.items() for name in own if name in found}
 
 
@@ -38,7 +42,7 @@ def _of_dpkg(names: list[str]) -> dict[str, str]:
 
 
 def _of_rpm(names: list[str]) -> dict[str, str]:
-    databases = (record.ROOT / it for it in ("var/lib/rpm", "usr/lib/sysimage/rpm"))
+    databases = (record.ROOT / it for it in _DATABASES[1:])
     if not any(it.is_dir() for it in databases) or not shutil.which("rpm"):
         return {}
     each_file = "--queryformat=[%{=NAME} %{FILENAMES}\\n]"

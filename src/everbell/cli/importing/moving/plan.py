@@ -6,11 +6,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from everbell.cli.api import Api
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.import_systemd import Timer
-from everbell.cli.importing.moving import originals, record, sources
-from everbell.cli.importing.moving.record import MovedJob, Original
+from everbell.cli.importing.moving import originals, sources
+from everbell.cli.importing.moving.earlier import Earlier
+from everbell.cli.importing.moving.record import Original
 from everbell.cli.importing.moving.sources import Sources, Table
 from everbell.compat.crontab import Choices, Owner, files, moved
 from everbell.compat.systemd.jobs import Imported
@@ -49,6 +52,7 @@ class Plan:
         self._api, self._found, self._host, self._project = api, found, host, project
         self._jobs = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
         self._ids = {it["id"] for it in self._jobs.values()}
+        self._earlier = Earlier(self._jobs)
         self._add_timers(timers)  # first, because lines can take any name
         groups = list(self._by_owner([it for it in found.tables if it.crontab.entries]))
         if groups:
@@ -62,7 +66,7 @@ class Plan:
         total: Body = {"applied": not dry_run, "steps": []}
         total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
         for batch in self.batches:
-            jobs = [_waiting(it) for it in batch.bodies] if moving else batch.bodies
+            jobs = _waiting(batch) if moving else batch.bodies
             request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
             request |= common | {"prune": False}
             data = crontab_steps.send_lines(self._api, request, batch.places)["data"]
@@ -88,9 +92,15 @@ class Plan:
 
     def _add_timers(self, timers: Mapping[Timer, Imported]) -> None:
         owner = import_systemd.owner_of(self._host)
-        fitted = import_systemd.fit_timers(
-            timers, self._jobs, self.nodes, self._host, finds_names=True
-        )
+        earlier = {it: self._earlier.of(sources.label(it)) for it in timers}
+        usable = {}
+        for timer, imported in timers.items():
+            if why := imported.untestable or self._earlier.taken_over(earlier[timer], owner):
+                self._found.stays[sources.label(timer)] = why
+            else:
+                usable[timer] = imported
+        known = {it: [self._earlier.name(job) for job in earlier[it]] for it in timers}
+        fitted = import_systemd.fit_timers(usable, self._jobs, self.nodes, self._host, known=known)
         batch, elsewhere = Batch(owner, [], [], []), self._elsewhere(owner)
         for timer, bodies in fitted.items():
             name = bodies[0]["name"]
@@ -98,8 +108,9 @@ class Plan:
             if why := why or sources.takes_secret(timer.units.user, timers[timer].bodies):
                 self._found.stays[sources.label(timer)] = why
                 continue
+            self._earlier.warn_about(earlier[timer][len(bodies) :], "has no time in its timer")
             original = Original(
-                jobs=tuple(MovedJob(name=it["name"]) for it in bodies),
+                jobs=tuple(self._earlier.moving(it) for it in bodies),
                 timer=timer.name,
                 service=timers[timer].service,
                 user=sources.user_of(timer),
@@ -131,23 +142,35 @@ class Plan:
         yield from groups.items()
 
     def _add_tables(self, owner: Owner, tables: Sequence[Table], choices: Choices) -> None:
+        tables = [self._without_taken(it, str(owner)) for it in tables]
         read = [it.crontab for it in tables]
         bodies = crontab_steps.line_jobs(read, owner.path, choices, self.nodes, self._host)
         copies = self._of_copies(owner, bodies)
         for name in copies:
             self._jobs[name] = self._jobs[name] | {"owner": str(owner)}
-        changed = _rescheduled(tables)
-        stored = [_unmoved(it) if it.get("uuid") in changed else it for it in self._jobs.values()]
-        fitted = crontab_steps.fit_lines(bodies, stored, owner, take_over=False, is_here=True)
+        names = [name for it in tables for name in self._earlier.names_of(it)]
+        known = {index: name for index, name in enumerate(names) if name}
+        fitted = crontab_steps.fit_lines(
+            bodies, list(self._jobs.values()), owner, take_over=False, is_here=True, known=known
+        )
         self.alerts |= {it["name"]: it for it in fitted.alerts}
-        names = (body["name"] for body in fitted.bodies)
-        found = []
+        each, found = iter(fitted.bodies), []
         for path, data, crontab in tables:
             lines = moved.lines_of(data)
-            jobs = [MovedJob(name=next(names), line=lines[it.line - 1]) for it in crontab.entries]
+            jobs = [self._earlier.moving(next(each), lines[it.line - 1]) for it in crontab.entries]
             found.append(Original(jobs=tuple(jobs), path=str(path), digest=originals.digest(data)))
         places = crontab_steps.places_of(read)
         self._add(Batch(str(owner), fitted.bodies, places, found, fitted.take_over or bool(copies)))
+
+    def _without_taken(self, table: Table, owner: str) -> Table:
+        """Leave the lines whose moved job has another owner now, such as a jobs file."""
+        back, entries = self._earlier.returned(table), []
+        for it in table.crontab.entries:
+            if why := it.line in back and self._earlier.taken_over([back[it.line]], owner):
+                self._found.stays[f"{table.path}:{it.line}"] = why
+            else:
+                entries.append(it)
+        return table._replace(crontab=replace(table.crontab, entries=tuple(entries)))
 
     def _of_copies(self, owner: Owner, bodies: Sequence[Body]) -> list[str]:
         """Return the jobs that these lines have from a copy, as from ``crontab -l > FILE``."""
@@ -162,23 +185,16 @@ class Plan:
         return found
 
 
-def _rescheduled(tables: Sequence[Table]) -> set[str]:
-    """Return the uuids of moved jobs whose line is back in these crontabs, with other times."""
-    paths = {str(it.path) for it in tables}
-    earlier = (it for it in record.load() if it.is_done and it.path in paths)
-    return {job.uuid for it in earlier for job in originals.jobs_rescheduled(it)}
-
-
-def _unmoved(job: Body) -> Body:
-    return job | {"tags": [it for it in job["tags"] if it != moved.TAG]}
-
-
 def _line(job: Mapping[str, Any]) -> str:
     return repr([job.get("schedule"), job["action"].get("argv"), job["action"].get("user") or ""])
 
 
-def _waiting(body: Body) -> Body:
-    return body | {
-        "enabled": False,
-        "tags": list(dict.fromkeys([*body.get("tags", ()), moved.TAG])),
-    }
+def _waiting(batch: Batch) -> list[Body]:
+    """Return the jobs as they are stored until their originals are switched off."""
+    kept = {job.name for it in batch.originals for job in it.jobs if job.keeps_state}
+    return [
+        body
+        | {"enabled": body["name"] in kept and body["enabled"]}
+        | {"tags": list(dict.fromkeys([*body.get("tags", ()), moved.TAG]))}
+        for body in batch.bodies
+    ]

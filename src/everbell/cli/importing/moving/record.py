@@ -21,12 +21,16 @@ _FILE = FileKind("the record of a move", 64 * MIB, ConfigError)
 
 
 class MovedJob(Record, frozen=True):
-    """A job, with the ``line`` of its crontab. ``work``: a digest of its schedule and command."""
+    """A job, with the ``line`` of its crontab. ``work``: a digest of its schedule and command.
+
+    ``keeps_state``: it was moved before, so this move neither disables nor enables it.
+    """
 
     name: str
     line: str = ""
     uuid: str = ""
     work: str = ""
+    keeps_state: bool = False
 
 
 class Original(Record, frozen=True):

@@ -18,13 +18,15 @@ from everbell.cli.importing.moving.packages import packages_of
 from everbell.cli.input_files import CRONTAB, CrontabReader, reading
 from everbell.cli.messages import UsageError
 from everbell.compat.both_days import NotImported
-from everbell.compat.crontab import Crontab, Entry, files
-from everbell.compat.systemd.accounts import account_of
+from everbell.compat.crontab import Crontab, Entry, daemons, files
 from everbell.compat.systemd.units import Directories
 from everbell.domain.errors import UserError
-from everbell.domain.job import US
+from everbell.domain.machines.accounts import expired_accounts
 
-_RUN_PARTS = re.compile(r"run-parts\b.*/etc/cron\.(?:hourly|daily|weekly|monthly|yearly)\b")
+_RUN_PARTS = re.compile(
+    r"run-parts\b.*/etc/cron\.(?:hourly|daily|weekly|monthly|yearly)\b|/run-crons\b"
+)
+_OWN = ("etc", "run")
 _WATCHED = re.compile(r"everbell'? (?:\S+ ){0,4}ping ")
 
 
@@ -34,6 +36,12 @@ class Table(NamedTuple):
     path: Path
     data: bytes
     crontab: Crontab
+
+
+class Stays(NamedTuple):
+    """Why a file, line or timer is not imported. A reader returns this, or what to import."""
+
+    why: str
 
 
 class Sources:
@@ -50,64 +58,93 @@ class Sources:
         self.links: dict[Timer, list[Path]] = {}
         self.stays: dict[str, str] = {}
         self._include, self._exclude, self._seen = set(include), set(exclude), set[str]()
-        self._expired = _expired_accounts(now_us)
-        paths, timers = _crontab_files(), dict(self._timers())
-        units = {it: it.units.file(it.name) or links[0] for it, links in timers.items()}
+        self._expired = expired(now_us, passwords=True)
+        earlier = record.load()
+        done = {it.name for it in earlier}
+        paths = _crontab_files()
+        timers = {it: links for it, links in self._timers() if links or label(it) not in done}
+        units = {it: it.units.file(it.name) or (*links, Path())[0] for it, links in timers.items()}
         packages = packages_of([*paths, *units.values()])
         packages.pop(record.ROOT / "etc/crontab", None)  # people add their own lines to it
         for path in paths:
-            if why := self._unwanted(path, path.name, packages) or _ignored(path):
-                self.stays[str(path)] = why
+            table = self._unwanted(path, path.name, packages) or self._table(path, zone, now_us)
+            if isinstance(table, Stays):
+                self.stays[str(path)] = table.why
             else:
-                self._read(path, zone, now_us)
+                self.tables.append(table)
         for timer, links in timers.items():
-            if why := self._unwanted(units[timer], timer.name, packages) or _fixed(timer, links):
-                self.stays[label(timer)] = why
+            found = self._unwanted(units[timer], timer.name, packages) or self._timer(timer, links)
+            if isinstance(found, Stays):
+                self.stays[label(timer)] = found.why
             else:
-                self.links[timer] = links
+                self.links[timer] = found
         # What is included may have been moved already.
-        moved = {name for it in record.load() for name in _spellings(it.timer, it.path)}
+        moved = {name for it in earlier for name in _spellings(it.timer, it.path)}
         if unknown := sorted({*include, *exclude} - self._seen - moved):
             message = f"this machine has no crontab or enabled timer {unknown[0]!r:.200}"
             raise UsageError(message, hint="--dry-run without it lists them")
 
-    def _unwanted(self, file: Path, name: str, packages: dict[Path, str]) -> str:
+    def _unwanted(self, file: Path, name: str, packages: dict[Path, str]) -> Stays | None:
         names = _spellings(name, str(file))
         self._seen |= names
         if names & self._exclude:
-            return "excluded"
+            return Stays("excluded")
         is_snap = name.startswith("snap.") and name.endswith(".timer")
         is_packaged = file in packages or is_snap
-        return PACKAGED if is_packaged and not names & self._include else ""
+        return Stays(PACKAGED) if is_packaged and not names & self._include else None
 
-    def _read(self, path: Path, zone: str, now_us: int) -> None:
+    def _table(self, path: Path, zone: str, now_us: int) -> Table | Stays:
+        system = not files.is_spool(path.parent)
+        if why := system and daemons.ignored_name(path.name):
+            return Stays(why)
         try:
             with reading(str(path)):
+                if why := daemons.ignored_file(path, system=system):
+                    return Stays(f"cron ignores it, because {why}")
                 data = CRONTAB.read_bytes(path)
             text = CrontabReader()(str(path))
         except UsageError as error:
-            self.stays[str(path)] = error.message
-            return
+            return Stays(error.message)
         if b"\0" in data or text != files.decoded(data) or text.count("\n") != data.count(b"\n"):
-            self.stays[str(path)] = "cron can't read its encoding or its line ends"
-            return
-        system = not files.is_spool(path.parent)
+            return Stays("cron can't read its encoding or its line ends")
+        raw = data.decode(errors="surrogateescape")
+        if why := daemons.ignored_text(raw, system=system):
+            return Stays(f"cron ignores the whole file, because {why}")
         [found], _ = files.read_crontabs(
             str(path), lambda _: text, zone, None, now_us, system=system
         )
-        if found.errors and found.errors[0].code == "unsafe":
-            self.stays[str(path)] = "cron ignores it, because others than root can write it"
-            return
-        author = "root" if system else path.name
-        left = {it.line: why for it in found.entries if (why := _line_stays(it, author))}
-        for it in found.entries:
-            if (user := it.user or author) in self._expired:
-                left[it.line] = f"cron doesn't run it, because the account {user} has expired"
+        author, bad = "root" if system else path.name, daemons.bad_lines(raw, system=system)
+        judged = {it.line: self._line(it, author, bad.get(it.line, "")) for it in found.entries}
+        left = {line: it.why for line, it in judged.items() if isinstance(it, Stays)}
         for why in dict.fromkeys(left.values()):
             self.stays[f"{path}:{','.join(str(it) for it in left if left[it] == why)}"] = why
-        entries = tuple(it for it in found.entries if it.line not in left)
+        entries = tuple(it for it in judged.values() if isinstance(it, Entry))
         findings = tuple(it for it in found.findings if it.line not in left)
-        self.tables.append(Table(path, data, replace(found, entries=entries, findings=findings)))
+        return Table(path, data, replace(found, entries=entries, findings=findings))
+
+    def _line(self, entry: Entry, author: str, fault: str) -> Entry | Stays:
+        if why := self._expired.get(entry.user or author) or (fault and f"it {fault}"):
+            return Stays(f"cron doesn't run it, because {why}")
+        if why := takes_secret(author, entry):
+            return Stays(why)
+        if daemons.reads_differently(entry.schedule):
+            return Stays("cron ignores what follows `#` or `~` in its times, and a job would not")
+        if entry.user and _RUN_PARTS.search(entry.command):
+            return Stays("runs the scripts of packages")
+        return Stays("reports to Everbell with `ping`") if _WATCHED.search(entry.command) else entry
+
+    def _timer(self, timer: Timer, links: list[Path]) -> list[Path] | Stays:
+        """Return the links that switch a timer off."""
+        if not links:
+            return Stays("not enabled")
+        if why := self._expired.get(user_of(timer)):
+            return Stays(why)
+        account = timer.units.account
+        homes = [record.ROOT / it for it in ([account.pw_dir.lstrip("/")] if account else _OWN)]
+        for link in links:
+            if not link.is_symlink() or not any(map(link.is_relative_to, homes)):
+                return Stays(f"{link.parent} enables it, so it can't be disabled")
+        return links
 
     def _timers(self) -> Iterator[tuple[Timer, list[Path]]]:
         everyone = [Directories(import_systemd.DEFAULT, read_unit)]
@@ -126,7 +163,7 @@ class Sources:
                 self.stays[f"the timers of {account.pw_name}"] = f"{units.user} owns {folder}"
         for units in everyone:
             links = units.links()
-            for name in sorted({it.name for it in links}):
+            for name in sorted({*units.timers(), *(it.name for it in links)}):
                 yield Timer(name, units), [it for it in links if it.name == name]
 
 
@@ -171,11 +208,10 @@ def _lines(path: Path) -> list[str]:
         return []
 
 
-def _expired_accounts(now_us: int) -> set[str]:
-    """Return the local accounts whose day of expiry has come, see shadow(5)."""
-    entries = (line.split(":") for line in _lines(record.ROOT / "etc/shadow"))
-    today = now_us // (86_400 * US)
-    return {it[0] for it in entries if len(it) > 7 and it[7].isdecimal() and int(it[7]) <= today}
+def expired(now_us: int, *, passwords: bool = False) -> dict[str, str]:
+    """Return what has expired, by the name of a local account."""
+    shadow = "\n".join(_lines(record.ROOT / "etc/shadow"))
+    return expired_accounts(shadow, now_us, passwords=passwords)
 
 
 def files_with_limits() -> list[Path]:
@@ -185,39 +221,7 @@ def files_with_limits() -> list[Path]:
     return [it for it in found if any(line.partition("#")[0].strip() for line in _lines(it))]
 
 
-def _ignored(path: Path) -> str:
-    """Return why cron doesn't run a file; "" if it does."""
-    if not files.is_spool(path.parent):
-        return "" if files.CRON_D_NAME.match(path.name) else "Debian's cron ignores this name"
-    status, account = path.lstat(), account_of(path.name)
-    if account is None or account.pw_name != path.name:
-        return "cron ignores it, because there is no such user"
-    if status.st_uid not in {0, account.pw_uid} or status.st_mode & 0o077 or status.st_nlink > 1:
-        return "cron ignores it, because its owner or mode is wrong, or it is a link"
-    return ""
-
-
 def takes_secret(author: str, what: object) -> str:
     """Return why a line or job stays if it would give a user one of the project's secrets."""
     is_taken = author != "root" and "${secret." in repr(what)
     return f"it would give {author} a secret of Everbell" if is_taken else ""
-
-
-def _line_stays(entry: Entry, author: str) -> str:
-    if why := takes_secret(author, entry):
-        return why
-    if entry.user and _RUN_PARTS.search(entry.command):
-        return "runs the scripts of packages"
-    if entry.user and account_of(entry.user) is None:
-        return f"there is no user {entry.user}"
-    return "reports to Everbell with `ping`" if _WATCHED.search(entry.command) else ""
-
-
-def _fixed(timer: Timer, links: Sequence[Path]) -> str:
-    """Return why a timer can't be switched off; "" if it can."""
-    account = timer.units.account
-    homes = [account.pw_dir.lstrip("/")] if account else ["etc", "run"]
-    for link in links:
-        if not link.is_symlink() or not any(link.is_relative_to(record.ROOT / it) for it in homes):
-            return f"{link.parent} enables it, so it can't be disabled"
-    return ""

@@ -1,0 +1,82 @@
+"""Finds the jobs of earlier moves by the record, whatever has changed since."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from everbell.cli.importing.moving import originals, record
+from everbell.cli.importing.moving.move import work_of
+from everbell.cli.importing.moving.record import MovedJob
+from everbell.cli.importing.moving.sources import Table
+from everbell.cli.messages import note, plain, say
+from everbell.compat.crontab import moved
+
+_WHEN = ("schedule", "timezone")
+
+
+class Earlier:
+    """The moved jobs among the stored ``jobs``, which are given by name."""
+
+    def __init__(self, jobs: Mapping[str, Any]) -> None:
+        self._named = {name: it for name, it in jobs.items() if "copy_of" not in it}
+        self._stored = {it["uuid"]: it for it in self._named.values()}
+        self._done = [it for it in record.load() if it.is_done]
+        self._moved = {job.uuid: job for it in self._done for job in it.jobs}
+
+    def of(self, original: str) -> list[MovedJob]:
+        """Return the recorded jobs of a crontab or timer; deleted ones only keep others' places."""
+        own = [it.jobs for it in self._done if it.name == original]
+        return [job for jobs in reversed(own) if any(map(self.name, jobs)) for job in jobs]
+
+    def name(self, job: MovedJob) -> str:
+        """Return the name that a job has now; "" if it is gone."""
+        return str(self._stored.get(job.uuid, {}).get("name", ""))
+
+    def taken_over(self, jobs: Iterable[MovedJob], owner: str) -> str:
+        """Return why an original stays if one of its jobs has another owner now."""
+        for job in (self._stored[it.uuid] for it in jobs if self.name(it)):
+            if job["owner"] != owner:
+                return f"also runs as `{job['name']}` of another owner; switch one of them off"
+        return ""
+
+    def returned(self, table: Table) -> dict[int, MovedJob]:
+        """Return the job of each line that is back, by the line's number."""
+        jobs = [it for it in self.of(str(table.path)) if self.name(it)]
+        return originals.returned(str(table.path), jobs, table.data)
+
+    def names_of(self, table: Table) -> list[str]:
+        """Return the job of each entry, or "", and warn about jobs that a new line may replace."""
+        back, lines = self.returned(table), set(moved.lines_of(table.data))
+        names = [
+            self.name(back[it.line]) if it.line in back else "" for it in table.crontab.entries
+        ]
+        unmarked = (it for it in self.of(str(table.path)) if moved.MARK + it.line not in lines)
+        self.warn_about([it for it in unmarked if it not in back.values()], "has no line")
+        return names
+
+    def warn_about(self, jobs: Iterable[MovedJob], lack: str) -> None:
+        """Warn about those of the jobs that are enabled, although their original is gone."""
+        for job in jobs:
+            if self._stored.get(job.uuid, {}).get("enabled"):
+                say(f"warning: `{plain(self.name(job))}` {lack} any more, but still runs")
+
+    def moving(self, body: dict[str, Any], line: str = "") -> MovedJob:
+        """Return the record of a job to move, and keep in its body what people chose since."""
+        name = body["name"]
+        stored = self._named.get(name, {"uuid": "", "enabled": True})
+        before = self._moved.get(stored["uuid"])
+        # Without the tag, it was Everbell that disabled the job, because the original ran.
+        if before is None or not (stored["enabled"] or moved.TAG in stored["tags"]):
+            if not stored["enabled"]:
+                note(f"`{name}` is disabled, but its original runs; a move enables it")
+            return MovedJob(name=name, line=line)
+        body["enabled"] = stored["enabled"]
+        if not stored["enabled"]:
+            say(f"warning: `{plain(name)}` stays disabled, so after a move it runs nowhere")
+        is_same = before.line == line if line else before.work == work_of(body)
+        if not is_same or before.work == work_of(stored):
+            return MovedJob(name=name, line=line, keeps_state=True)
+        note(f"`{name}` keeps its edits, because its original is as it was")
+        body |= {key: stored[key] for key in (*_WHEN, "action")}
+        return MovedJob(name=name, line=line, work=before.work, keeps_state=True)

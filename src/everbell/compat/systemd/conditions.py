@@ -1,0 +1,84 @@
+"""Turns the conditions of units into a check that tells "false" from "can't be tested"."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+ANALYZE = ["systemd-analyze", "condition"]
+TRY_S = 20
+_NAME = "systemd-conditions"
+# The program also exits with 1 if it is too old, doesn't know a condition, or may not see a path.
+# A condition that it can test is either true, or its opposite is.
+_SCRIPT = """cannot() { echo "can't test $one: $1" >&2; exit 2; }
+holds() { systemd-analyze condition "$1" >/dev/null 2>&1; }
+for one; do
+  name=${one%%=*} value=${one#*=}; value=${value#|}; value=${value#!}; list=-dL
+  case $name in *Environment|*Capability|*Credential) cannot "only systemd knows that";; esac
+  holds "$name=$value" || holds "$name=!$value" || cannot "systemd-analyze can't answer that here"
+  case $name in
+    *Glob) value=${value%%[*?[]*}; value=${value%/*}/; list=-A;;
+    *DirectoryNotEmpty) list=-A;;
+    ConditionPath*|ConditionFile*) ;;
+    *) continue;;
+  esac
+  case $(LC_ALL=C ls $list -- "$value" 2>&1 >/dev/null) in
+    *"Permission denied") cannot "the job may not look there";;
+  esac
+  case $value in /tmp/*|/var/tmp/*)
+    ! grep -q 'systemd-private-[^ ]* /tmp ' /proc/self/mountinfo || cannot "/tmp is private here"
+  esac
+done
+exec systemd-analyze condition "$@"
+"""
+_PATH_TEST = re.compile(r"Condition(?:Path|File|Directory)(\w+)=\|?!?(.*)")
+
+
+def check_of(settings: Sequence[str], path: str) -> dict[str, Any]:
+    """Return a check that exits with 1 if the settings are false, and with 2 if that is unknown."""
+    argv = ["/bin/sh", "-c", _SCRIPT, _NAME, *settings]
+    return {"kind": "command", "argv": argv, "cwd": "/", "env": {"PATH": path}}
+
+
+def is_imported(check: Mapping[str, Any]) -> bool:
+    """Return whether an import made a check. That of 1.1 called the program directly."""
+    argv = check.get("argv", [])
+    return bool(argv[:2] == ANALYZE or argv[3:4] == [_NAME])
+
+
+def untestable(
+    check: Mapping[str, Any], account: pwd.struct_passwd | None, *, is_sandboxed: bool
+) -> str:
+    """Try a check on this machine, as an account; return why it will fail, or ""."""
+    for found in filter(None, map(_PATH_TEST.match, check["argv"][4:] if is_sandboxed else ())):
+        path = Path(found[2], "*" if found[1] == "NotEmpty" else "")
+        is_private = any(map(path.is_relative_to, ("/tmp", "/var/tmp")))  # noqa: S108
+        if is_private or (account is None and any(map(_keeps_root_out, path.parents))):
+            return f"can't test {found[0]}: the service's sandbox hides that path"
+    ids: dict[str, Any] = {}
+    if account and os.geteuid() == 0:
+        groups = os.getgrouplist(account.pw_name, account.pw_gid)
+        ids = {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": groups}
+    options = {"env": check["env"], "cwd": "/", "timeout": TRY_S, "errors": "replace", **ids}
+    try:
+        done = subprocess.run(check["argv"], capture_output=True, check=False, **options)
+    except (OSError, ValueError, subprocess.TimeoutExpired) as error:
+        return f"can't test its conditions: {type(error).__name__}"
+    if done.returncode in {0, 1}:
+        return ""
+    return str(done.stderr.strip()[-300:]) or "can't test its conditions"
+
+
+def _keeps_root_out(path: Path) -> bool:
+    """Return whether root needs its capabilities to enter a directory."""
+    try:
+        status = path.stat()
+    except OSError:
+        return False
+    bit = 0o100 if status.st_uid == 0 else 0o010 if status.st_gid == 0 else 0o001
+    return path.is_dir() and not status.st_mode & bit

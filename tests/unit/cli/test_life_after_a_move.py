@@ -1,0 +1,153 @@
+"""Random changes to a moved machine: after each move and the uninstall, nothing runs twice."""
+
+import contextlib
+import os
+import random
+import re
+from collections import Counter
+
+import pytest
+
+from everbell.cli.importing import import_machine
+from everbell.cli.importing.moving import record
+from everbell.cli.server import service_uninstall
+from support.effort import EFFORT
+from support.fake_machine import MOVE, SPOOL, Killed, fake_machine
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
+FILES = {"alpha": f"{SPOOL}/daemon", "beta": f"{SPOOL}/daemon", "gamma": "etc/cron.d/shop"}
+TASKS = (*FILES, "delta")
+"""The last one is a timer."""
+CHANGES = ("returns", "changes", "reschedules", "edit", "rename", "disable", "delete", "interrupt")
+
+
+class Life:
+    def __init__(self, machine, monkeypatch):
+        self.machine, self.monkeypatch = machine, monkeypatch
+        self.number = 0
+        self.disabled, self.deleted = set(), set()
+        self.lines = {it: self.line(it, "0 1", "") for it in FILES}
+        for path in set(FILES.values()):
+            machine.write(path, "".join(self.lines[it] + "\n" for it in FILES if FILES[it] == path))
+        self.link = machine.timer("delta", "OnCalendar=1:0")
+        self.move()
+
+    def line(self, task, time, option):
+        return f"{time} * * * {'root ' * ('cron.d' in FILES[task])}/bin/{task} --v1{option}"
+
+    def outside(self):
+        text = "".join((self.machine.root / it).read_text() for it in set(FILES.values()))
+        return Counter(re.findall(r"(?m)^[^#\n]*/bin/(\w+)", text) + ["delta"] * self.link.exists())
+
+    def jobs(self):
+        found = self.machine.jobs().values()
+        return [
+            (next(it for it in TASKS if it in str(job["action"]["argv"])), job) for job in found
+        ]
+
+    def change(self, what, task):
+        self.number += 1
+        if what in {"returns", "changes", "reschedules"}:
+            self.deploy(what, task)
+        elif what == "interrupt":
+            self.interrupt()
+        elif name := next((job["name"] for own, job in self.jobs() if own == task), None):
+            words = {
+                "edit": ("edit", name, "--cron", f"{self.number} 9 * * *"),
+                "rename": ("edit", name, "--name", f"job{self.number}"),
+                "disable": ("disable", name),
+                "delete": ("delete", name, "--yes"),
+            }
+            self.machine("job", *words[what])
+            if what == "disable":
+                self.disabled.add(task)
+            elif what == "delete":
+                self.deleted.add(task)
+                self.disabled.discard(task)
+
+    def deploy(self, what, task):
+        """Write the original again, as configuration management does."""
+        if task not in FILES:
+            self.link.unlink(missing_ok=True)
+            self.link = self.machine.timer(
+                task, f"OnCalendar=1:{self.number * (what != 'returns')}"
+            )
+            return
+        file = self.machine.root / FILES[task]
+        if not self.outside()[task]:
+            if what == "changes":
+                self.lines[task] = re.sub(r"--v\d+", f"--v{self.number + 1}", self.lines[task])
+            elif what == "reschedules":
+                self.lines[task] = re.sub(r"^\d+", str(self.number), self.lines[task])
+        others = [it for it in file.read_text().splitlines() if f"/bin/{task}" not in it]
+        file.write_text("\n".join([*others, self.lines[task], ""]))
+
+    def interrupt(self):
+        """Kill a move after one of its writes, and finish it."""
+        left, save = [1 + self.number % 3], record.save
+
+        def dying(data):
+            save(data)
+            left[0] -= 1
+            if not left[0]:
+                raise Killed
+
+        self.deleted -= self.outside().keys()
+        with self.monkeypatch.context() as patch, contextlib.suppress(Killed):
+            patch.setattr(record, "save", dying)
+            self.machine(*MOVE)
+        self.move()
+
+    def move(self):
+        self.deleted -= self.outside().keys()
+        self.machine(*MOVE)
+        assert not self.outside()
+        assert self.inside() == Counter(set(TASKS) - self.disabled - self.deleted)
+
+    def inside(self):
+        return Counter(task for task, job in self.jobs() if job["enabled"])
+
+    def uninstall(self):
+        expected = Counter({*self.outside(), *self.inside()})
+        at_the_stop = []
+        stop = service_uninstall.Step("stop", lambda: at_the_stop.append(self.outside()))
+        home = self.machine.root / "nowhere"
+        kind = service_uninstall.NODE._replace(unit=home, home=type(home)(record.load()[0].server))
+        self.monkeypatch.setattr(service_uninstall, "NODE", kind)
+        self.monkeypatch.setattr(service_uninstall, "_stop_steps", lambda *_, **__: [stop])
+        self.monkeypatch.setattr(service_uninstall, "_remove_steps", lambda *_, **__: [])
+        self.machine("service", "uninstall", "--yes")
+        assert (self.outside(), self.inside()) == (expected, Counter())
+        assert at_the_stop == [expected], "no slot is lost while the node waits for its runs"
+
+
+@pytest.fixture
+def life(ready, cron_root, monkeypatch):
+    monkeypatch.setattr(import_machine, "_runner", lambda *_: {"roles": ["worker"]})
+    return Life(fake_machine(ready, cron_root, monkeypatch), monkeypatch)
+
+
+@pytest.mark.parametrize("seed", range(2 * EFFORT))
+def test_each_command_runs_in_one_place(life, seed):
+    rng = random.Random(seed)
+    for _ in range(3):
+        for what in rng.sample(CHANGES, 5):
+            life.change(what, rng.choice(TASKS))
+        life.move()
+    for what in rng.sample(CHANGES, 2):
+        life.change(what, rng.choice(TASKS))
+    life.uninstall()
+
+
+def test_an_original_that_returns_as_it_was_leaves_the_edits_of_its_job(life):
+    for what in ("edit", "rename", "returns"):
+        for task in ("alpha", "delta"):
+            life.change(what, task)
+    before = {job["name"]: job["schedule"] for _, job in life.jobs()}
+    life.move()
+    assert {job["name"]: job["schedule"] for _, job in life.jobs()} == before
+
+
+def test_a_line_that_is_replaced_by_another_command_is_reported(life):
+    life.machine.write("etc/cron.d/shop", "0 5 * * * root /bin/other\n")
+    assert "has no line any more, but still runs" in life.machine(*MOVE)
