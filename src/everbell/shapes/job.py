@@ -190,7 +190,9 @@ def _other_problems(
     refused = {one.pointer.removeprefix(pointer).split("/")[1] for one in found}
     refused |= {ours.partition("/")[0] for ours, theirs in given.items() if theirs in refused}
     rest = {name: value for name, value in body.items() if name not in refused}
-    example = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
+    example: dict[str, Any] = {"name": "job", "action": {"kind": "command", "argv": ["true"]}}
+    if "start_at" in refused:  # some schedules need one
+        example["start_at"] = "1970-01-02T00:00:00Z"
     try:
         draft = _draft(example | rest, given, pointer)
     except ValidationError:

@@ -197,13 +197,9 @@ def _words(message: str) -> str:
 
 def _choices(kind: Any) -> str:
     """Return the values that a type allows, if it lists them."""
-    values = [
-        str(value)
-        for one in (kind, *get_args(kind))
-        if get_origin(one) is Literal
-        for value in get_args(one)
-    ]
-    return f"one of {', '.join(values)}" if values else ""
+    if get_origin(kind) is Literal:
+        return f"one of {', '.join(map(str, get_args(kind)))}"
+    return next(filter(None, map(_choices, get_args(kind))), "")
 
 
 def _type_at(kind: Any, steps: list[str]) -> Any:

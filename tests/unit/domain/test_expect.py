@@ -69,6 +69,15 @@ def test_a_good_code_does_not_hide_that_helpers_were_stopped():
     assert (found.state, found.error, found.retryable) == ("failed", "stopped gzip", False)
 
 
+def test_colour_codes_do_not_hide_a_text():
+    line = b"\x1b[1;31m\x1b[KERROR\x1b(B\x1b[m: disk full"
+    for size in range(1, len(line) + 1):
+        search = TextSearch(["ERROR: disk", "31m", "ERROR disk"])
+        for at in range(0, len(line), size):
+            search.write("out", line[at : at + size])
+        assert search.found == {"ERROR: disk", "31m"}
+
+
 def test_texts_are_found_in_each_stream_however_it_is_cut():
     choose = random.Random(1)
     for _ in range(300 * EFFORT):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Iterable
 from typing import NamedTuple
 
@@ -18,6 +19,8 @@ from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink
 
 NO_START = b"everbell: min_duration was not checked, because the job didn't report its start\n"
+_COLOUR = re.compile(rb"\x1b(?:\[[0-9;:]{0,60}[mK]|\(B)")
+_COLOUR_BYTES = 63
 
 
 class Worker(NamedTuple):
@@ -64,13 +67,14 @@ async def perform(
 class TextSearch:
     """An ``OutputSink`` that finds texts in each stream. It only keeps the end of the last write.
 
+    A text counts with or without the colour codes around it.
     ``skips_line``: the first line of ``out`` doesn't count.
     """
 
     def __init__(self, texts: Iterable[str], *, skips_line: bool = False) -> None:
         self._missing = {text: text.encode() for text in texts}
-        self._overlap = max(map(len, self._missing.values()), default=0)
-        self._ends: dict[str, bytes] = {}
+        self._overlap = max(map(len, self._missing.values()), default=0) + _COLOUR_BYTES
+        self._ends: dict[str, tuple[bytes, bytes]] = {}
         self._skips_line = skips_line
         self.found: set[str] = set()
 
@@ -81,11 +85,14 @@ class TextSearch:
         if self._skips_line and stream == "out":
             _, line_end, data = data.partition(b"\n")
             self._skips_line = not line_end
-        data = self._ends.get(stream, b"") + data
-        self._ends[stream] = data[-self._overlap :]
-        for text in [text for text, encoded in self._missing.items() if encoded in data]:
-            del self._missing[text]
-            self.found.add(text)
+        raw, plain = self._ends.get(stream, (b"", b""))
+        raw, plain = raw + data, _COLOUR.sub(b"", plain + data)
+        self._ends[stream] = raw[-self._overlap :], plain[-self._overlap :]
+        forms = (raw,) if raw == plain else (raw, plain)
+        for text, encoded in list(self._missing.items()):
+            if any(encoded in it for it in forms):
+                del self._missing[text]
+                self.found.add(text)
 
 
 class _Both:
