@@ -62,3 +62,19 @@ if [ "$(id -u)" -eq 0 ] && [ ! -d .venv/cron ]; then
     (cd .venv/cron.part && apt-get download -qq -o APT::Sandbox::User=root cron $common)
     mv .venv/cron.part .venv/cron
 fi
+
+# Debian's HAProxy is only unpacked, so that no service starts.
+if [ "$(id -u)" -eq 0 ] && [ ! -d .venv/haproxy ]; then
+    [ -n "${updated:-}" ] || apt-get update -qq
+    rm -rf .venv/haproxy.part && mkdir .venv/haproxy.part
+    libraries=$(apt-get install -s --no-install-recommends haproxy | awk '/^Inst lib/ {print $2}')
+    (
+        cd .venv/haproxy.part
+        apt-get download -qq -o APT::Sandbox::User=root haproxy $libraries
+        for package in *.deb; do dpkg-deb -x "$package" . && rm "$package"; done
+    )
+    mv .venv/haproxy.part .venv/haproxy
+fi
+
+go -C tests/support/ofelia build -buildvcs=false -o "$PWD/.venv/ofelia-libraries" . ||
+    echo "warning: the comparison with Ofelia's libraries is skipped; it needs Go 1.25" >&2

@@ -31,7 +31,7 @@ def frame(stream, data):
     return bytes([stream, 0, 0, 0]) + len(data).to_bytes(4) + data
 
 
-async def run(output=b"", states=(ENDED,), create=(201, {"Id": "e"})):
+async def run(output=b"", states=(ENDED,), create=(201, {"Id": "e"}), start=b"101"):
     """Run the action behind a proxy on TCP. The last of the ``states`` repeats; None = no reply."""
     states = list(states)
 
@@ -47,7 +47,7 @@ async def run(output=b"", states=(ENDED,), create=(201, {"Id": "e"})):
         if path.endswith("/exec/e/json"):
             reply = states.pop(0) if len(states) > 1 else states[0]
         if path.endswith("/start"):
-            for byte in b"HTTP/1.1 101 UPGRADED\r\n\r\n" + output:
+            for byte in b"HTTP/1.1 %s X\r\n\r\n" % start + output:
                 writer.write(bytes([byte]))
                 await asyncio.sleep(0)
         elif reply is not None:
@@ -74,13 +74,14 @@ async def test_frames_may_arrive_in_any_pieces():
     ("output", "states"),
     [
         (frame(1, b"whole")[:-2], [ENDED]),
-        (b"", [*[RUNNING] * 12, ENDED]),
+        (b"", [RUNNING, ENDED]),
         (b"", [None] * 3 + [ENDED]),
     ],
 )
-async def test_after_a_broken_stream_the_engine_decides(output, states):
+async def test_after_a_broken_stream_the_result_is_unknown(output, states):
     outcome, sink = await run(output, states)
-    assert (outcome.state, outcome.code) == ("failed", 5)
+    assert (outcome.state, outcome.code, outcome.retryable) == ("failed", None, False)
+    assert "the result is unknown" in outcome.error
     assert "output may be missing" in sink.text("err")
 
 
@@ -97,9 +98,15 @@ async def test_after_a_broken_stream_the_engine_decides(output, states):
     ],
 )
 async def test_an_end_without_exit_code_0_is_no_success(state, error):
-    outcome, _ = await run(states=[RUNNING, state])
+    outcome, _ = await run(states=[state])
     assert outcome.state == "failed"
     assert error in outcome.error
+
+
+@pytest.mark.parametrize(("status", "is_retried"), [(b"504", False), (b"409", True)])
+async def test_a_start_without_the_engines_answer_is_not_repeated(status, is_retried):
+    outcome, _ = await run(start=status)
+    assert (outcome.state, outcome.retryable) == ("failed", is_retried)
 
 
 async def test_a_proxy_that_refuses_a_call_is_named_with_it():

@@ -40,12 +40,15 @@ class EngineApi:
         self._tcp = urlsplit(address) if address.startswith("tcp://") else None
         self._path = address.removeprefix("unix://")
         self._version = ""
+        self.is_remote = self._tcp is not None
+        self.is_podman = False
 
     async def version(self) -> str:
         """Ask the engine which version of the API it speaks; later calls use that."""
         about = await self._send("GET", "/version", "/version", None)
         if not isinstance(about, dict) or not isinstance(about.get("ApiVersion"), str):
             raise EngineError(f"{self._address} is not a container engine")
+        self.is_podman = "Podman" in str(about.get("Components"))
         self._version = quote(about["ApiVersion"], safe="")
         return self._version
 
@@ -76,7 +79,7 @@ class EngineApi:
             if status not in {HTTPStatus.SWITCHING_PROTOCOLS, HTTPStatus.OK}:
                 raise self._refusal("POST", path, status, rest)
             on_error.pop_all()
-        return Stream(connection, rest, self.clock)
+        return Stream(connection, rest, self.clock, status == HTTPStatus.SWITCHING_PROTOCOLS)
 
     async def _target(self, path: str, query: Mapping[str, str]) -> str:
         version = self._version or await self.version()
@@ -155,9 +158,15 @@ class Stream:
 
     It uses a plain socket: asyncio's streams drop unread output when a write fails, which happens
     whenever a program exits without reading its input.
+
+    ``takes_input``: the connection was upgraded. Otherwise a proxy would drop the input, or take it
+    for the next request, so none is sent.
     """
 
-    def __init__(self, connection: socket.socket, received: bytes, clock: Clock) -> None:
+    def __init__(
+        self, connection: socket.socket, received: bytes, clock: Clock, takes_input: bool
+    ) -> None:
+        self.takes_input = takes_input
         self._clock = clock
         self._connection = connection
         self._received = received
@@ -199,5 +208,6 @@ class Stream:
     async def _send(self, stdin: bytes | None) -> None:
         if stdin is not None:
             with contextlib.suppress(OSError):  # a program needn't read its input
-                await asyncio.get_running_loop().sock_sendall(self._connection, stdin)
+                if self.takes_input:
+                    await asyncio.get_running_loop().sock_sendall(self._connection, stdin)
                 self._connection.shutdown(socket.SHUT_WR)

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from everbell.domain.job import ContainerAction
 from everbell.domain.machines.containers import EngineError
 from everbell.domain.run import Outcome
@@ -25,10 +27,16 @@ from everbell.ports.executor import AttemptRequest, OutputSink
 
 LOST_S = 30.0
 """How long a run waits for an engine that has become unreachable."""
-LINGERS_S = 5.0
-"""If a program runs this much longer than its output, the stream was broken."""
+CLEANUP_S = 5.0
+"""How long a start waits while Podman cleans up after the last exit."""
+PODMAN_LAG_S = 1.0
+"""How much later than the end of its output Podman may report a program's exit."""
 _KILLED = 137
-_CUT_OFF = b"everbell: the connection to the container engine broke, so output may be missing\n"
+_BROKEN_STREAM = 126
+"""Docker's exit code for a command whose connection broke, even if the command continues."""
+_NO_REPLY = {0, HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT}
+_BROKE = "the connection to the container engine broke"
+_NO_UPGRADE = "the socket's proxy doesn't pass on input; it must keep the header `Upgrade`"
 
 
 class Setting(NamedTuple):
@@ -58,6 +66,8 @@ class Command:
         api, work, _, found, sink, grace_s = self._setting
         if not (first := found.containers[0]).is_running:
             return Outcome(state="failed", error=f"{found.what} is not running ({first.state})")
+        if api.is_remote and standard_input(work) is not None and await self._drops_input():
+            return Outcome(state="failed", error=f"not started: {_NO_UPGRADE}", retryable=False)
         if work.run.attempt == 1:
             return None
         note = "an earlier attempt on another machine may still be running there"
@@ -76,6 +86,17 @@ class Command:
         if note:
             sink.write("err", f"everbell: {note}\n".encode())
         return None
+
+    async def _drops_input(self) -> bool:
+        """Try a stream with a command that does nothing: the real one would already be running."""
+        api, _, action, found, *_ = self._setting
+        body = {"Cmd": ["sh", "-c", ":"], "User": action.user or "", "AttachStdout": True}
+        try:
+            made = await api.call("POST", f"/containers/{found.containers[0].id}/exec", body)
+            with contextlib.closing(await api.stream(f"/exec/{made['Id']}/start", {})) as stream:
+                return not stream.takes_input
+        except EngineError:
+            return False  # as without `sh`; the real stream is checked too
 
     async def _has_twin(self, container_id: str) -> bool:
         """Return whether the engine is running the same command in a container."""
@@ -106,9 +127,28 @@ class Command:
         }
         made = await api.call("POST", f"/containers/{found.containers[0].id}/exec", body)
         path = f"/exec/{made['Id']}"
-        with contextlib.closing(await api.stream(f"{path}/start", {})) as stream:
+        try:
+            stream = await api.stream(f"{path}/start", {})
+        except EngineError as error:
+            return _unanswered(self._setting, error)
+        with contextlib.closing(stream):
             is_whole = await stream.copy(self._setting.sink, stdin)
-        return await _ending(self._setting, path, lambda it: it, is_whole=is_whole)
+        outcome, is_whole = await _ending(self._setting, path, lambda it: it, is_whole=is_whole)
+        if outcome.code and (outcome.code == _BROKEN_STREAM or not is_whole):
+            is_left = await self._is_left()
+            if is_left or not is_whole:
+                left = f"; it may still be running in container {found.containers[0].name}"
+                return _unknown(f"{_BROKE}, so the result is unknown{left * is_left}")
+        if stdin is not None and not stream.takes_input:
+            return _unknown(f"it ran without its input: {_NO_UPGRADE}")
+        if stdin is not None and not is_whole and outcome.code is not None:
+            return _unknown(f"{_BROKE}, so its input may not have arrived")
+        return outcome
+
+    async def _is_left(self) -> bool:
+        with contextlib.suppress(EngineError):
+            return await self._processes.send("0")
+        return False
 
     async def send(self, signal: Signal) -> bool:
         """See ``stopping.Send``."""
@@ -129,7 +169,7 @@ class Start:
         api, work, _, found, sink, _ = self._setting
         container = await api.call("GET", f"{self._path}/json")
         # Podman is still cleaning up after the last exit, which would cut off the new output.
-        give_up_s = api.clock.monotonic() + LINGERS_S
+        give_up_s = api.clock.monotonic() + CLEANUP_S
         while container["State"].get("Status") == "stopped" and api.clock.monotonic() < give_up_s:
             await api.clock.sleep(0.05)
             container = await api.call("GET", f"{self._path}/json")
@@ -160,11 +200,12 @@ class Start:
             except EngineError as error:
                 if error.http_status == HTTPStatus.NOT_MODIFIED:
                     return self._already_running()
-                raise
+                return _unanswered(self._setting, error)
             self._is_ours = True
             is_tty = bool(self._config.get("Tty"))
             is_whole = await stream.copy(self._setting.sink, None, is_tty=is_tty)
-        return await _ending(self._setting, self._path, lambda it: it["State"], is_whole=is_whole)
+        ending = _ending(self._setting, self._path, lambda it: it["State"], is_whole=is_whole)
+        return (await ending)[0]
 
     async def send(self, signal: Signal) -> bool:
         """See ``stopping.Send``. Instead of SIGTERM, the container gets its own stop signal."""
@@ -181,32 +222,62 @@ class Start:
         return True
 
 
+def _unknown(error: str) -> Outcome:
+    """Return a failure that isn't retried, because the work may have been done."""
+    return Outcome(state="failed", error=error, retryable=False)
+
+
+def _unanswered(setting: Setting, error: EngineError) -> Outcome:
+    """Return the outcome of a start that the engine has refused, or may have carried out."""
+    if error.http_status not in _NO_REPLY:
+        return Outcome(state="failed", error=error.text)
+    name = setting.found.containers[0].name
+    return _unknown(f"it may still be running in container {name}: {error.text}")
+
+
 async def _ending(
     setting: Setting, path: str, state_of: Callable[[Any], Any], *, is_whole: bool
-) -> Outcome:
-    """Ask the engine until a program has ended: the end of its output proves nothing."""
+) -> tuple[Outcome, bool]:
+    """Ask the engine until a program has ended. Also return whether its stream was whole.
+
+    A proxy ends a stream just as the engine does. But the engine records the exit first, so a
+    program that outlasts its stream has lost it.
+    """
     clock, name = setting.api.clock, setting.found.containers[0].name
     begun_s = heard_s = clock.monotonic()
+    lag_s = PODMAN_LAG_S if setting.api.is_podman else 0.0
     while True:
+        asked_s = clock.monotonic()
         try:
             state = state_of(await setting.api.call("GET", f"{path}/json"))
         except EngineError as error:
-            is_whole = False
             if error.http_status == HTTPStatus.NOT_FOUND:
                 message = f"container {name} was removed or restarted, so the result is unknown"
-                return Outcome(state="failed", error=message)
+                return Outcome(state="failed", error=message, retryable=is_whole), False
+            is_whole = False
             if clock.monotonic() - heard_s > LOST_S:
-                message = f"it may still be running in container {name}: {error.text}"
-                return Outcome(state="failed", error=message)
+                return _unknown(f"it may still be running in container {name}: {error.text}"), False
         else:
             heard_s = clock.monotonic()
-            if not state["Running"] and state.get("ExitCode") is not None:
-                if not is_whole or heard_s - begun_s > LINGERS_S:
-                    setting.sink.write("err", _CUT_OFF)
-                return _outcome(state["ExitCode"], is_out_of_memory=bool(state.get("OOMKilled")))
-            if not state["Running"] and heard_s - begun_s > LOST_S:
-                return Outcome(state="failed", error="the container engine didn't start it")
+            if state["Running"]:
+                is_whole = is_whole and asked_s - begun_s < lag_s
+            elif state.get("ExitCode") is not None:
+                outcome = _outcome(state["ExitCode"], is_out_of_memory=bool(state.get("OOMKilled")))
+                return outcome if is_whole else _with_lost_output(setting, outcome), is_whole
+            elif heard_s - begun_s > LOST_S:
+                return Outcome(state="failed", error="the container engine didn't start it"), True
         await clock.sleep(min(0.01 + (clock.monotonic() - begun_s) / 4, 1.0))
+
+
+def _with_lost_output(setting: Setting, outcome: Outcome) -> Outcome:
+    """Return an outcome that no rule about text can turn into a success."""
+    setting.sink.write("err", f"everbell: {_BROKE}, so output may be missing\n".encode())
+    if not setting.work.is_searched:
+        return outcome
+    flaw = f"{_BROKE}, so the output can't be checked"
+    if outcome.code == 0:
+        return Outcome(state="failed", code=0, error=f"exit code 0, but {flaw}", retryable=False)
+    return replace(outcome, flaw=flaw)
 
 
 def _outcome(code: int, *, is_out_of_memory: bool) -> Outcome:
@@ -216,5 +287,5 @@ def _outcome(code: int, *, is_out_of_memory: bool) -> Outcome:
     if is_out_of_memory:
         error += ": killed for lack of memory"
     elif code == _KILLED:  # Podman doesn't set the flag, and no engine sets it for a command
-        error += ": killed, possibly for lack of memory"
+        error += ": killed, possibly because its container was stopped, or for lack of memory"
     return Outcome(state="failed", code=code if 0 < code <= 255 else None, error=error)
