@@ -6,6 +6,7 @@ import os
 import pytest
 from msgspec.structs import replace
 
+from everbell.bootstrap.containers import label_reader
 from everbell.config.schema import Containers, Execution, Settings
 from everbell.domain.job import ContainerAction
 from everbell.executors.container.executor import ContainerExecutor
@@ -13,6 +14,7 @@ from everbell.telemetry.clock import SystemClock
 from support.agents import AgentProcess, as_admin
 from support.container_engine import ContainerEngine, compose_labels
 from support.executor_contract import ExecutorContract, ListSink, assignment
+from support.haproxy import haproxy
 from support.nodes import STEADY_NODE, NodeProcess, until
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("containers")]
@@ -95,7 +97,7 @@ async def test_failures_name_their_cause(executor, engine):
         (shell("true", start_of_id), "there is no container"),
         (ContainerAction(service="no/such"), "there is no service no/such on"),
         (ContainerAction(container="box"), "container box is already running"),
-        (shell("kill -9 $$"), "exit code 137: killed, possibly for lack of memory"),
+        (shell("kill -9 $$"), "exit code 137: killed, possibly because its container was stopped"),
     ):
         outcome, _ = await run(executor, action)
         assert (outcome.state, outcome.retryable) == ("failed", True)
@@ -171,6 +173,72 @@ async def test_a_service_is_its_first_running_replica_whatever_an_image_claims(e
     assert sink.text() == "2\n"
 
 
+async def test_a_labels_job_runs_only_in_a_container_that_asks_for_it(engine):
+    settings = Settings(containers=Containers(socket=engine.socket, labels=True))
+
+    async def peek(text):
+        action = ContainerAction(service="bank/db", argv=("sh", "-c", text))
+        work, sink = replace(assignment(action, attempt=1), owner="containers:h"), ListSink()
+        outcome = await ContainerExecutor(settings, SystemClock()).run(work, asyncio.Event(), sink)
+        return outcome.error or sink.text()
+
+    for number, text in ((1, "true"), (2, "echo $N")):
+        labels = {"everbell.j.command": f"sh -c '{text}'"} | compose_labels("bank/db", number)
+        engine.add(f"bank-{number}", labels=labels, options=[f"--env=N={number}"])
+        task = {"everbell.j.schedule": "@daily", "com.docker.swarm.service.name": "api"}
+        engine.add(f"api.{number}.x", "true", labels=task)
+    assert await peek("echo $N") == "2\n"
+    assert "no service bank/db with the labels of this job" in await peek("id")
+    found = [(it.swarm_service, it.overruled) for it in (await label_reader(settings)()).containers]
+    engine.docker("rm", "--force", "bank-1", "bank-2", "api.1.x", "api.2.x")
+    assert found == [("api", ()), ("", ("bank-1",))]
+
+
+# --- behind a proxy ------------------------------------------------------------------------------
+
+
+async def behind(address, action, *, is_searched=False, **fields):
+    executor = ContainerExecutor(Settings(containers=Containers(socket=address)), SystemClock())
+    work, sink = (
+        replace(assignment(action, attempt=1, **fields), is_searched=is_searched),
+        ListSink(),
+    )
+    return await executor.run(work, asyncio.Event(), sink), sink
+
+
+async def test_after_a_proxy_has_cut_the_stream_nothing_is_invented_or_repeated(engine, tmp_path):
+    engine.add("quiet", "sh", "-c", "sleep 3; echo ERROR")
+    with haproxy(engine.socket, tmp_path, "mode tcp", idle="1500ms") as address:
+        *doubtful, (plain, sink) = await asyncio.gather(
+            behind(address, shell("sleep 3; echo done")),
+            behind(address, shell("sleep 3"), is_searched=True),
+            behind(address, shell("sleep 3; cat >/dev/null"), data=1),
+            behind(address, ContainerAction(container="quiet"), is_searched=True),
+            behind(address, shell("sleep 3")),
+        )
+    if engine.kind == "podman":  # it keeps the real exit code
+        assert doubtful.pop(0)[0].code == 0
+    for outcome, _ in doubtful:
+        assert (outcome.state, outcome.code or 0, outcome.retryable) == ("failed", 0, False)
+        assert "the connection to the container engine broke" in outcome.error
+    assert (plain.state, "output may be missing" in sink.text("err")) == ("succeeded", True)
+
+
+async def test_behind_a_proxy_a_command_gets_its_input_or_does_not_start(engine, tmp_path):
+    with haproxy(
+        engine.socket, tmp_path, "mode http", "http-request del-header Upgrade"
+    ) as address:
+        outcome, _ = await behind(address, shell("cat > /got"), data=1)
+        assert (outcome.error[:12], outcome.retryable) == ("not started:", False)
+        outcome, _ = await behind(address, shell("test ! -e /got"), is_searched=True)
+        assert outcome.state == "succeeded"
+    with haproxy(engine.socket, tmp_path, "mode tcp") as address:
+        outcome, sink = await behind(
+            address, shell("cat; exec >&- 2>&-; sleep .2; exit 126"), data=1
+        )
+        assert (outcome.code, sink.text(), sink.text("err")) == (126, "1", "")
+
+
 # --- nodes and agents ----------------------------------------------------------------------------
 
 
@@ -243,6 +311,8 @@ def test_labels_become_jobs_that_outlast_their_container(engine, node, agent):
         ("shop-db-hi", "of-agent", "host=edge"),
     }
     assert [ended(node, str(it["id"]))[1] for it in before] == ["first\n"] * 2
+    engine.add("shop-db-0", labels=compose_labels("shop/db", 0))
+    engine.docker("exec", "shop-db-0", "rm", "/bin/echo")  # no job may choose this replica
     engine.remove("shop-db-1")
     after = add("shop_db_1", "second")
     assert [ended(node, str(it["id"]))[1] for it in after] == ["second\n"] * 2

@@ -1,4 +1,4 @@
-"""Turns the labels of containers into jobs and problems. Pure.
+"""Turns the labels of containers into jobs and refusals: each label ends in one of them. Pure.
 
 A label decides when and how something runs in its own container, and nothing else: no other target,
 secret, follower, project or machine. Problems quote no command or variable.
@@ -6,16 +6,19 @@ secret, follower, project or machine. Problems quote no command or variable.
 
 from __future__ import annotations
 
+import contextlib
 import re
 import shlex
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import msgspec
 
 from everbell.compat import ofelia
+from everbell.domain.job import ContainerAction
 from everbell.domain.machines.containers import GONE_TAG, Container, ContainerList, OfeliaVersion
+from everbell.domain.schedule.phrases import counts_weeks
 
 PREFIX = "everbell."
 PREFIXES = (PREFIX, ofelia.PREFIX)
@@ -25,6 +28,10 @@ _PLAIN = ("schedule", "timezone", "timeout", "overlap", "description")
 _EXPECT = ("ok-codes", "min-duration", "expect-text", "fail-on-text")
 KEYS = (*_PLAIN, "command", "user", "retries", "misfire", "tags", *_EXPECT)
 _SECRET = re.compile(rb"\$\{\s*secrets?\s*\.", re.IGNORECASE)
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`""", re.DOTALL)
+_OPERATOR = re.compile(r"(?<!\S)(?:\|\|?|&&|[0-9&]?>>?|<)")
+_Groups = dict[str, dict[str, str]]
+"""The keys of each job, by the start of its labels, such as ``everbell.dump``."""
 
 
 class Problem(NamedTuple):
@@ -35,107 +42,189 @@ class Problem(NamedTuple):
 
 
 class Labeled(NamedTuple):
-    """A job of a container. ``place`` names its labels; ``body`` is None if they are invalid."""
+    """A job of the container or service ``target``, as the API takes it.
+
+    ``place`` names its labels. ``notes``: how it differs from what they seem to ask for.
+    """
 
     name: str
+    target: str
     place: str
-    body: dict[str, Any] | None
+    body: dict[str, Any]
+    notes: tuple[Problem, ...]
 
 
-def read_labels(listed: ContainerList) -> tuple[list[Labeled], list[Problem]]:
-    """Return the jobs of a machine's containers, each with a different name, and the problems."""
-    problems: list[Problem] = []
-    found = [job for it in listed.containers for job in _jobs(it, listed.ofelia, problems)]
-    if not listed.ofelia and (count := sum(map(ofelia.is_enabled, listed.containers))):
+class Refused(NamedTuple):
+    """Labels that make no job. A stored job with this ``name`` stays; "" = they keep none."""
+
+    name: str
+    target: str
+    problem: Problem
+
+
+def read_labels(listed: ContainerList) -> list[Labeled | Refused]:
+    """Return what the labels of a machine's containers have become. Names may repeat."""
+    version, users = listed.ofelia, defaultdict[tuple[str, str], list[str]](list)
+    for it in filter(ofelia.is_enabled, listed.containers):
+        for group in _groups(it, version)[0]:
+            users[_ofelia_key(it, group, version)].append(it.target)
+    found = [item for it in listed.containers for item in _read(it, version, users)]
+    has_ofelia = [it for it in listed.containers if any(map(_is_ofelias, it.labels))]
+    if not version and (count := len(has_ofelia)):
         many = "1 container has" if count == 1 else f"{count} containers have"
-        problems.append(
-            Problem(f"{many} Ofelia's labels, which create no jobs", ofelia.CHOICE_HINT)
-        )
-    if listed.ofelia and listed.is_ofelia_running:
-        problems.append(Problem("Ofelia is running too, so jobs may run twice", "stop it"))
-    counts, jobs = Counter(job.name for job in found), dict[str, Labeled]()
-    for job in found:
-        jobs[job.name] = job
-        if counts[job.name] > 1:
-            jobs[job.name] = job._replace(body=None)
-            text = f"{job.place}: other labels also give the job `{job.name}`"
-            problems.append(Problem(text, "rename one of them"))
-    return list(jobs.values()), problems
+        problem = Problem(f"{many} Ofelia's labels, which create no jobs", ofelia.CHOICE_HINT)
+        found.append(Refused("", "", problem))
+    return found
 
 
-def _jobs(
-    container: Container, version: OfeliaVersion, problems: list[Problem]
-) -> Iterator[Labeled]:
-    owner = container.service or container.name
-    groups = defaultdict[str, dict[str, str]](dict)
-    has_ofelia = bool(version) and ofelia.is_enabled(container)
+def asks_for(container: Container, action: ContainerAction, version: OfeliaVersion) -> bool:
+    """Return whether a container's own labels ask for exactly this action, on any schedule."""
+    for group, keys in _groups(container, version)[0].items():
+        with contextlib.suppress(ValueError, msgspec.ValidationError):
+            if msgspec.convert(_action(container, group, keys, version), ContainerAction) == action:
+                return True
+    return False
+
+
+def _is_ofelias(label: str) -> bool:
+    return label.startswith(ofelia.PREFIX)
+
+
+def _ofelia_key(container: Container, group: str, version: OfeliaVersion) -> tuple[str, str]:
+    return group, ofelia.scope_of(container, group.split(".")[1], version)
+
+
+def _groups(container: Container, version: OfeliaVersion) -> tuple[_Groups, list[str]]:
+    """Return a container's labels by job, and those that belong to none."""
+    groups, strays = defaultdict[str, dict[str, str]](dict), []
     for label, value in sorted(container.labels.items()):
         group, _, key = label.rpartition(".")
-        if label.startswith(PREFIX) and group.count(".") != 1:
-            hint = "write it like everbell.NAME.schedule, without a dot in NAME"
-            problems.append(Problem(f"{owner}: the label {label:.100} is not valid", hint))
-        elif label.startswith(PREFIX):
+        if label.startswith(PREFIX) and group.count(".") == 1:
             groups[group][key] = value
-        elif has_ofelia and label.startswith(ofelia.PREFIX) and group.count(".") > 1:
-            groups[group][key.lower()] = value
-    if container.inherited:
-        names = ", ".join(container.inherited[:5]) + ", ..." * (len(container.inherited) > 5)
-        hint = "to use one, give the container another name or value than its image has"
-        problems.append(Problem(f"{owner}: labels of its image are ignored: {names:.500}", hint))
-    refusal = None
-    if not container.has_image:
-        refusal = Problem(
-            f"{owner}: its image is gone, so its labels can't be checked", "recreate it"
-        )
-    elif len(groups) > MAX_JOBS:
-        refusal = Problem(f"{owner}: has labels for {len(groups)} jobs", f"at most {MAX_JOBS}")
-    problems += [refusal] if refusal else []
+        elif _is_ofelias(label) and (not version or label in ofelia.MARKS):
+            continue  # without a version, `read_labels` reports all of them at once
+        elif _is_ofelias(label) and group.count(".") > 1:
+            groups[group][ofelia.key_of(key, version)] = value
+        else:
+            strays.append(label)
+    return groups, strays
+
+
+def _some(names: list[str] | tuple[str, ...]) -> str:
+    return f"{', '.join(names[:5]) + ', ...' * (len(names) > 5):.500}"
+
+
+def _read(
+    container: Container, version: OfeliaVersion, users: dict[tuple[str, str], list[str]]
+) -> Iterator[Labeled | Refused]:
+    """``users``: the targets of each job that Ofelia takes for one."""
+    target = container.target
+    groups, strays = _groups(container, version)
+    yield from (Refused("", target, it) for it in _unused(container, strays))
+    obstacle = _obstacle(container, len(groups))
     for group, keys in groups.items():
-        name = f"{owner.replace('/', '-')}-{group.rpartition('.')[2]}"
-        place, body = f"{owner}: {group:.100}", None
+        name = f"{target.replace('/', '-')}-{group.rpartition('.')[2]}"
+        place = f"{target}: {group:.100}"
+        is_off = _is_ofelias(group) and not ofelia.is_enabled(container)
         try:
-            if refusal is None:
-                fields = _fields(container, group, keys, version)
-                body = {"name": name, **_body(container, fields)}
+            if obstacle:
+                yield Refused("" if is_off else name, target, obstacle)
+                continue
+            action = _action(container, group, keys, version)
+            if is_off:
+                raise ValueError('has no effect without the label ofelia.enabled: "true"')
+            body = {"name": name, **_body(_fields(container, group, keys, version), action)}
+            sharing = users.get(_ofelia_key(container, group, version), [])
+            notes = tuple(_notes(place, group, keys, [it for it in sharing if it != target]))
+            yield Labeled(name, target, place, body, notes)
         except ValueError as error:
-            problems.append(Problem(f"{place}: {error}"))
-        if body and group.startswith(ofelia.PREFIX):
-            unused = ", ".join(ofelia.ignored(group.split(".")[1], keys))
-            problems += [Problem(f"{place}: runs, but ignores {unused:.300}")] if unused else []
-        yield Labeled(name, place, body)
+            yield Refused("" if is_off else name, target, Problem(f"{place}: {error}"))
 
 
-def _fields(
+def _unused(container: Container, strays: list[str]) -> Iterator[Problem]:
+    """Yield the labels of a container or its service that belong to no job."""
+    target = container.target
+    for label in (it for it in strays if not _is_ofelias(it)):
+        hint = "write it like everbell.NAME.schedule, without a dot in NAME"
+        yield Problem(f"{target}: the label {label:.100} is not valid", hint)
+    if settings := list(filter(_is_ofelias, strays)):
+        yield Problem(f"{target}: these labels have no effect: {_some(settings)}", "remove them")
+    if inherited := [it for it in container.inherited if it not in ofelia.MARKS]:
+        hint = "to use one, give the container another name or value than its image has"
+        yield Problem(f"{target}: labels of its image are ignored: {_some(inherited)}", hint)
+    if container.overruled:
+        text = f"only the labels of {container.name} count, not those of"
+        hint = "give all containers of a service the same labels"
+        yield Problem(f"{target}: {text} {_some(container.overruled)}", hint)
+
+
+def _obstacle(container: Container, count: int) -> Problem | None:
+    """Return why a container can have no jobs."""
+    if container.swarm_service:
+        hint = "create a command that runs `docker exec` in one of its tasks"
+        return Problem(f"{container.swarm_service}: Swarm's services are not supported", hint)
+    if not container.has_image:
+        text = "its image is gone, so its labels can't be checked, and create or change no job"
+        hint = "recreate it, such as with `docker compose up -d --force-recreate`"
+        return Problem(f"{container.target}: {text}", hint)
+    if count > MAX_JOBS:
+        return Problem(f"{container.target}: has labels for {count} jobs", f"at most {MAX_JOBS}")
+    return None
+
+
+def _notes(place: str, group: str, keys: dict[str, str], others: list[str]) -> Iterator[Problem]:
+    if operator := _OPERATOR.search(_QUOTED.sub("x", keys.get("command", ""))):
+        text = f"runs without a shell, so `{operator[0]}` is passed on as an argument"
+        yield Problem(f"{place}: {text}", "write the command as sh -c '...'")
+    if _is_ofelias(group):
+        if unused := ", ".join(ofelia.ignored(group.split(".")[1], keys)):
+            yield Problem(f"{place}: runs, but ignores {unused:.300}")
+        if others:
+            text = f"also runs in {_some(others)}, but Ofelia ran only one job of that name"
+            yield Problem(f"{place}: {text}", "remove or rename the others")
+
+
+def _action(
     container: Container, group: str, keys: dict[str, str], version: OfeliaVersion
 ) -> dict[str, Any]:
-    """Return the keys of a job in Everbell's names. Raises ValueError."""
+    """Return a job's action as the API takes it. Raises ValueError."""
     for key in ("command", "user"):
         # Without it, the job would run something else, or as another user.
         if f"{group}.{key}" in container.inherited:
             raise ValueError(f"`{key}` comes from the image")
-    if group.startswith(ofelia.PREFIX):
+    action: dict[str, Any] = {"kind": "container"}
+    action["service" if container.service else "container"] = container.target
+    if _is_ofelias(group):
         if group.count(".") != 2:
             raise ValueError("the name of the job has a dot")
-        return ofelia.to_fields(container, group.split(".")[1], keys, version)
-    if unknown := [key for key in keys if key not in KEYS]:
-        raise ValueError(f"unknown key `{unknown[0]:.60}`; the keys are {', '.join(sorted(KEYS))}")
-    return dict(keys)
-
-
-def _body(container: Container, fields: dict[str, Any]) -> dict[str, Any]:
-    """Return a job as the API takes it, without its name. Raises ValueError."""
-    if "schedule" not in fields:
-        raise ValueError("`schedule` is missing")
-    target = {"service": container.service} if container.service else {"container": container.name}
-    action: dict[str, Any] = {"kind": "container", **target}
-    action |= {key: fields[key] for key in ("user", "cwd", "env") if key in fields}
-    if "command" in fields:
+        return action | ofelia.to_program(container, group.split(".")[1], keys, version)
+    if "command" in keys:
         try:
-            action["argv"] = shlex.split(fields["command"])
+            action["argv"] = shlex.split(keys["command"])
         except ValueError:
             raise ValueError("`command` has a quote that isn't closed") from None
         if not action["argv"]:
             raise ValueError("`command` is empty; to start the container, remove that label")
+    return action | ({"user": keys["user"]} if "user" in keys else {})
+
+
+def _fields(
+    container: Container, group: str, keys: dict[str, str], version: OfeliaVersion
+) -> dict[str, str]:
+    """Return the keys of a job in Everbell's names. Raises ValueError."""
+    if _is_ofelias(group):
+        return ofelia.to_fields(container, group.split(".")[1], keys, version)
+    if unknown := [key for key in keys if key not in KEYS]:
+        raise ValueError(f"unknown key `{unknown[0]:.60}`; the keys are {', '.join(sorted(KEYS))}")
+    return keys
+
+
+def _body(fields: dict[str, str], action: dict[str, Any]) -> dict[str, Any]:
+    """Return a job as the API takes it, without its name. Raises ValueError."""
+    if "schedule" not in fields:
+        raise ValueError("`schedule` is missing")
+    if counts_weeks(fields["schedule"]):
+        raise ValueError("a label can't say which weeks are meant; use `everbell job create`")
     body: dict[str, Any] = {key: fields[key].strip() for key in _PLAIN if key in fields}
     if "retries" in fields:
         if not re.fullmatch(r"[0-9]{1,9}", fields["retries"].strip()):

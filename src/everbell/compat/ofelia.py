@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
 
+from everbell.compat import ofelia_schedules, ofelia_words
 from everbell.domain.machines.containers import Container, OfeliaVersion
 
 PREFIX = "ofelia."
@@ -16,12 +16,15 @@ CHOICE_HINT = (
     'stop Ofelia, and set containers.ofelia to its version: "0.3" (five fields begin with seconds),'
     ' "0.4" (with minutes) or "netresearch" (with minutes; the user is nobody)'
 )
+MARKS = ("ofelia.enabled", "ofelia.service")
+"""The labels that describe a container, and no job. Ofelia's own image has both."""
+_OWN_LABELS = "use the labels everbell.NAME.schedule and everbell.NAME.command"
 _SHARED = frozenset({"schedule", "no-overlap", "container", "tty", "privileged"})
 _KEYS = {
     "job-exec": _SHARED | {"command", "user", "environment", "working-dir"},
     "job-run": _SHARED,  # as in Ofelia, an existing container runs as it is defined
 }
-_ZONE = re.compile(r"(?:CRON_)?TZ=(\S+)\s+(.*)", re.DOTALL)
+_FORK_KEYS = {key.replace("-", ""): key for key in _KEYS["job-exec"]}
 
 
 def is_enabled(container: Container) -> bool:
@@ -29,48 +32,79 @@ def is_enabled(container: Container) -> bool:
     return container.labels.get("ofelia.enabled") == "true"
 
 
-def to_fields(
+def _is_service(container: Container) -> bool:
+    """Return whether a container is Ofelia's own."""
+    is_marked = container.labels.get("ofelia.service") == "true"
+    return is_marked or "ofelia.service" in container.inherited
+
+
+def key_of(text: str, version: OfeliaVersion) -> str:
+    """Return the usual spelling of a key. The fork also ignores its dashes and underscores."""
+    key = text.lower()
+    bare = key.replace("-", "").replace("_", "")
+    return _FORK_KEYS.get(bare, key) if version == "netresearch" else key
+
+
+def scope_of(container: Container, kind: str, version: OfeliaVersion) -> str:
+    """Return the scope in which Ofelia keeps one job of each name; "" = the whole machine."""
+    if version == "netresearch" and kind == "job-exec":
+        return container.service.partition("/")[2] or container.name
+    return ""
+
+
+def to_program(
     container: Container, kind: str, keys: Mapping[str, str], version: OfeliaVersion
 ) -> dict[str, Any]:
-    """Return the keys of one job as those of Everbell's labels, and ``cwd`` and ``env``.
+    """Return what a job runs, as fields of its action.
 
     Raises ValueError if the job is invalid, or would reach beyond its container.
     """
     if kind not in _KEYS:
-        raise ValueError(f"{kind} is not supported; only job-exec, and job-run for this container")
+        raise ValueError(f"{kind:.60} is not supported; create that job with `everbell job create`")
     if "image" in keys and kind == "job-run":
         raise ValueError("`image` is not supported; define a service in Compose, and label it")
     if _is_true(keys, "privileged"):
         raise ValueError("`privileged` is not supported")
-    # Except on its own container, Ofelia ignores `container` of a job-exec.
-    has_choice = kind == "job-run" or container.labels.get("ofelia.service") == "true"
+    # Except on their own container, 0.3 and 0.4 ignore `container` of a job-exec.
+    is_ordinary = is_enabled(container) and not _is_service(container)
+    has_choice = kind == "job-run" or version == "netresearch" or not is_ordinary
     if has_choice and keys.get("container", container.name) != container.name:
-        raise ValueError("another container is not supported; move the labels to that container")
-    found: dict[str, Any] = {"overlap": "skip" if _is_true(keys, "no-overlap") else "allow"}
-    if "schedule" in keys:
-        found |= _schedule(keys["schedule"].strip(), version)
+        other = f"{keys['container']:.100}"
+        raise ValueError(f"another container is not supported; on {other}, {_OWN_LABELS}")
     if kind == "job-run":
-        return found
-    if "command" not in keys:
+        return {}
+    if not (argv := ofelia_words.split(keys.get("command", ""))):
         raise ValueError("`command` is missing")
+    found: dict[str, Any] = {"argv": argv, "env": _variables(keys.get("environment"))}
     user = keys.get("user") or ("nobody" if version == "netresearch" else "root")
-    found |= {"command": keys["command"], "user": user, "env": _variables(keys.get("environment"))}
+    if (version, user) != ("netresearch", "default"):
+        found["user"] = user
     return found | ({"cwd": keys["working-dir"]} if keys.get("working-dir") else {})
+
+
+def to_fields(
+    container: Container, kind: str, keys: Mapping[str, str], version: OfeliaVersion
+) -> dict[str, str]:
+    """Return the other keys of a job as those of Everbell's labels.
+
+    Raises ValueError if that version didn't run the job, or ran it differently.
+    """
+    if version != "netresearch":
+        if "container" not in keys if _is_service(container) else kind == "job-run":
+            raise ValueError(f"Ofelia {version} doesn't run this job here; {_OWN_LABELS}")
+        if kind == "job-exec" and keys.get("working-dir"):
+            raise ValueError(f"Ofelia {version} ignores `working-dir`; remove it")
+    found = {"overlap": "skip" if _is_true(keys, "no-overlap") else "allow"}
+    if "schedule" in keys:
+        found |= ofelia_schedules.translate(keys["schedule"], version)
+    return found
 
 
 def ignored(kind: str, keys: Mapping[str, str]) -> Iterator[str]:
     """Yield the keys of a job that have no effect here, such as those for mail."""
-    return (key for key in sorted(keys) if key not in _KEYS[kind])
-
-
-def _schedule(text: str, version: OfeliaVersion) -> dict[str, str]:
-    zone = {}
-    if match := _ZONE.fullmatch(text):
-        zone, text = {"timezone": match[1]}, match[2]
-    fields = text.split()
-    if len(fields) == 5 and not text.startswith("@"):
-        fields = [*fields, "*"] if version == "0.3" else ["0", *fields]
-    return {"schedule": " ".join(fields), **zone}
+    yield from (key for key in sorted(keys) if key not in _KEYS[kind])
+    if kind == "job-exec" and _is_true(keys, "tty"):
+        yield "tty"
 
 
 def _is_true(keys: Mapping[str, str], key: str) -> bool:

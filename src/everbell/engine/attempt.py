@@ -107,6 +107,7 @@ class AttemptRunner:
             timeout_s=prepared.timeout_s,
             leftovers=prepared.leftovers,
             ends_with_account=ends_with_account(job.definition),
+            owner=job.definition.owner,
             webhook_secret=derive_webhook_secret(self._secret_key, project.uuid),
             secrets=prepared.secrets,
             parent=prepared.parent,

@@ -154,6 +154,7 @@ class Order(Claim, frozen=True, kw_only=True):
     leftovers: Leftovers = "wait"
     ends_with_account: bool = False
     crashes: int = 0
+    owner: str = ""
 
 
 class Stop(Claim, frozen=True, kw_only=True):

@@ -23,7 +23,7 @@ class AttemptRequest(Record, frozen=True):
     ``webhook_secret`` signs callbacks (raw bytes). ``timeout_s`` bounds the whole attempt.
     ``traceparent``: the trace that the target continues; empty = no trace.
     ``secrets``: the values of the secrets in the action or the data.
-    ``parent``: the previous run in a chain. ``leftovers``: as in the job.
+    ``parent``: the previous run in a chain. ``leftovers``, ``owner``: as in the job.
     ``is_searched``: the sink must receive all output, even the part that it won't store.
     ``ends_with_account``: the attempt fails if the account of its user has expired.
     ``holds``, called on the event loop, returns whether this node certainly still has the run: its
@@ -46,6 +46,7 @@ class AttemptRequest(Record, frozen=True):
     leftovers: Leftovers = "wait"
     is_searched: bool = False
     ends_with_account: bool = False
+    owner: str = ""
     holds: Callable[[], bool] = lambda: True  # for runs that can't be taken over
     kill: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from everbell.compat.container_labels import KEYS, read_labels
+from everbell.compat.container_labels import KEYS, Labeled, Refused, asks_for, read_labels
 from everbell.core.lookup import all_jobs
 from everbell.core.machines import watch_labels
 from everbell.domain.errors import StoreUnavailable, UserError
@@ -99,6 +99,7 @@ async def test_every_key_has_its_field(services):
         ("command", " ", "is empty"),
         ("command", "echo \0", "NUL"),
         ("command", "echo ${sec''ret.KEY}", "can't refer to a secret"),
+        ("schedule", "every 2 weeks on Monday at 09:00", "can't say which weeks"),
         ("timeout", "soon", "timeout `soon`"),
         ("retries", "101", "retry/max"),
         ("ok-codes", "0 or 1", "not a list of exit codes"),
@@ -117,7 +118,7 @@ async def test_a_bad_label_is_reported_once_and_changes_nothing(
     after, problems = await update(services, bad, after_s=400)
     assert after == before | {"shop-db-new": after["shop-db-new"]}
     assert problem in problems
-    assert len(caplog.records) == 1
+    assert sum(problem in it.getMessage() for it in caplog.records) == 1
 
 
 async def test_a_job_is_disabled_after_five_minutes_and_returns_unless_a_person_disabled_it(
@@ -165,7 +166,13 @@ async def test_a_job_whose_container_is_gone_needs_attention(services, ends):
         ([db({"everbell.a.description": "x" * 262_144})], {}, "262144 bytes"),
         ([db(VACUUM | {f"everbell.j{n}.schedule": "@daily" for n in range(50)})], {}, "at most 50"),
         ([db(VACUUM, has_image=False)], {}, "its image is gone"),
-        ([db(VACUUM), db(VACUUM, name="shop-db", service="")], {}, "other labels also give"),
+        ([db(VACUUM), db(VACUUM, name="shop-db", service="")], {}, "belongs to shop/db"),
+        (
+            [db(VACUUM | {"ofelia.enabled": "true", "ofelia.job-run.vacuum.schedule": "@daily"})],
+            {"ofelia": "netresearch"},
+            "other labels also give",
+        ),
+        ([db(VACUUM, swarm_service="api")], {}, "api: Swarm's services are not supported"),
         (
             [db({"everbell.vacuum.schedule": "@daily"}, inherited=("everbell.vacuum.command",))],
             {},
@@ -233,13 +240,15 @@ async def test_ofelias_version_decides_the_slots_and_the_user(
 async def test_ofelias_other_keys(services):
     keys = {"command": '/bin/bash -c "[[ $A == y ]] && go"', "environment": '["A=b=c", "D="]'}
     keys |= {"no_overlap": "true", "working_dir": "/srv", "slack_webhook": "https://x.test/token"}
-    stored, problems = await update(services, ofelia(schedule="@every 1m", **keys), ofelia="0.3")
+    stored, problems = await update(
+        services, ofelia(schedule="@every 1m", **keys), ofelia="netresearch"
+    )
     it = stored["shop-db-j"].definition
     assert it.action.argv == ("/bin/bash", "-c", "[[ $A == y ]] && go")
     assert (it.action.env, it.action.cwd, it.overlap) == ({"A": "b=c", "D": ""}, "/srv", "skip")
     assert ("ignores slack-webhook" in problems, "token" in problems) == (True, False)
     start = ofelia("job-run", command="", container="shop-db-1")
-    stored, problems = await update(services, start, ofelia="0.3")
+    stored, problems = await update(services, start, ofelia="netresearch")
     assert (stored["shop-db-j"].definition.action, problems) == (
         ContainerAction(service="shop/db"),
         "",
@@ -259,6 +268,66 @@ async def test_ofelias_other_keys(services):
 async def test_the_rest_of_ofelia_is_reported(services, container):
     stored, problems = await update(services, container, ofelia="0.4")
     assert (stored, "is not supported" in problems) == ({}, True)
+
+
+@pytest.mark.parametrize(
+    ("version", "container", "is_job", "problem"),
+    [
+        ("netresearch", ofelia(container="store"), False, "on store, use the labels"),
+        ("0.3", db({"ofelia.job-run.j.container": "store"}), False, "on store, use the labels"),
+        ("0.3", db(ofelia().labels | {"ofelia.enabled": "True"}), False, "without the label"),
+        ("0.3", ofelia("job-run"), False, "doesn't run this job here"),
+        ("0.4", ofelia(working_dir="/srv"), False, "ignores `working-dir`"),
+        ("0.3", ofelia(schedule="0 0 3 * * 7"), False, "'7' is invalid in Ofelia 0.3"),
+        ("0.3", ofelia(tty="true"), True, "ignores tty"),
+        ("0.3", ofelia(command="a && b"), True, "`&&` is passed on"),
+        ("", db(VACUUM | {"everbell.vacuum.command": "a '>' | b"}), True, "`|` is passed on"),
+    ],
+)
+async def test_a_difference_is_reported(services, version, container, is_job, problem):
+    stored, problems = await update(services, container, ofelia=version)
+    assert (bool(stored), problem in problems) == (is_job, True)
+
+
+async def test_jobs_that_ofelia_took_for_one_are_reported(services):
+    both = ofelia(), replace(ofelia(), name="v2", service="")
+    assert "also runs in v2" in (await update(services, *both, ofelia="0.3"))[1]
+    assert (await update(services, *both, ofelia="netresearch"))[1] == ""
+
+
+async def test_a_correction_keeps_the_job_and_is_logged(services, caplog):
+    caplog.set_level("INFO")
+    container = ofelia(schedule="0 3 1-7 * MON", user="default")
+    before, _ = await update(services, container, ofelia="0.4")
+    after, _ = await update(services, container, ofelia="netresearch")
+    job = after["shop-db-j"]
+    assert (job.id, job.definition.action.user) == (before["shop-db-j"].id, None)
+    assert "job shop-db-j has a new schedule" in caplog.text
+
+
+async def test_a_job_stays_with_its_service_when_a_neighbour_gives_the_same_name(services):
+    own = db({"everbell.nightly-dump.schedule": "@daily"})
+    neighbour = db({"everbell.dump.schedule": "@hourly"}, service="shop/db-nightly")
+    before, _ = await update(services, own)
+    after, problems = await update(services, neighbour)
+    assert (after, "belongs to shop/db;" in problems) == (before, True)
+    [job] = (await update(services, neighbour, after_s=300))[0].values()
+    assert not job.enabled
+    [job] = (await update(services, neighbour, own))[0].values()
+    assert (job.enabled, job.definition) == (True, before[job.name].definition)
+
+
+@given(
+    st.sampled_from(("", "0.3", "0.4", "netresearch")),
+    st.sampled_from(("everbell", "ofelia", "ofelia.job-exec", "ofelia.job-run", "ofelia.job-x")),
+    st.sampled_from(("", ".j", ".a.b")),
+    st.dictionaries(st.sampled_from(("ofelia.enabled", "ofelia.service")), st.just("true")),
+    st.sampled_from(({}, {"has_image": False}, {"swarm_service": "api"})),
+)
+def test_no_label_ends_in_silence(version, start, name, marks, fields):
+    labels = {f"{start}{name}.schedule": "@daily", f"{start}{name}.command": "true"}
+    found = read_labels(ContainerList(containers=(db(labels | marks, **fields),), ofelia=version))
+    assert any(it.problem.text if isinstance(it, Refused) else it.body for it in found)
 
 
 PIECES = ("@daily", "true", "1", " ", "'", '"', "\\", "${", "secret", ".K}", '["A=', '"]', "other")
@@ -286,14 +355,17 @@ OTHER_KEYS = (
 def test_no_label_reaches_beyond_its_container(group, keys):
     keys = {"schedule": "@daily", "command": "true"} | keys
     labels = {f"{group}.{key}": it for key, it in keys.items()} | {"ofelia.enabled": "true"}
-    [job], problems = read_labels(ContainerList(containers=(db(labels),), ofelia="0.4"))
-    assert job.body or problems
+    [job] = read_labels(ContainerList(containers=(db(labels),), ofelia="netresearch"))
+    if not isinstance(job, Labeled):
+        return
     try:
         draft = to_draft(job.body)[0]
     except UserError:
         return
     it = draft.definition
     assert (it.action.container, it.action.service, has_references(it)) == ("", "shop/db", False)
+    assert asks_for(db(labels), it.action, "netresearch")
+    assert not asks_for(db(labels), replace(it.action, user="another"), "netresearch")
     assert (draft.project, it.then, it.check, it.data, it.owner) == (None, (), None, None, "")
 
 

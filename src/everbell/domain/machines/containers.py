@@ -21,8 +21,11 @@ MAX_LIST_BYTES = 262_144
 """The limits of a machine's list, which has only containers with labels of jobs."""
 GONE_TAG = "container-gone"
 """The tag of a job that was disabled because its container or label is gone."""
+OWNER_PREFIX = "containers:"
+"""With the name of a machine, the owner of the jobs that its labels have created."""
 OfeliaVersion = Literal["", "0.3", "0.4", "netresearch"]
 
+SWARM_SERVICE = "com.docker.swarm.service.name"
 COMPOSE = "com.docker.compose."
 _OF_COMPOSE_CONTAINERS = (f"{COMPOSE}container-number", f"{COMPOSE}config-hash")
 
@@ -45,6 +48,7 @@ class Container(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     ``labels`` are its own; ``inherited`` names those that its image has with the same value.
     ``has_image`` False: the image is gone, so it is unknown which labels are the container's own.
+    ``overruled``: older running containers of its service, which have other labels.
     """
 
     name: Annotated[str, Meta(max_length=300)]
@@ -52,6 +56,13 @@ class Container(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     labels: dict[str, str] = {}
     inherited: tuple[str, ...] = ()
     has_image: bool = True
+    swarm_service: Annotated[str, Meta(max_length=300)] = ""
+    overruled: tuple[str, ...] = ()
+
+    @property
+    def target(self) -> str:
+        """What its jobs belong to: its service, or else the container itself."""
+        return self.service or self.name
 
 
 class ContainerList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -205,6 +205,7 @@ class AgentAttempt:
             parent=msgspec.convert(parent, Parent | None),
             leftovers=order.leftovers,
             ends_with_account=order.ends_with_account,
+            owner=order.owner,
             holds=self._holds,
             kill=self._kill,
         )

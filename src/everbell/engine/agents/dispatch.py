@@ -208,6 +208,7 @@ class Dispatcher:
             leftovers=work.leftovers,
             crashes=run.crashes,
             ends_with_account=ends_with_account(job.definition),
+            owner=job.definition.owner,
             output_bytes=self._results.output_limit(run.project_id),
         )
         if work.refusal is not None:

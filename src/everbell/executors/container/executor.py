@@ -8,10 +8,10 @@ from everbell.config.schema import Settings
 from everbell.domain.errors import MissingOnNode
 from everbell.domain.job import Action, ContainerAction
 from everbell.domain.jobs.kinds import action_problems, check_action
-from everbell.domain.machines.containers import EngineError
+from everbell.domain.machines.containers import OWNER_PREFIX, EngineError
 from everbell.domain.run import Outcome
 from everbell.executors.container.api import EngineApi
-from everbell.executors.container.finding import Finder
+from everbell.executors.container.finding import Finder, Found
 from everbell.executors.container.programs import Command, Setting, Start
 from everbell.executors.container.stopping import stop
 from everbell.executors.deadline import NOT_STARTED, Deadline
@@ -28,6 +28,7 @@ class ContainerExecutor:
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._clock = clock
         self._is_on = bool(settings.containers.socket)
+        self._settings = settings.containers
         self._grace_s = settings.execution.kill_grace
         self._api = EngineApi(settings.containers.socket, clock)
         self._finder = Finder(self._api)
@@ -55,7 +56,7 @@ class ContainerExecutor:
         started: list[tuple[Command | Start, asyncio.Task[Outcome], str]] = []
 
         async def perform() -> Outcome:
-            found = await self._finder.find(action)
+            found = await self._find(action, work.owner)
             if not found.containers:
                 return Outcome(state="failed", error=f"there is no {found.what} on this machine")
             setting = Setting(self._api, work, action, found, sink, self._grace_s)
@@ -85,6 +86,13 @@ class ContainerExecutor:
         late = f"still running after {work.timeout_s:g} s, {end}"
         late = late if started else f"not started within {work.timeout_s:g} s"
         return Outcome(state="timed_out", error=late, retryable=not left)
+
+    async def _find(self, action: ContainerAction, owner: str) -> Found:
+        found = await self._finder.find(action)
+        # Any container can claim to be part of a service, so its label must stay inside it.
+        if self._settings.labels and owner.startswith(OWNER_PREFIX):
+            return await self._finder.asking_for(found, action, self._settings.ofelia)
+        return found
 
     async def _stop(
         self,

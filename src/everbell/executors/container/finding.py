@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from http import HTTPStatus
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
-from everbell.compat.container_labels import PREFIXES
+from everbell.compat.container_labels import PREFIXES, asks_for
 from everbell.domain.job import ContainerAction
 from everbell.domain.machines.containers import (
     COMPOSE,
+    SWARM_SERVICE,
     Container,
     ContainerList,
     EngineError,
@@ -57,6 +60,13 @@ class Found(NamedTuple):
     what: str
 
 
+def _newest(members: list[tuple[Listed, Container]]) -> Container:
+    """Return the last container of a service: while Compose replaces one, it has the new labels."""
+    last = members[-1][1]
+    others = (own.name for it, own in members if it.is_running and own.labels != last.labels)
+    return replace(last, overruled=tuple(others))
+
+
 class Finder:
     """Looks containers up."""
 
@@ -85,19 +95,30 @@ class Finder:
         found.sort(key=lambda it: (not it.is_running, len(it.name), it.name))
         return Found(found, f"service {action.service}")
 
+    async def asking_for(
+        self, found: Found, action: ContainerAction, ofelia: OfeliaVersion
+    ) -> Found:
+        """Return those containers whose own labels ask for an action. Raises EngineError."""
+        kept = [
+            it
+            for it in found.containers
+            if (own := await self._with_own_labels(it)) and asks_for(own, action, ofelia)
+        ]
+        return Found(kept, f"{found.what} with the labels of this job")
+
     async def labeled(self, ofelia: OfeliaVersion) -> ContainerList:
         """See ``core.machines.ReadList``. Stopped containers count too."""
-        found: dict[str, Container] = {}
+        members = defaultdict[str, list[tuple[Listed, Container]]](list)
         try:
             listed = await self._list()
-            # While Compose replaces a container, the newest one has the service's labels.
             for it in sorted(listed, key=lambda it: (it.created, it.is_running, it.name)):
-                if container := await self._with_own_labels(it):
-                    found[container.service or container.name] = container
+                if own := await self._with_own_labels(it):
+                    key = f"Swarm {own.swarm_service}" if own.swarm_service else own.target
+                    members[key].append((it, own))
         except EngineError as error:
             return ContainerList(problem=error.text)
         whole = ContainerList(
-            containers=tuple(found[key] for key in sorted(found)),
+            containers=tuple(_newest(members[key]) for key in sorted(members)),
             ofelia=ofelia,
             is_ofelia_running=any(it.is_running and _OFELIA.search(it.image) for it in listed),
         )
@@ -116,6 +137,7 @@ class Finder:
             labels={key: value for key, value in labels.items() if key not in inherited},
             inherited=tuple(sorted(inherited)),
             has_image=image is not None,
+            swarm_service=every.get(SWARM_SERVICE, "")[:300],
         )
 
     async def _list(self, **filters: list[str]) -> list[Listed]:

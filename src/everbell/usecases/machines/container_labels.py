@@ -8,19 +8,19 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from everbell.compat.container_labels import Problem, read_labels
+from everbell.compat.container_labels import Labeled, Problem, Refused, read_labels
 from everbell.core.health.health import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError, UserError
-from everbell.domain.job import US, Job
-from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.machines.containers import GONE_TAG, ContainerList, within_limits
+from everbell.domain.job import US, ContainerAction, Job
+from everbell.domain.machines.containers import GONE_TAG, OWNER_PREFIX, ContainerList, within_limits
 from everbell.domain.records import SCOPES, Project
 from everbell.ports.store import JobFilter, Store
 from everbell.shapes.job import Draft, to_draft
@@ -103,49 +103,88 @@ async def _project(services: Services, key: int | str) -> Project:
 async def _update(
     services: Services, host: str, project: Project, listed: ContainerList, report: Report
 ) -> Report:
-    labeled, problems = await services.offload.run(read_labels, listed)
-    owner = f"containers:{host}"
-    where = JobFilter(run_on=f"host={host}", owner=owner, kind="container")
+    items = await services.offload.run(read_labels, listed)
+    owner, bound = OWNER_PREFIX + host, f"host={host}"
+    where = JobFilter(run_on=bound, owner=owner, kind="container")
     own = [job async for job in all_jobs(services.store, where)]
-    keys = {(project.id, it.name) for it in labeled}
-    gone = [job for job in own if (job.project_id, job.name) not in keys]
-    if len(keys) + len(gone) > MAX_JOBS:
-        message = f"the machine would have {len(keys) + len(gone)} jobs from labels"
+    claims = defaultdict[str, list[Labeled | Refused]](list)
+    for it in (it for it in items if it.name):
+        claims[it.name].append(it)
+    gone = [
+        job
+        for job in own
+        if job.project_id != project.id
+        or not any(_may_have(it, job) for it in claims.get(job.name, ()))
+    ]
+    if len(claims) + len(gone) > MAX_JOBS:
+        message = f"the machine would have {len(claims) + len(gone)} jobs from labels"
         raise LimitError(message, hint=f"at most {MAX_JOBS}; delete those with the tag {GONE_TAG}")
-    named = [(project.id, it.name) for it in labeled if it.body and it.name.isprintable()]
+    named = [(project.id, name) for name in claims if name.isprintable()]
     found = await services.store.named_jobs(named) if named else []
     stored = {job.name: job for job in found if job.project_id == project.id}
-    for name, place, body in labeled:
+    problems = []
+    if listed.ofelia and listed.is_ofelia_running:
+        problems.append(Problem("Ofelia is running too, so jobs may run twice", "stop it"))
+    for it in items:
+        job = stored.get(it.name)
+        if isinstance(it, Refused):
+            problems.append(it.problem)
+            if job and job.enabled and job.definition.owner == owner and _may_have(it, job):
+                text = f"the job `{job.name}` keeps its earlier definition"
+                problems.append(Problem(text, "correct its labels, or disable it"))
+            continue
         try:
-            if body is not None:
-                bound = body | {"run_on": f"host={host}", "owner": owner}
-                await _store(services, project, bound, stored.get(name))
+            _check_name(it, claims[it.name], job, owner)
+            await _store(services, project, it.body | {"run_on": bound, "owner": owner}, job)
+            problems += it.notes
         except UserError as error:
             first = error.problems[0] if error.problems else error
             field = getattr(first, "pointer", "").removeprefix("/").removeprefix("action/")
-            problems.append(
-                Problem(f"{place}: {f'{field} ' * bool(field)}{first.message}", first.hint)
-            )
+            text = f"{it.place}: {f'{field} ' * bool(field)}{first.message}"
+            problems.append(Problem(text, first.hint))
         await services.clock.sleep(0)  # hundreds of jobs must not delay a run
     missing = {job.id: report.missing.get(job.id, report.at_us) for job in gone if job.enabled}
     for job in gone:
         if job.enabled and report.at_us - missing[job.id] >= GONE_US:
             await _disable(services, job)
-    return replace(report, problems=tuple(problems), missing=missing)
+    return replace(report, problems=tuple(dict.fromkeys(problems)), missing=missing)
+
+
+def _target(job: Job) -> str:
+    action = job.definition.action
+    return action.service or action.container if isinstance(action, ContainerAction) else ""
+
+
+def _may_have(item: Labeled | Refused, job: Job) -> bool:
+    """Return whether the job with an item's name is that of its container or service.
+
+    A target that can't have given the job its name comes from an edit, which is set back.
+    """
+    target = _target(job)
+    return target == item.target or not job.name.startswith(f"{target.replace('/', '-')}-")
+
+
+def _check_name(
+    item: Labeled, claims: list[Labeled | Refused], stored: Job | None, owner: str
+) -> None:
+    """Raise ConflictError unless a label has the sole right to its job's name."""
+    # Anyone can name an owner, but only someone with all rights can store a job in a container.
+    if stored and ((theirs := stored.definition.owner) != owner or not _target(stored)):
+        whose = f"belongs to {theirs}" if theirs not in {"", owner} else "exists already"
+        hint = "rename one of them, or use another project for this machine's labels"
+        raise ConflictError(f"the job `{stored.name}` {whose}", hint=hint)
+    if stored and not _may_have(item, stored):
+        hint = f"rename the label; if the job has moved, edit it to run in {item.target}"
+        raise ConflictError(f"the job `{stored.name}` belongs to {_target(stored)}", hint=hint)
+    if sum(stored is None or _may_have(it, stored) for it in claims) > 1:
+        message = f"other labels also give the job `{item.name}`"
+        raise ConflictError(message, hint="rename one of them")
 
 
 async def _store(
     services: Services, project: Project, body: dict[str, Any], stored: Job | None
 ) -> None:
     """Create or change one job. Raises UserError."""
-    # Anyone can name an owner, but only someone with all rights can store a job in a container.
-    if stored is not None and (
-        (theirs := stored.definition.owner) != body["owner"]
-        or kind_of(stored.definition.action).name != "container"
-    ):
-        whose = f"belongs to {theirs}" if theirs not in {"", body["owner"]} else "exists already"
-        hint = "rename one of them, or use another project for this machine's labels"
-        raise ConflictError(f"the job `{stored.name}` {whose}", hint=hint)
     draft, _ = to_draft(body, zone=services.settings.server.timezone)
     if stored is not None and stored.definition == draft.definition:
         return
@@ -159,6 +198,9 @@ async def _store(
         is_part=True,
     )
     await apply.apply(services, LABELS, request)
+    for field in ("schedule", "action"):
+        if stored and getattr(stored.definition, field) != getattr(draft.definition, field):
+            log.info("job %s has a new %s, to match its labels", stored.name, field)
 
 
 async def _disable(services: Services, job: Job) -> None:

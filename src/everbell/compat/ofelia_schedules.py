@@ -1,0 +1,150 @@
+"""Translates a schedule of Ofelia into one with the same times. Pure.
+
+Each version has another cron library. A text that means the same in Everbell is kept as it is.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from typing import NamedTuple
+
+from everbell.domain.errors import ScheduleError
+from everbell.domain.fields import MAX_SCHEDULE
+from everbell.domain.job import US
+from everbell.domain.machines.containers import OfeliaVersion
+from everbell.domain.schedule import parse_schedule
+from everbell.domain.schedule.cron_parse import DESCRIPTORS
+from everbell.domain.schedule.fields import DAY, HOUR, MINUTE, MONTH, SECOND, WEEKDAY, Kind
+from everbell.domain.schedule.fields import FieldParser as OwnParser
+from everbell.domain.schedule.intervals import EverySchedule
+
+_KINDS = (SECOND, MINUTE, HOUR, DAY, MONTH, WEEKDAY)
+_ZONE = re.compile(r"(?:CRON_)?TZ=(\S+) \s*(.*?)\s*", re.DOTALL)
+_VALUE = "[0-9]{1,4}|[a-z]{3}"
+_RANGE = re.compile(rf"(?:[*?]|({_VALUE})(?:-({_VALUE}))?)(?:/([0-9]{{1,4}}))?")
+_BY_MONTH = {
+    DAY.name: re.compile(r"l|lw|l-[1-9][0-9]?|[0-9]{1,2}w"),
+    WEEKDAY.name: re.compile(r"(?:[0-7]|sun|mon|tue|wed|thu|fri|sat)#[1-5l]"),
+}
+"""The fork's days that depend on the month."""
+_YEARS = re.compile(r"[0-9]{4}(?:-[0-9]{4})?(?:,[0-9]{4}(?:-[0-9]{4})?)*")
+_WEEKS = [set(range(first, min(first + 7, 32))) for first in range(1, 32, 7)]
+
+
+class _Field(NamedTuple):
+    """A field in Everbell's spelling. With ``is_star``, both fields for days must match."""
+
+    text: str
+    values: set[int]
+    is_star: bool
+    is_plain: bool
+
+
+def translate(text: str, version: OfeliaVersion) -> dict[str, str]:
+    """Return a job's ``schedule``, and its ``timezone`` if the text has one.
+
+    Raises ValueError if that version refuses the text, or if Everbell can't give the same times.
+    """
+    if len(text) > MAX_SCHEDULE:
+        raise ValueError(f"`schedule` has more than {MAX_SCHEDULE} characters")
+    zone = {}
+    if version != "0.3" and (match := _ZONE.fullmatch(text)):
+        zone, text = {"timezone": match[1]}, match[2]
+    if text.startswith("@every "):
+        return {"schedule": _every(text, version), **zone}
+    return {"schedule": text if text in DESCRIPTORS else _cron(text, version), **zone}
+
+
+def _unreadable(text: str, version: OfeliaVersion) -> ValueError:
+    return ValueError(f"`schedule`: {text[:60]!r} is invalid in Ofelia {version}, or not supported")
+
+
+def _every(text: str, version: OfeliaVersion) -> str:
+    """Ofelia counts whole seconds."""
+    with contextlib.suppress(ScheduleError):
+        parsed = parse_schedule(text, sub_second=True)
+        assert isinstance(parsed, EverySchedule)
+        seconds, rest_us = divmod(parsed.interval_us, US)
+        if text == " ".join(text.split()) and (seconds or version != "netresearch"):
+            return f"@every {max(seconds, 1)}s" if rest_us else text
+    raise _unreadable(text, version)
+
+
+def _cron(text: str, version: OfeliaVersion) -> str:
+    words, years = text.split(), []
+    if version == "netresearch" and len(words) > 5 and _YEARS.fullmatch(words[-1]):
+        years = [words.pop()]
+    if len(words) == 5:
+        words = [*words, "*"] if version == "0.3" else ["0", *words]
+    if len(words) != 6:
+        raise _unreadable(text, version)
+    *times, day, month, weekday = (_field(*it, version) for it in zip(_KINDS, words, strict=True))
+    needs_both = version == "netresearch" or day.is_star or weekday.is_star
+    days, weekdays = _days(day, weekday, needs_both=needs_both)
+    return " ".join((*(it.text for it in times), days, month.text, weekdays, *years))
+
+
+def _days(day: _Field, weekday: _Field, *, needs_both: bool) -> tuple[str, str]:
+    """Return both fields for days. In Everbell, both must match if one begins with a star."""
+    if needs_both == any(it.text.startswith(("*", "?")) for it in (day, weekday)):
+        return day.text, weekday.text
+    if not needs_both:
+        return _listed(day.values), _listed(weekday.values)
+    if len(weekday.values) == 7:
+        return day.text, "*"
+    if len(day.values) == 31:
+        return "*", weekday.text
+    weeks = [number for number, days in enumerate(_WEEKS, 1) if days <= day.values]
+    is_whole_weeks = day.values == {it for number in weeks for it in _WEEKS[number - 1]}
+    if is_whole_weeks and day.is_plain and weekday.is_plain:
+        return "*", ",".join(f"{it}#{week}" for it in sorted(weekday.values) for week in weeks)
+    raise ValueError(
+        "`schedule` needs both the day of the month and the weekday to match, which is only"
+        " supported for whole weeks, such as 1-7"
+    )
+
+
+def _field(kind: Kind, word: str, version: OfeliaVersion) -> _Field:
+    values, by_month, is_star = set[int](), [], False
+    special = _BY_MONTH.get(kind.name) if version == "netresearch" else None
+    for part in word.lower().split(","):
+        if special and special.fullmatch(part):
+            by_month.append(part.replace("#l", "l").upper())
+            continue
+        match = _RANGE.fullmatch(part)
+        if match is None or not (found := _values(kind, match, version)):
+            raise _unreadable(word, version)
+        values |= {it % 7 for it in found} if kind is WEEKDAY else found
+        is_star |= not match[1] and (version == "0.3" or int(match[3] or 1) == 1)
+    text = ",".join(filter(None, (_listed(values), *by_month)))
+    with contextlib.suppress(ScheduleError):
+        if (
+            set(OwnParser(kind, word, whole=word, position=0, hash_key="").parse().values())
+            == values
+        ):
+            text = word
+    return _Field(text, values, is_star, not by_month)
+
+
+def _values(kind: Kind, match: re.Match[str], version: OfeliaVersion) -> set[int]:
+    """Return the values of one range; none if Ofelia refuses it."""
+    is_fork = version == "netresearch"
+    high = 6 if kind is WEEKDAY and not is_fork else kind.high
+    first, last = (
+        default if it is None else int(it) if it.isdigit() else kind.names.get(it, -1)
+        for it, default in ((match[1], kind.low), (match[2], high))
+    )
+    if match[1] and not match[2] and not match[3]:
+        last = first
+    step, every = int(match[3] or 1), range(kind.low, high + 1)
+    if first not in every or last not in every or not step:
+        return set()
+    span = list(range(first, last + 1))
+    if is_fork and first > last:
+        span = [*range(first, high + 1), *range(kind.low, last + 1)]
+    return set() if is_fork and step >= max(len(span), 2) else set(span[::step])
+
+
+def _listed(values: set[int]) -> str:
+    return ",".join(map(str, sorted(values)))
