@@ -1,9 +1,17 @@
-"""Takes the pictures of the dashboard for the docs, from ``everbell demo``."""
+"""Takes the pictures of the dashboard and the terminal for the docs, from ``everbell demo``."""
 
+import io
 import os
+import re
+import subprocess
+import sys
 import tempfile
-from contextlib import closing
+import termios
+from contextlib import closing, suppress
 from pathlib import Path
+
+from rich.console import Console
+from rich.text import Text
 
 from support.browser import Demo, chromium
 
@@ -14,6 +22,32 @@ FONTS = """<fontconfig><include>/etc/fonts/fonts.conf</include>
 <alias binding="strong"><family>system-ui</family><prefer><family>Inter</family></prefer></alias>
 <match><edit name="family" mode="prepend" binding="weak"><string>Inter</string></edit></match>
 </fontconfig>"""
+
+
+def on_terminal(demo: Demo, command: str) -> str:
+    """Return what a command prints on a terminal with 120 columns."""
+    ours, theirs = os.openpty()
+    termios.tcsetwinsize(theirs, (50, 120))
+    argv, printed = [sys.executable, "-m", "everbell", *command.split()], b""
+    with subprocess.Popen(argv, stdout=theirs, env=demo.env | {"TERM": "xterm"}):
+        os.close(theirs)
+        with suppress(OSError):  # Linux reports the end of the output as an error
+            while part := os.read(ours, 4096):
+                printed += part
+    os.close(ours)
+    return printed.decode().replace("\r\n", "\n")
+
+
+def record_terminal(demo: Demo) -> None:
+    """Write a picture of two commands and what they print."""
+    console = Console(record=True, width=120, file=io.StringIO())
+    for command in ("run list --limit 6", "why nightly-report"):
+        console.print(Text.assemble(("$", "bold green"), (f" everbell {command}", "bold")))
+        console.print(Text.from_ansi(on_terminal(demo, command)))
+    picture = console.export_svg(title="everbell demo")
+    # Without the web fonts, it loads nothing from other sites.
+    picture = re.sub(r"\s*@font-face {.*?}", "", picture, flags=re.DOTALL)
+    (IMAGES / "demo.svg").write_text(picture.replace("Fira Code", "ui-monospace, Menlo, Consolas"))
 
 
 def main() -> None:
@@ -33,6 +67,7 @@ def main() -> None:
                 page.locator("#groups:not(:has(small))").wait_for(state="detached")
                 page.screenshot(path=IMAGES / f"dashboard-{name}.png")
                 print(f"wrote docs/images/dashboard-{name}.png")
+            record_terminal(demo)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """The dashboard in a real browser, on the demo: every page and action, and live updates."""
 
+import json
 import re
 from contextlib import closing
 from pathlib import Path
@@ -24,6 +25,7 @@ FINDINGS = """async () => {
   return found.violations.map(it => `${it.id}: ${it.nodes[0].html.slice(0, 200)}`)
     .concat(wide > 0 ? [`${wide} px too wide`] : []);
 }"""
+MORE = {"kind": "command", "argv": ["true"]}
 LOOKS = (("light", 1360), ("dark", 390))
 NOT_VISITED = {"runs/{id}/output", "switch", "password"}
 """A download, and pages that only people with several access rules, or with a password, have."""
@@ -118,7 +120,7 @@ def test_the_failed_job_its_reason_and_the_button_that_repeats_it(visit):
     page = visit()
     expect(page.get_by_role("heading", level=1)).to_contain_text("attention")
     page.get_by_role("link", name=re.compile("Failed .*sales_current")).click()
-    click(page, "Run again")
+    click(page, "Retry")
     expect(page.get_by_role("log")).to_contain_text("collecting orders")
     expect(page.locator(".verdict")).to_contain_text("Failed")
 
@@ -160,6 +162,8 @@ def test_a_job_from_its_creation_to_its_deletion(visit, scripts):
             click(page, "History of changes", "link")
         if link:
             page.get_by_role("link", name=link, exact=True).dispatch_event("click")
+        if link == "Edit":
+            page.get_by_text("More settings").click()
         for label, text in typed.items():
             page.get_by_label(label, exact=True).fill(text)
         page.locator("dialog[open], main").get_by_role("button", name=button, exact=True).and_(
@@ -246,7 +250,7 @@ def test_output_is_followed_as_text_and_resumes_without_a_gap(visit, demo, tmp_p
     expect(lines).to_have_text([first, "two", "three", "four"])
     click(page, "Cancel…", "link")
     click(page, "Cancel the run")
-    expect(page.get_by_role("button", name="Run again")).to_be_visible()
+    expect(page.get_by_role("button", name="Retry")).to_be_visible()
 
 
 def test_times_are_in_the_browsers_zone_until_another_is_chosen(visit):
@@ -264,7 +268,7 @@ def test_times_are_in_the_browsers_zone_until_another_is_chosen(visit):
     expect(page.locator(".slots")).to_contain_text("01:00 UTC")
 
 
-def test_no_text_is_cut_off_with_long_names_and_errors(visit, demo):
+def test_no_text_is_cut_off_with_long_names_and_errors_and_pages_stay_short(visit, demo, tmp_path):
     run, page, cut = messy.add_jobs(demo.cli), visit(), {}
     for path, wanted in (
         ("", (messy.SYNC, messy.DUMP, "No such file or directory", "Resume")),
@@ -281,3 +285,17 @@ def test_no_text_is_cut_off_with_long_names_and_errors(visit, demo):
             if found := page.evaluate(messy.CUT_OFF):
                 cut[path, width] = found
     assert not cut, str(cut)
+    jobs = [{"name": f"more-{it}", "schedule": "@hourly", "action": MORE} for it in range(15)]
+    (tmp_path / "jobs.json").write_text(json.dumps({"jobs": jobs}))
+    demo.cli("apply", "-f", str(tmp_path / "jobs.json"), "--yes")
+    for path, width, height, screens in (
+        ("", 1366, 768, 2),
+        ("", 390, 844, 3),
+        ("jobs/new", 1366, 768, 1),
+    ):
+        page.set_viewport_size({"width": width, "height": height})
+        page.goto(demo.url + path)
+        bottom = page.evaluate(
+            "document.querySelector('main').lastElementChild.getBoundingClientRect().bottom"
+        )
+        assert bottom <= screens * height, (path, width)

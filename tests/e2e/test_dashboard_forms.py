@@ -44,11 +44,12 @@ def test_a_flood_of_output_keeps_the_last_lines_with_their_numbers(page, demo, t
 def test_a_form_outlasts_a_reload_and_its_session_but_stores_no_secret(page, demo):
     demo.cli("job", "create", "typed", "--", "true")
     page.goto(demo.url + "jobs/typed/edit")
+    page.get_by_text("More settings").click()
     page.get_by_label("Description").fill("mine")
     demo.cli("job", "edit", "typed", "--timeout", "7m")
     page.reload()
     expect(page.get_by_label("Description")).to_have_value("mine")
-    page.get_by_text("Directory, user and variables").click()
+    page.get_by_text("User and variables").click()
     page.get_by_label("Variables", exact=True).fill("PASS=swordfish")
     assert "swordfish" not in page.evaluate("JSON.stringify([sessionStorage, localStorage])")
     page.context.clear_cookies()

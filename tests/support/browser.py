@@ -49,7 +49,8 @@ class Demo:
             text = until(lambda: "everbell open" in (it := said.read_text()) and it, 30, "the demo")
             link = re.search(r"dashboard: (\S+)", text)[1]
             self.url = link.partition("sign-in")[0]
-            self._config = re.search(r"EVERBELL_CONFIG=(\S+)", text)[1]
+            config = re.search(r"EVERBELL_CONFIG=(\S+)", text)[1]
+            self.env = {**os.environ, "EVERBELL_CONFIG": config}
             with browser.new_context() as context:
                 sign_in(context.new_page(), link)
                 self.cookies = context.storage_state()
@@ -59,7 +60,7 @@ class Demo:
 
     def cli(self, *words):
         """Run a command on the demo's database, and return what it printed."""
-        done = program.run(words, self._home, {**os.environ, "EVERBELL_CONFIG": self._config})
+        done = program.run(words, self._home, self.env)
         assert done.returncode in {0, 3}, done.stderr
         return done.stdout
 

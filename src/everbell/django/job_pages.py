@@ -204,7 +204,7 @@ class JobPages(admin.ModelAdmin):
         """Queue a run of each job."""
         tasks = [job for job in jobs if needs_arguments(job.record)]
         for job in tasks:
-            text = f"{job} needs arguments: use “Run again” beside one of its runs."
+            text = f"{job} needs arguments: use “Retry” beside one of its runs."
             self.message_user(request, text, messages.ERROR)
         others = JobList(job for job in jobs if job not in tasks)
         self._queue(request, others, request.everbell.jobs.run)

@@ -29,6 +29,8 @@ Prefix = Literal[
     "resumed",  # the labels of machines whose drain has ended
     "finishing",  # node id: when it stepped aside, and began to start no more runs
     "users",  # project id, or 0 for all: the scopes that its limited users have ever had
+    "name",  # kind, id: what the audit log calls a hold, or something that was deleted
+    "deleted job",  # name: the ids of the deleted jobs that had it
 ]
 """What a topic is about, with the parts that follow it."""
 

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+
 from msgspec.structs import replace
 
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter, digest
-from everbell.domain.job import Rights
+from everbell.domain.errors import NotFoundError, StoreError
+from everbell.domain.job import US, Rights
+from everbell.domain.remembered import FOREVER_US, topic
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services
@@ -66,3 +72,51 @@ async def list_all(
         replace(it, before=keyed(it.before), after=keyed(it.after)) if it.kind == "job" else it
         for it in found
     ]
+
+
+async def keep_name(services: Services, kind: str, target: int, name: str) -> None:
+    """Record the name of a target that won't last, for as long as the audit log keeps entries.
+
+    The change has been stored already, so an error of the database only loses the name.
+    """
+    store, lasts_us = services.store, int(services.settings.api.audit_days * 86_400 * US)
+    until_us = min(services.clock.now_us() + lasts_us, FOREVER_US)
+    writes = [store.remember(topic("name", kind, target), "", name.encode(), until_us)]
+    if kind == "job":
+        writes.append(store.remember(topic("deleted job", name), str(target), b"", until_us))
+    with suppress(StoreError):
+        await asyncio.gather(*writes)
+
+
+async def names(
+    services: Services, actor: Actor, entries: Iterable[AuditEntry]
+) -> dict[tuple[str, str], str]:
+    """Return the names of the subjects of entries from ``list_all``, by kind and id.
+
+    Jobs that still exist are left out. Raises ForbiddenError.
+    """
+    actor.require("admin")
+    store, targets = services.store, {subject_of(it) for it in entries}
+    topics: dict[str, tuple[str, str]] = {topic("name", *it): it for it in targets}
+    kept = await store.recall([topic("name", *it) for it in targets]) if targets else []
+    found = {topics[scope]: name.decode() for scope, _, name in kept}
+    for kind, target in targets - found.keys():
+        with suppress(NotFoundError):
+            if kind == "project" and target.isdigit():
+                found[kind, target] = (await store.get_project(int(target))).name
+            elif kind in {"credential", "person"} and target.isdigit():
+                found[kind, target] = (await store.get_credential(int(target))).name
+    return found
+
+
+def subject_of(entry: AuditEntry) -> tuple[str, str]:
+    """Return the kind and the id of what an entry is about; for a run, that is its job."""
+    if entry.kind == "run":
+        return "job", entry.target.partition("-")[0]
+    return entry.kind, entry.target
+
+
+async def deleted_jobs(services: Services, actor: Actor, name: str) -> list[int]:
+    """Return the ids of the deleted jobs that had a name, in any project. Raises ForbiddenError."""
+    actor.require("admin")
+    return sorted(int(it[1]) for it in await services.store.recall([topic("deleted job", name)]))

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Literal, NamedTuple
 
-from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
+from everbell.domain.errors import FieldProblem, NotFoundError, StoreError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold, ReleaseChoice, hold_targets
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
-from everbell.usecases.audit import audited_store
+from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services, missing
 from everbell.usecases.jobs import jobs
@@ -72,6 +73,7 @@ async def add(
     stored = await store.add_hold(hold)
     touched = (target_id,) if scope == "job" else ()
     services.hints.changed(Change(jobs=touched))
+    await _keep_name(services, stored)
     return stored
 
 
@@ -143,6 +145,7 @@ async def release(services: Services, actor: Actor, hold_id: int, choice: Releas
     )
     hold = await store.release(hold_id, choice, services.clock.now_us())
     services.hints.changed(Change(jobs=(hold.target_id,) if hold.scope == "job" else ()))
+    await _keep_name(services, hold)  # an older release may have created it
     return hold
 
 
@@ -171,6 +174,17 @@ async def _target(
     if scope == "project":
         return (await projects.find(services, actor, target)).id
     return (await jobs.find(services, actor, target, project)).id
+
+
+async def _keep_name(services: Services, hold: Hold) -> None:
+    """Record what a hold stops, for the audit log."""
+    with suppress(NotFoundError, StoreError):
+        name = "everything"
+        if hold.scope == "job":
+            name = (await services.store.get_job(hold.target_id)).name
+        elif hold.scope == "project":
+            name = f"the project {(await services.store.get_project(hold.target_id)).name}"
+        await keep_name(services, "hold", hold.id, name)
 
 
 async def _project_of(services: Services, hold: Hold) -> int | None:

@@ -44,7 +44,7 @@ async def listed(
     found, account = dict[int, Needy](), visit.url("account")
     for job in await jobs.by_ids(visit.services, visit.actor, list(lost)[:most]):
         cause = f"{count(lost[job.id], 'planned run')} without a record"
-        found[job.id] = Needy(job, cause, account, Button("Show the account", account))
+        found[job.id] = Needy(job, cause, account, Button("Show the check", account))
     for it in problems:
         if len(found) < most and it.job.id not in found:
             found[it.job.id] = await described(visit, it)
@@ -92,5 +92,5 @@ def _button(visit: Visit, problem: Problem, link: str) -> Button:
     if problem.code == "gave_up":
         return Button("Show the steps", link)
     if may_run and not (job.quarantined or kind_of(job.definition.action).runs_elsewhere):
-        return Button("Run again", visit.url("runs", run.id, "retry"), "post")
+        return Button("Retry", visit.url("runs", run.id, "retry"), "post")
     return Button("Open the run", link)

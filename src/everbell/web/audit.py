@@ -19,24 +19,34 @@ KINDS = (
     "secret",
     "limit",
     "project",
+    "person",
     "credential",
     "session",
     "link",
     "node",
+    "agent",
 )
+NAMESAKES = 10
+"""How many deleted jobs of one name are searched."""
+_PLURALS = {"person": "People", "credential": "API keys", "link": "Sign-in links"}
 
 
 @Route("GET", "audit")
 async def list_changes(visit: Visit) -> Response:
-    """List changes, newest first. The ``target`` of jobs may be a name."""
+    """List changes, newest first. The ``target`` may be the name of a job, also a deleted one."""
+    services, actor, before = visit.services, visit.actor, visit.number("cursor")
     who, kind, target = (visit.text(name)[:200] or None for name in ("who", "kind", "target"))
-    if target and kind == "job" and not target.isdigit():
+    filters = [AuditFilter(who=who, kind=kind, target=target)]
+    if target and kind in {"job", None} and not target.isdigit():
+        ids = (await audit.deleted_jobs(services, actor, target))[-NAMESAKES:]
         try:
-            target = str((await jobs.get(visit.services, visit.actor, target)).id)
+            ids.append((await jobs.get(services, actor, target)).id)
         except UserError as error:
-            visit.errors["target"] = error.message.capitalize()
-    where, before = AuditFilter(who=who, kind=kind, target=target), visit.number("cursor")
-    found = await audit.list_all(visit.services, visit.actor, SHOWN + 1, before, where)
+            if kind and not ids:
+                visit.errors["target"] = error.message.capitalize()
+        filters += [AuditFilter(who=who, kind="job", target=str(it)) for it in ids]
+    parts = [await audit.list_all(services, actor, SHOWN + 1, before, it) for it in filters]
+    found = sorted({it for part in parts for it in part}, key=lambda it: -it.id)
     return await show_list(
         visit,
         "audit.html",
@@ -44,5 +54,5 @@ async def list_changes(visit: Visit) -> Response:
         (it.project_id for it in found),
         changes=await described(visit, found[:SHOWN]),
         has_more=len(found) > SHOWN,
-        kinds={"": "Everything"} | {it: f"{it.capitalize()}s" for it in KINDS},
+        kinds={"": "Everything"} | {it: _PLURALS.get(it, f"{it.capitalize()}s") for it in KINDS},
     )

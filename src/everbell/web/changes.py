@@ -1,4 +1,4 @@
-"""Entries of the audit log in words."""
+"""Entries of the audit log as sentences."""
 
 from __future__ import annotations
 
@@ -6,54 +6,92 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from everbell.domain.audit import AuditEntry
+from everbell.usecases import audit
 from everbell.usecases.jobs import jobs
 from everbell.web.visit import Visit
 
-_VERBS = {
-    "create": "created",
-    "change": "changed",
-    "delete": "deleted",
-    "enable": "enabled",
-    "disable": "disabled",
-    "resolve": "resumed",
-    "release": "released",
-    "start": "started",
-    "retry": "retried",
-    "cancel": "cancelled",
-    "backfill": "backfilled",
-    "rotate": "rotated",
-    "revoke": "revoked",
-    "drain": "drained",
-    "resume": "resumed",
-    "remove": "removed",
-    "end": "ended",
-    "erase_actions": "erased the earlier actions of",
-    "skip": "skipped a run of",
+SENTENCES = {
+    "job.create": "created {}",
+    "job.change": "changed {}",
+    "job.delete": "deleted the job {}",
+    "job.enable": "enabled {}",
+    "job.disable": "disabled {}",
+    "job.resolve": "resumed {}",
+    "job.erase_actions": "erased the earlier scripts of {}",
+    "job.skip_next": "skipped a run of {}",
+    "job.run_instead": "moved a run of {}",
+    "run.start": "started {}",
+    "run.retry": "retried a run of {}",
+    "run.cancel": "cancelled a run of {}",
+    "run.backfill": "caught up on a run of {}",
+    "hold.create": "put {} on hold",
+    "hold.release": "released {}",
+    "hold.end": "released {} at the planned time",
+    "person.invite": "invited {}",
+    "person.change": "changed the role of {}",
+    "person.password": "set the password of {}",
+    "person.reset": "reset the password of {}",
+    "person.remove": "removed {}",
+    "session.create": "signed in",
+    "session.end": "ended a session",
+    "link.create": "created a sign-in link",
+    "link.end": "used or revoked a sign-in link",
+    "credential.create": "created the API key {}",
+    "credential.change": "changed the API key {}",
+    "credential.rotate": "rotated the API key {}",
+    "credential.revoke": "revoked the API key {}",
+    "project.create": "created the project {}",
+    "project.change": "changed the project {}",
+    "project.delete": "deleted the project {}",
+    "secret.set": "set the secret {}",
+    "secret.rotate": "rotated the secret {}",
+    "secret.delete": "deleted the secret {}",
+    "limit.set": "set the limit {}",
+    "limit.delete": "deleted the limit {}",
+    "node.drain": "drained the node {}",
+    "node.resume": "resumed the node {}",
+    "node.remove": "removed the node {}",
+    "agent.add": "added the agent {}",
+    "agent.join": "connected the agent {}",
+    "agent.remove": "removed the agent {}",
 }
+"""What follows the name of whoever did it, by the first two parts of ``AuditEntry.what``."""
+_UNNAMED = {
+    "job": "a deleted job (id {})",
+    "hold": "jobs (hold {})",
+    "person": "a former user (id {})",
+    "project": "with the id {}",
+    "credential": "with the id {}",
+}
+"""For targets whose name an earlier release didn't record. Other kinds have no ids."""
 
 
 class Described(NamedTuple):
-    """A change: what was done to ``target``; ``link`` is empty if that has no page."""
+    """A change: the words around its ``target``; ``link`` is empty if that has no page."""
 
     entry: AuditEntry
-    what: str
+    before: str
     target: str
+    after: str
     link: str
 
 
 async def described(visit: Visit, entries: Sequence[AuditEntry]) -> list[Described]:
-    """Return entries that the reader may see, with the names of their jobs."""
-    ids = {it: it.target.partition("-")[0] for it in entries if it.kind in {"job", "run"}}
-    numbers = [int(it) for it in ids.values() if it.isdigit()]
-    stored = await jobs.by_ids(visit.services, visit.actor, numbers)
-    names = {str(job.id): job.name for job in stored}
+    """Return entries that the reader may see, with the names of their targets."""
+    if not entries:
+        return []
+    subjects = [audit.subject_of(it) for it in entries]
+    ids = [int(key) for kind, key in subjects if kind == "job" and key.isdigit()]
+    stored = await jobs.by_ids(visit.services, visit.actor, ids)
+    existing = {("job", str(job.id)): job.name for job in stored}
+    names = await audit.names(visit.services, visit.actor, entries) | existing
     found = []
-    for it in entries:
-        verb = it.what.split(".")[1]
-        verb = _VERBS.get(verb, verb.replace("_", " "))
-        if ids.get(it) in names:
-            link = visit.url(f"{it.kind}s", it.target)
-            found.append(Described(it, verb, names[ids[it]], link))
-        else:
-            found.append(Described(it, verb, f"{it.kind} {it.target}", ""))
+    for it, (kind, key) in zip(entries, subjects, strict=True):
+        what = ".".join(it.what.split(".")[:2])
+        sentence = SENTENCES.get(what, f"changed the {it.kind} {{}} ({it.what})")
+        unnamed = "with the id {}" if what == "job.delete" else _UNNAMED.get(kind, "{}")
+        before, has_target, after = sentence.partition("{}")
+        name = names.get((kind, key), unnamed.format(key)) if has_target else ""
+        link = visit.url(f"{it.kind}s", it.target) if (kind, key) in existing else ""
+        found.append(Described(it, before, name, after, link))
     return found

@@ -117,6 +117,14 @@ async def undo_version(visit: Visit) -> Response:
     if done := await submit(visit, undo, ()):
         return done
     new = await versions.without_change(services, actor, job, version)
+    changes = field_changes(job.definition, new)
+    paths = {it.path for it in changes}
+    later = [
+        f"this also removes the later change of `{field_name(field)}` in version {number}"
+        for it in await versions.entries(services, actor, job, min(job.version - version, MOST) + 1)
+        for field in it.fields
+        if (number := it.stored.version) > version and field.path in paths
+    ]
     return await page(
         visit,
         "restore.html",
@@ -124,8 +132,8 @@ async def undo_version(visit: Visit) -> Response:
         title=f"Undo version {version}",
         button="Undo",
         version=version,
-        settings=await services.offload.run(_differences, field_changes(job.definition, new)),
-        warnings=await _warnings(visit, job, new),
+        settings=await services.offload.run(_differences, changes),
+        warnings=[*later[:SHOWN], *await _warnings(visit, job, new)],
         work=[],
     )
 

@@ -13,6 +13,7 @@ from starlette.responses import Response
 from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
+from everbell.domain.ledger.marks import mark_of
 from everbell.domain.rights.masking import masked
 from everbell.domain.runs.keys import is_of_slot
 from everbell.ports.store import JobFilter, Page, RunFilter
@@ -41,7 +42,9 @@ PAST, AHEAD = 60, 12
 HISTORY, VERSIONS, FUTURE = 25, 6, 5
 OUTPUT_LINES = 8
 FOLDED = 3
-"""This many good runs in a row are one line of the history."""
+"""This many runs in a row with the same result are one line of the history."""
+_PLAIN = {"ran", "running"}
+"""The last run needs no explanation with these marks."""
 SEARCHED = 1000
 """How many jobs are compared with a name that doesn't exist."""
 
@@ -54,6 +57,7 @@ async def show_job(visit: Visit) -> Response:
         job = await visit.job()
     except NotFoundError:
         return await _not_found(visit)
+    visit.has_dates = True
     held = await holds.list_all(services, actor)
     at_us = visit.instant("at", past=True)
     (past, coming), why, [shown], problems, changes = await asyncio.gather(
@@ -73,6 +77,9 @@ async def show_job(visit: Visit) -> Response:
     planned = (chosen, *(it.run for it in reversed(past)))
     slots_us = (it.key.slot_us for it in planned if it and is_of_slot(it.key))
     graph_us = next(slots_us, job.next_slot_us)
+    later = RunFilter(job_id=job.id, future=True)
+    future = await future_runs.soonest(services, actor, later, FUTURE)
+    is_plain = bool(problems) or not why.slot or (chosen is not None and mark_of(chosen) in _PLAIN)
     return await page(
         visit,
         "job.html",
@@ -81,7 +88,7 @@ async def show_job(visit: Visit) -> Response:
         job=job,
         shown=shown,
         is_controlled=bool(await control.controlled(services, actor, [job])),
-        next=next_start(job, held),
+        next=next_start(job, held, future[0].key.slot_us if future else None),
         hold=holds.held_by(job, held),
         problems=[await attention.described(visit, it) for it in problems],
         runs=settings_words.what_it_runs(shown_definition.action),
@@ -97,18 +104,15 @@ async def show_job(visit: Visit) -> Response:
             for number, it in enumerate((*past, *coming))
         ],
         why=why,
+        is_explained=at_us is not None or not is_plain,
         chosen=chosen and run_row(chosen, job, length=None),
         history=history,
         names=await nodes.names(services, actor, (row.run.node for _, row, _ in history)),
         slots=(await preview.job_slots(services, job, 5))[1] if has_slots else (),
         settings=settings_words.of(shown_definition, job_defaults(services.settings)),
         changes=[(it, changed_names(it)) for it in changes],
-        future=await future_runs.soonest(
-            services, actor, RunFilter(job_id=job.id, future=True), FUTURE
-        ),
-        future_count=await future_runs.count(
-            services, actor, RunFilter(job_id=job.id, future=True)
-        ),
+        future=future,
+        future_count=await future_runs.count(services, actor, later),
         refusal=await refusals.last_refusal(services, job),
         warnings=await job_warnings.of_jobs(services, actor, [job]),
         alerts=await deliveries.covering(services, actor, job),
@@ -120,15 +124,18 @@ def _history(visit: Visit, job: Job, past: Sequence[Stretch]) -> list[tuple[str,
     times, found = visit.times, list[tuple[str, RunRow, bool]]()
     rows = [run_row(it.run, job) for it in reversed(past) if it.run is not None]
     found += [(times.when(row.run.key.slot_us), row, False) for row in rows[:1]]
-    for is_good, group in groupby(rows[1:], lambda row: row.says == "Succeeded"):
+    for says, group in groupby(rows[1:], lambda row: row.says):
         same = list(group)
-        if not is_good or len(same) < FOLDED:
+        result, colon, cause = says.partition(":")
+        if result not in {"Succeeded", "Failed"} or len(same) < FOLDED:
             found += [(times.when(row.run.key.slot_us), row, False) for row in same]
             continue
         took = sorted(took_s(row.run) or 0 for row in same)
         slots = " to ".join(times.clock(row.run.key.slot_us) for row in (same[-1], same[0]))
         between = " to ".join(dict.fromkeys((span(took[0]), span(took[-1]))))
-        folded = same[0]._replace(says=f"Succeeded {len(same)} times", late="", took=between)
+        folded = same[0]._replace(
+            says=f"{result} {len(same)} times{colon}{cause}", late="", took=between
+        )
         found.append((slots, folded, True))
     return found[:HISTORY]
 

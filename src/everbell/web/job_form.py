@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import fields, replace
 from starlette.datastructures import MultiDict
 from starlette.responses import HTMLResponse, Response
 
@@ -21,6 +21,7 @@ from everbell.ports.store import Page
 from everbell.shapes.forms import show
 from everbell.shapes.job import Draft, JobIn, as_body, to_draft
 from everbell.shapes.times import zone_of
+from everbell.usecases.alerts import alerts
 from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.projects import projects
 from everbell.usecases.rights import control
@@ -41,7 +42,15 @@ WHEN = {
     "once": "Once",
     "none": "Only on request",
 }
+COMMON = {
+    *("", "kind", "name", "project", "method", "container", "service", "cwd"),
+    *job_fields.MAIN.values(),
+    *("when", *WHEN, "timezone", "exclude", "on_day_off", "retries", "timeout", "mail"),
+}
+"""The fields that the form shows first; the others are under "More settings"."""
 PROJECTS = 200
+FIRST_TIME = "04:00"
+"""The time that the form suggests. No change of the clocks skips or repeats it."""
 _TIME = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
 _NEW = Definition(name="", action=CommandAction(argv=()))
 _CHANGED = (
@@ -77,8 +86,8 @@ def _at_times(text: str, days: list[str]) -> str:
         raise invalid("schedule", "has no day", "choose at least one")
     hours, minutes = (sorted(set(part)) for part in zip(*times, strict=True))
     if len(hours) * len(minutes) == len(times):
-        fields = (",".join(map(str, part)) for part in (minutes, hours))
-        return f"{' '.join(fields)} * * {'*' if len(days) == 7 else ','.join(days)}"
+        parts = (",".join(map(str, part)) for part in (minutes, hours))
+        return f"{' '.join(parts)} * * {'*' if len(days) == 7 else ','.join(days)}"
     if len(days) < 7:
         hint = "use the same minutes in each hour, or create a job for each time"
         raise invalid("schedule", "these times can only be used on all days", hint)
@@ -145,7 +154,7 @@ async def create_job(visit: Visit) -> Response:
             if model is not None:
                 whole = unmasked(draft.definition, model.definition)
                 draft = replace(draft, definition=whole, project=draft.project or model.project_id)
-            [job] = await jobs.create(visit.services, visit.actor, [draft])
+            job = await _create(visit, draft)
         except UserError as error:
             _refuse(visit, error)
         else:
@@ -154,6 +163,17 @@ async def create_job(visit: Visit) -> Response:
             run = await runs.trigger(visit.services, job, actor=visit.actor)
             return await _done(visit, "Created and started", job, "runs", run.id)
     return await _form(visit, model, is_new=True)
+
+
+async def _create(visit: Visit, draft: Draft) -> Job:
+    """Store a job, and an alert for the addresses in ``mail``; both or neither."""
+    services, actor, drafts = visit.services, visit.actor, [draft]
+    if to := visit.text("mail").replace(",", " ").split():
+        name, on = draft.definition.name, (await alerts.new_alert(services, actor)).on
+        action = {"kind": "notify", "to": to, "on": list(on), "jobs": [name]}
+        body = {"name": f"{name[:150]}-alert", "timezone": draft.definition.timezone}
+        drafts.append(replace(to_draft(body | {"action": action})[0], project=draft.project))
+    return (await jobs.create(services, actor, drafts))[0]
 
 
 @Route("GET POST", "jobs/{id}/edit")
@@ -192,6 +212,9 @@ def _refuse(visit: Visit, error: UserError) -> None:
         error = invalid("name", error.message, error.hint)
 
     def field_of(pointer: str) -> str:
+        if pointer.startswith(("/1/", "/action/to")):  # the alert
+            return "mail"
+        pointer = pointer.removeprefix("/0")
         if pointer == "/schedule":
             return visit.text("when") if visit.text("when") in WHEN else ""
         if pointer == "/action":  # the node refuses a secret, the command or the address
@@ -215,25 +238,48 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
         if job is not None and not is_new:
             texts |= {"seen": job_merge.digests(texts), "version": str(job.version)}
         project = str(job.project_id) if job else visit.text("project")
-        texts |= {"times": "02:00", "every": "15 minutes", "project": project}
+        texts |= {"times": FIRST_TIME, "every": "15 minutes", "project": project}
         visit.form = MultiDict([*texts.items(), *(("day", day) for day in DAYS)])
     kinds = settings_words.KINDS
     allowed = {it.name for it in KINDS if it.rights <= actor.rights}
     offered = {it: kinds[it] for it in kinds if it in allowed}
     if job is not None:
         offered.setdefault(kind := settings_words.kind_of(definition.action), kinds.get(kind, kind))
+    settings, defaults = services.settings, job_defaults(services.settings)
+    set_up = {
+        "container": settings.containers.socket,
+        "python": settings.python.allow,
+        "queue": settings.queues.drivers,
+    }
+    unused = {it for it, value in set_up.items() if not value and it != visit.text("kind")}
     return await page(
         visit,
         "job-form.html",
         job=None if is_new else job,
-        kinds=offered,
+        kinds={it: name for it, name in offered.items() if it not in unused},
+        other_kinds={it: name for it, name in offered.items() if it in unused},
+        COMMON=COMMON,
+        usual_timeout=settings_words.policies(replace(definition, timeout_s=None), defaults)[
+            "timeout"
+        ],
+        is_set=_set_fields(visit, definition),
         when=WHEN,
         days=DAYS,
         words=settings_words,
-        policies=settings_words.policies(definition, job_defaults(services.settings)),
+        policies=settings_words.policies(definition, defaults),
         projects=(await projects.list_all(services, actor, Page(limit=PROJECTS)))[0],
         **await _preview(visit),
     )
+
+
+def _set_fields(visit: Visit, definition: Definition) -> set[str]:
+    """Return the fields that have an error, or a value other than their default."""
+    action = definition.action
+    required = {it.name: getattr(action, it.name) for it in fields(action) if it.required}
+    plain = replace(_NEW, action=type(action)(**required))
+    usual = job_fields.texts_of(msgspec.to_builtins(show(JobIn, plain)))
+    usual |= {"format": "everbell", "mode": "auto"}  # every kind sends these choices
+    return {it for it, text in usual.items() if visit.text(it) not in {"", text}} | {*visit.errors}
 
 
 @Route("POST", "jobs/preview")

@@ -22,7 +22,7 @@ from everbell.usecases.ledger import timeline
 from everbell.usecases.projects import projects
 from everbell.web import strips
 from everbell.web.render import page
-from everbell.web.rows import Next, RunRow, links, next_start, run_row, took_s
+from everbell.web.rows import Next, RunRow, future_starts, links, next_start, run_row, took_s
 from everbell.web.visit import Route, Visit, invalid
 from everbell.web.words import count
 
@@ -82,10 +82,11 @@ async def list_jobs(visit: Visit) -> Response:
         holds.list_all(services, actor),
         projects.list_all(services, actor, Page(limit=PROJECTS)),
     )
+    future = await future_starts(visit, [job.id for job in found]) if found else {}
     return await page(
         visit,
         "jobs.html",
-        rows=await asyncio.gather(*(row(visit, job, held) for job in found)),
+        rows=await asyncio.gather(*(row(visit, job, held, future.get(job.id)) for job in found)),
         owners=await projects.by_ids(services, {job.project_id for job in found}),
         projects=known,
         inside=await _inside(visit, overview.in_group(where, group)),
@@ -110,7 +111,7 @@ async def _inside(visit: Visit, where: JobFilter) -> text_search.FoundJobs | Non
     return text_search.FoundJobs(others, after)
 
 
-async def row(visit: Visit, job: Job, held: Sequence[Hold]) -> Row:
+async def row(visit: Visit, job: Job, held: Sequence[Hold], future_us: int | None = None) -> Row:
     """Return a job with its last 24 and next 4 slots."""
     past, coming = await timeline.by_slot(visit.services, visit.actor, job, held, (24, 4))
     ran = [it.run for it in past if it.run is not None]
@@ -121,7 +122,7 @@ async def row(visit: Visit, job: Job, held: Sequence[Hold]) -> Row:
         strips.line(visit.times, (past, coming), links(visit, job)),
         run_row(ran[-1], job) if ran else None,
         usual_s([it for it in took if it is not None]),
-        next_start(job, held),
+        next_start(job, held, future_us),
         holds.held_by(job, held),
     )
 

@@ -25,7 +25,7 @@ from everbell.web import attention, strips
 from everbell.web.alerts import failing as failing_alerts
 from everbell.web.changes import described
 from everbell.web.render import page
-from everbell.web.rows import Next, links, next_start
+from everbell.web.rows import Next, future_starts, links, next_start
 from everbell.web.strips import Axis, Column
 from everbell.web.visit import Route, Visit
 from everbell.web.words import count
@@ -36,8 +36,8 @@ PERIODS: dict[Period, str] = {
     "week": "last 7 days",
     "month": "last 30 days",
 }
-ATTENTION, NEXT, PROJECTS, LINES = 10, 14, 14, 6
-"""Maximum rows of each part."""
+ATTENTION, NEXT, PROJECTS, LINES = 10, 14, 14, 4
+"""Maximum rows of each part. Each job that needs attention takes one from ``NEXT``."""
 BY_PROJECT = 500
 """With more jobs than this, the rows are projects."""
 
@@ -80,11 +80,20 @@ async def show_overview(visit: Visit) -> Response:
     failing -= sum(known.pop(it.job.id, None) is not None for it in unsent)
     problems = await attention.listed(visit, list(known.values()), lost, ATTENTION)
     ids = {it.job.id for it in problems}
-    by_start = sorted(soon, key=lambda job: (next_start(job, held).at_us or math.inf, job.name))
-    others = [job for job in by_start if job.id not in ids][: NEXT if total <= BY_PROJECT else 0]
+    future = await future_starts(visit)
+    requested = await jobs.by_ids(services, actor, list(future)[:NEXT])
+    paused = {it.target_id: it for it in held if it.scope == "job"}
+    starts = {
+        job.id: (next_start(job, held, future.get(job.id)).at_us or math.inf, job.name, job)
+        for job in (*soon, *requested)
+        if job.id not in ids and job.id not in paused
+    }
+    room = NEXT - len(problems) if total <= BY_PROJECT else 0
+    others = [it[2] for it in sorted(starts.values(), key=lambda it: it[:2])[:room]]
     shown = [*(it.job for it in problems), *others]
-    rows = await asyncio.gather(*(job_row(visit, axis, job, held) for job in shown))
-    paused = [it.target_id for it in held if it.scope == "job"]
+    rows = await asyncio.gather(
+        *(job_row(visit, axis, job, held, future.get(job.id)) for job in shown)
+    )
     changes = await audit.list_all(services, actor, 50) if actor.has("admin") else []
     return await page(
         visit,
@@ -99,24 +108,24 @@ async def show_overview(visit: Visit) -> Response:
         problems=problems,
         failing=max(failing, len(problems)),
         is_examined=needy is not None,
-        attention=rows[: len(problems)],
-        coming=rows[len(problems) :],
+        coming=list(zip(others, rows[len(problems) :], strict=True)),
         rest=await _rest(visit, axis, sums, rows, total),
         is_by_project=total > BY_PROJECT,
         running=running,
-        soon=[job for job in soon if next_start(job, held).at_us][:LINES],
         changes=await described(visit, [it for it in changes if it.kind not in _QUIET][:LINES]),
         has_alerts=bool(alerts),
         unsent=unsent,
-        held_count=len(paused),
-        held=await jobs.by_ids(services, actor, paused[:NEXT]),
+        paused=paused,
+        held=await jobs.by_ids(services, actor, list(paused)[:NEXT]),
     )
 
 
 _QUIET = {"session", "link"}
 
 
-async def job_row(visit: Visit, axis: Axis, job: Job, held: Sequence[Hold]) -> Row:
+async def job_row(
+    visit: Visit, axis: Axis, job: Job, held: Sequence[Hold], future_us: int | None = None
+) -> Row:
     """Return the slots of a job on a time axis."""
     services, actor, now_us = visit.services, visit.actor, axis.times.now_us
     times = (axis.from_us, axis.to_us)
@@ -130,7 +139,7 @@ async def job_row(visit: Visit, axis: Axis, job: Job, held: Sequence[Hold]) -> R
     slots += timeline.undecided(job, held, (axis.from_us, now_us, axis.to_us), axis.step_us)
     placed = [(axis.place(it), it) for it in slots]
     strip = strips.draw(axis.times, placed, links(visit, job), grid="g")
-    link, says = visit.url("jobs", job.id), next_start(job, held)
+    link, says = visit.url("jobs", job.id), next_start(job, held, future_us)
     return Row(f"job-{job.id}", job.name, link, strips.summary(slots), strip, says, slots=slots)
 
 

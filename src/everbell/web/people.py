@@ -12,9 +12,15 @@ from everbell.web.visit import Route, Visit
 
 _ROLES = {
     "viewer": "Viewer: sees jobs, runs and output",
-    "operator": "Operator: also starts and holds jobs, and changes those that send web requests",
-    "developer": "Developer: also changes commands and scripts, which run on your machines",
-    "admin": "Administrator: everything, including keys and machines",
+    "operator": (
+        "Operator: also starts, cancels, holds, disables and deletes any job, with its runs and"
+        " history; changes web requests and alerts; deletes projects, secrets and limits"
+    ),
+    "developer": (
+        "Developer: also changes commands and scripts, which run on your machines and can destroy"
+        " data there, and erases their earlier versions"
+    ),
+    "admin": "Administrator: everything; also removes people, API keys and machines",
 }
 
 

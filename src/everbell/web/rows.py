@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -12,14 +13,18 @@ from everbell.domain.ledger.why import delay_text, reason_text
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_later
+from everbell.ports.store import RunFilter
 from everbell.usecases.holds import held_by
 from everbell.usecases.ledger.timeline import Stretch
+from everbell.usecases.runs import future_runs
 from everbell.web.strips import WORDS
 from everbell.web.visit import Visit
 from everbell.web.words import count, sentence, span, unscheduled_words
 
 TEXT_LENGTH = 200
 """Rows show at most this much of a reason; the run's page has all of it."""
+FUTURE = 200
+"""A list reads this many future runs, in one query."""
 _STATES = {"timed_out": "timed out", "lost": "lost", "cancelled": "cancelled"}
 _TRIGGERS = {
     "manual": "on request",
@@ -37,8 +42,17 @@ class Next(NamedTuple):
     is_wrong: bool = False
 
 
-def next_start(job: Job, holds: Sequence[Hold]) -> Next:
-    """Return what happens next to a job."""
+async def future_starts(visit: Visit, job_ids: Sequence[int] = ()) -> dict[int, int]:
+    """Return the time (us) of the next future run by job id, soonest first; no ids = any job."""
+    where = RunFilter(job_ids=tuple(job_ids), future=True)
+    found: dict[int, int] = {}
+    for run in await future_runs.soonest(visit.services, visit.actor, where, FUTURE):
+        found.setdefault(run.key.job_id, run.key.slot_us)
+    return found
+
+
+def next_start(job: Job, holds: Sequence[Hold], future_us: int | None = None) -> Next:
+    """Return what happens next to a job; ``future_us`` is the time of its next future run."""
     if job.quarantined:
         return Next(text=f"No node can read it: {job.quarantined[:TEXT_LENGTH]}", is_wrong=True)
     if job.parked:
@@ -48,6 +62,8 @@ def next_start(job: Job, holds: Sequence[Hold]) -> Next:
         return Next(text="Disabled")
     if hold := held_by(job, holds):
         return Next(text=f"On hold by {hold.who}")
+    if future_us and future_us < (job.next_slot_us or math.inf):
+        return Next(future_us, "requested")
     if job.next_slot_us is not None:
         return Next(job.next_slot_us)
     if job.definition.on_each:
@@ -56,7 +72,7 @@ def next_start(job: Job, holds: Sequence[Hold]) -> Next:
 
 
 class RunRow(NamedTuple):
-    """A run in words. ``late`` and ``took`` are empty if it didn't start, or hasn't ended."""
+    """A run in words. ``late`` is empty if it started on time, ``took`` if it hasn't ended."""
 
     run: Run
     mark: Mark
@@ -85,6 +101,8 @@ def run_row(run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH) -> R
         words = ["waiting for a ping"]
     elif run.state == "claimed" and run.started_us is None:
         words = ["about to start" if run.attempt == 1 else "waiting"]
+    if why.startswith(words[0]):  # "waiting for the jobs that it needs"
+        words, why = [why[:length]], ""
     if run.count > 1:
         words.insert(0, count(run.count, "planned run"))
     if run.trigger in _TRIGGERS and mark == "ran":
@@ -103,7 +121,7 @@ def run_row(run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH) -> R
         run,
         mark,
         sentence(" ".join(words)) + (f": {why[:length]}" if why else ""),
-        late="" if late_us is None else f"{span(max(late_us, 0) / US)} late",
+        late=f"{span(late_us / US)} late" if late_us and late_us > US else "",
         took="" if took is None else span(took),
     )
 

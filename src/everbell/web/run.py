@@ -75,12 +75,16 @@ async def show_run(visit: Visit) -> Response:
     lines = excerpt.lines if excerpt else []
     is_open = bool(excerpt and lines and lines[-1].offset == excerpt.resume)
     bars, ticks = _bars(visit, run, earlier[-ATTEMPTS:], usual_s(durations))
-    given = views.run_input(received)
+    given, hold = views.run_input(received), holds.held_by(job, held)
+    if run.due_us > services.clock.now_us():
+        hold = None  # it waits for its time
     return await page(
         visit,
         "run.html",
         job=job,
         it=run_row(run, job, length=None),
+        # A retry continues under a hold, unless that pauses retries.
+        hold=hold if hold and (run.attempt == 1 or hold.pause_retries) else None,
         why=visit.times.within(why),
         last_line=await output_lines.last_line(services, actor, run),
         comparison=await explain_run.comparison(services, actor, run),
@@ -168,7 +172,7 @@ async def download_output(visit: Visit) -> Response:
 async def retry_run(visit: Visit) -> Response:
     """Start a run again, with its slot and parameters."""
     run = await runs.retry(visit.services, visit.actor, visit.key)
-    return visit.done("Started the run again", "runs", run.id)
+    return visit.done("Retrying the run", "runs", run.id)
 
 
 @Route("GET POST", "runs/{id}/repair")

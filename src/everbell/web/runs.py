@@ -7,7 +7,7 @@ from starlette.responses import Response
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.ledger.marks import STATES
 from everbell.domain.run import RunKey
-from everbell.ports.store import RunFilter
+from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
 from everbell.usecases.ledger import ledger
@@ -15,16 +15,22 @@ from everbell.usecases.runs import future_runs
 from everbell.usecases.runs.runs import list_all
 from everbell.web.render import page
 from everbell.web.rows import run_row
-from everbell.web.visit import Route, Visit
+from everbell.web.visit import Route, Visit, invalid
 
 SHOWN = 50
+MATCHES = 100
+"""How many jobs a part of a name may select."""
 GROUPS: dict[str, tuple[str, str, RunFilter]] = {
     "all": ("All", "", RunFilter(future=None)),
     "ran": ("Succeeded", "r", RunFilter(states=STATES["ran"])),
     "failed": ("Failed", "f", RunFilter(states=STATES["failed"])),
     "missed": ("Missed", "m", RunFilter(states=STATES["missed"])),
     "skipped": ("Skipped", "s", RunFilter(states=STATES["skipped"], future=None)),
-    "open": ("Open", "n", RunFilter(states=STATES["running"] + STATES["waiting"], future=None)),
+    "open": (
+        "Running or waiting",
+        "n",
+        RunFilter(states=STATES["running"] + STATES["waiting"], future=None),
+    ),
     "late": ("Late", "l", RunFilter(states=STATES["ran"], late=True)),
     "caught-up": ("Caught up", "c", RunFilter(states=STATES["ran"], triggers=("catch_up",))),
     "future": ("Future", "", RunFilter(future=True)),
@@ -60,11 +66,13 @@ async def list_runs(visit: Visit) -> Response:
 async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
     services, actor = visit.services, visit.actor
     key, node, cursor = visit.text("job"), visit.text("node"), visit.text("cursor")
+    job_id, job_ids = await _jobs_named(visit, key) if key else (None, ())
     where = RunFilter(
         states=group.states,
         triggers=group.triggers,
         late=group.late,
-        job_id=(await jobs.get(services, actor, key)).id if key else None,
+        job_id=job_id,
+        job_ids=job_ids,
         without_alerts=not key,
         from_us=visit.instant("from", past=True),
         to_us=visit.instant("to", past=True),
@@ -82,3 +90,17 @@ async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
         )
     runs, rest = await ledger.search(services, actor, where, SHOWN, before)
     return text_search.FoundRuns(runs, {}, rest)
+
+
+async def _jobs_named(visit: Visit, text: str) -> tuple[int | None, tuple[int, ...]]:
+    """Return the job with a name or id, or else the jobs that have the text in their name."""
+    try:
+        return (await jobs.get(visit.services, visit.actor, text)).id, ()
+    except NotFoundError:
+        where = JobFilter(search=text[:200], without_alerts=True)
+        found, total = await jobs.list_all(visit.services, visit.actor, where, Page(limit=MATCHES))
+        if not found:
+            raise
+    if total > MATCHES:
+        raise invalid("job", f"{total:,} jobs have that in their name", "type more of it")
+    return (found[0].id, ()) if total == 1 else (None, tuple(job.id for job in found))

@@ -93,8 +93,11 @@ def policies(it: Definition, defaults: Defaults) -> dict[str, str]:
 
 
 def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
-    """Return the settings that a job has: a label, a value to show as code, and words."""
-    said = policies(it, defaults)
+    """Return the settings that aren't defaults: a label, a value to show as code, and words."""
+    usual = policies(Definition(name="", action=it.action), defaults)
+    said = {
+        name: "" if text == usual[name] else text for name, text in policies(it, defaults).items()
+    }
     fields = msgspec.structs.asdict(it.action)
     waits = f"waits up to {span(it.needs.wait_s)}" if it.needs else ""
     found = [
@@ -107,7 +110,7 @@ def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
         ("Variables", " ".join(fields.get("env", ()))[:SHOWN], ""),
         ("Schedule", it.schedule or "", ""),
         ("Override", it.override or "", ""),
-        ("Leaves out", ", ".join(it.exclude)[:SHOWN], ""),
+        ("Holidays", ", ".join(it.exclude)[:SHOWN], ""),
         ("On a day off", "", ON_DAY_OFF[it.on_day_off] if it.on_day_off else ""),
         ("Machines", it.run_on, ""),
         ("Needs", ", ".join(needed_names(it))[:SHOWN], waits),

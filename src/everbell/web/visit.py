@@ -35,6 +35,7 @@ class Visit:
     prefix. ``form``: the fields of a POST, or those to show. ``errors``: messages by field; ""
     is the whole form. ``is_refresh``: a script reads the page again, to update it.
     ``is_pending``: a part of the page is still being computed, so it should do that soon.
+    ``has_dates``: the page writes every time with its date.
     ``can_switch``: the access rules give the person several projects to choose from.
     ``warnings``: what ``services.warn`` has received; ``done`` shows them.
     """
@@ -49,6 +50,7 @@ class Visit:
     csrf: str = ""
     is_refresh: bool = False
     is_pending: bool = False
+    has_dates: bool = False
     can_switch: bool = False
     has_password: bool = False
     form: MultiDict = field(default_factory=MultiDict)
@@ -74,7 +76,7 @@ class Visit:
     @property
     def times(self) -> Times:
         """Writes times for the reader."""
-        return Times(zone_of(self.zone) or UTC, self.services.clock.now_us())
+        return Times(zone_of(self.zone) or UTC, self.services.clock.now_us(), self.has_dates)
 
     @property
     def here(self) -> str:

@@ -80,10 +80,11 @@ def schedule_words(job: Job) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """Writes times (us) in the reader's zone, as seen from now."""
+    """Writes times (us) in the reader's zone, as seen from now. ``has_dates``: always."""
 
     zone: tzinfo
     now_us: int
+    has_dates: bool = False
 
     def local(self, at_us: int) -> datetime:
         """Return a time in the reader's zone."""
@@ -106,6 +107,8 @@ class Times:
 
     def clock(self, at_us: int) -> str:
         """Return the shortest clear form: ``02:00`` today, ``Fri 02:00`` within a week."""
+        if self.has_dates:
+            return self.when(at_us)
         days = abs((self.local(at_us).date() - self.local(self.now_us).date()).days)
         if days >= 7:
             return self.when(at_us).partition(" ")[2]

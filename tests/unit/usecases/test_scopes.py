@@ -40,7 +40,7 @@ NEEDS = {
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
         nodes.resume samples.add sessions.list_all sessions.revoke settings.visible doctor.examine
         agents.add agents.remove people.invite people.get people.list_all people.reset
-        people.set_role people.remove""",
+        people.set_role people.remove audit.names audit.deleted_jobs""",
 }
 STEPS = """chains.require_followers credentials.check_still_valid idempotency.plan jobs.find
     projects.default projects.find projects.named_or_default projects.visible_project_ids

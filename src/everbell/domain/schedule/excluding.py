@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from everbell.domain.budget import check_budget
 from everbell.domain.schedule.base import (
     DAY_S,
@@ -18,6 +20,7 @@ from everbell.domain.schedule.words import join_words
 ROUNDS = 4_000
 # If a step only finds excluded slots, it stops after this time.
 HORIZON_US = 40 * 366 * DAY_S * SECOND_US
+_MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 _SHOWN = 5
 
 
@@ -83,10 +86,10 @@ class ExcludingSchedule(Schedule):
 
     def describe(self) -> str:
         """Return the schedule in words."""
-        entries = [one.strip() for one in self.calendar.entries]
+        entries = [_in_words(one.strip()) for one in self.calendar.entries]
         more = len(entries) - _SHOWN
         shown = entries if more <= 1 else [*entries[:_SHOWN], f"{more} more"]
-        return f"{self.inner.describe()}, not in {join_words(shown)}"
+        return f"{self.inner.describe()}, except {join_words(shown)}"
 
     def lint(self, after_us: int = LINT_FROM_US) -> list[str]:
         """Return the warnings of the inner schedule, and one if everything is excluded."""
@@ -101,3 +104,10 @@ class ExcludingSchedule(Schedule):
         return (first is not None and self.next_us(first - 1) is not None) or (
             last is not None and self.previous_us(last + 1) is not None
         )
+
+
+def _in_words(entry: str) -> str:
+    """Return an entry with its yearly dates as people write them: ``--12-25`` is ``25 Dec``."""
+    return re.sub(
+        r"--(0[1-9]|1[0-2])-(\d\d)", lambda it: f"{int(it[2])} {_MONTHS[int(it[1]) - 1]}", entry
+    )

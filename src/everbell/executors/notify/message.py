@@ -250,7 +250,7 @@ def _remedy(report: Report, job: str) -> list[tuple[str, str]]:
     if report.repair.hint:  # a manual run neither waits for other jobs nor counts for them
         return []
     if event.on == "failure" and report.has_input:
-        return [("Run it again", f"everbell run retry {event.run}")]
+        return [("Retry", f"everbell run retry {event.run}")]
     if event.on in {"failure", "missed"} and not event.is_stall:
         return [("Run it now", f"everbell job run {job}")]
     return []

@@ -88,7 +88,7 @@ async def entries(
 ) -> list[Entry]:
     """Return a job's latest versions, newest first. Raises ForbiddenError, NotFoundError.
 
-    With ``actions``, those who can change the job also get its earlier actions, and the authors.
+    With ``actions``, they have their authors, and earlier actions for those who can change the job.
     """
     actor.require("read")
     if not actor.sees(job.project_id):
@@ -126,9 +126,7 @@ async def entries(
 async def _authors(
     services: Services, actor: Actor, job: Job, versions: Sequence[JobVersion]
 ) -> dict[int, AuditEntry]:
-    """Return who stored the versions, for administrators and those who can change the job."""
-    if not (actor.has("admin") or await control.controlled(services, actor, [job])):
-        return {}
+    """Return who stored the versions, as far as the audit log still says."""
     where = AuditFilter(kind="job", target=str(job.id))
     listed = await services.store.list_audit(actor.project_ids, _ENTRIES, None, where)
     left, found = [it for it in reversed(listed) if it.what not in _NO_VERSION], {}

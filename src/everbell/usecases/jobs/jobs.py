@@ -39,7 +39,7 @@ from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.shapes.job import Draft
 from everbell.usecases.agents import refuse_unsupported
-from everbell.usecases.audit import audited_store
+from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.cluster.formats import refuse_new_parts
 from everbell.usecases.context import MACHINES, Actor, Services, VersionMismatch, as_key, missing
 from everbell.usecases.history import earlier_actions
@@ -384,6 +384,7 @@ async def delete(
         await store.delete_job(job.id, expected)
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
+    await keep_name(services, "job", job.id, job.name)
     services.hints.changed(Change(jobs=(job.id,)))
     for copy in copied:
         with contextlib.suppress(NotFoundError):

@@ -443,9 +443,14 @@ def _policies(it: Definition) -> str:
     text = it.schedule if it.override is None else it.override
     kind = " (override)" if it.override is not None else ""
     schedule = "no schedule" if text is None else f"schedule `{text}`{kind} in {it.timezone}"
-    window = "" if it.misfire.policy == "skip" else f" within {duration_text(it.misfire.window_s)}"
+    late = f"up to {duration_text(it.misfire.window_s)} late"
+    missed = {
+        "skip": "missed runs don't start",
+        "latest": f"the latest missed run starts {late}",
+        "all": f"missed runs start {late}",
+    }[it.misfire.policy]
     most = f" (at most {it.max_running})" if it.max_running > 1 else ""
-    return f"{schedule}, overlap {it.overlap}{most}, misfire {it.misfire.policy}{window}"
+    return f"{schedule}, overlap {it.overlap}{most}, {missed}"
 
 
 async def comparison(services: Services, actor: Actor, run: Run) -> failures.Comparison | None:

@@ -18,7 +18,7 @@ from everbell.domain.records import Project
 from everbell.domain.rights.access import parse_rule
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.store import Page, Store
-from everbell.usecases.audit import audited_store
+from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import Actor, Services, VersionMismatch, as_key, missing
 from everbell.usecases.ids import uuid7
 from everbell.usecases.projects.project_keys import credentials_of
@@ -139,6 +139,7 @@ async def delete(
     )
     try:
         await store.delete_project(project.id, expected_us)
+        await keep_name(services, "project", project.id, project.name)
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
     for it in ended:  # the store has archived them; this gives each an entry in the audit log

@@ -30,7 +30,7 @@ from everbell.domain.rights import passwords
 from everbell.domain.rights.access import ROLES
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
 from everbell.ports.store import Page
-from everbell.usecases.audit import audited_store
+from everbell.usecases.audit import audited_store, keep_name
 from everbell.usecases.context import LOCAL, MACHINES, Actor, Services, as_key
 from everbell.usecases.ids import api_secret, uuid7
 from everbell.usecases.projects import projects
@@ -157,9 +157,12 @@ async def _change(
     await users.remember(services.store, was)
     new = replace(new, old_hash=uuid7(services.clock, services.entropy))
     try:
-        return await audited_store(services, actor, what, was).change_credential(new, was)
+        stored = await audited_store(services, actor, what, was).change_credential(new, was)
     except StoreConflict:
         raise ConflictError(f"{was.name} was changed meanwhile", hint="try again") from None
+    if stored.archived:
+        await keep_name(services, "person", stored.id, stored.name)
+    return stored
 
 
 async def reset(services: Services, actor: Actor, key: int | str) -> Invitation:

@@ -13,7 +13,7 @@
   };
   form.addEventListener("input", event => {
     // The summary of a folded setting shows what was saved, so it is outdated now.
-    const summary = event.target.closest("details")?.querySelector("summary span");
+    const summary = event.target.closest(".folds details")?.querySelector("summary span");
     if (summary) summary.textContent = "Changed";
     if (!FIELDS.includes(event.target.name)) return;
     clearTimeout(wait);
@@ -35,7 +35,7 @@
 
   const FORMS = "form.edit, form.hold, form[method=post]:has(textarea)";
   // These may hold passwords or secret values. They are never stored, so leaving asks first.
-  const isPrivate = it => it.type === "password" || /password/.test(it.autocomplete) || ["value", "env", "headers", "to", "check"].includes(it.name)
+  const isPrivate = it => it.type === "password" || /password/.test(it.autocomplete) || ["value", "env", "headers", "to", "mail", "check"].includes(it.name)
     || (it.name === "text" && /\/crontab/.test(it.form.getAttribute("action")));
   const isBox = it => ["radio", "checkbox"].includes(it.type);
   const fields = form => $$("input[name]:not([type=hidden]), textarea, select", form);
@@ -73,7 +73,7 @@
     for (const [name, value] of draft.base) if (form.elements[name]) form.elements[name].value = value;
     for (const it of known) it[isBox(it) ? "checked" : "value"] = values.get(idOf(it));
     for (const it of known) {
-      it.closest("details")?.setAttribute("open", "");
+      for (let fold = it; (fold = fold.parentNode.closest("details"));) fold.open = true;
       it.dispatchEvent(new Event("input", { bubbles: true }));
     }
     const discard = () => { forget(form); isLeaving = true; location.replace(location.href.split("#")[0]); };

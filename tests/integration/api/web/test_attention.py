@@ -43,22 +43,27 @@ async def test_the_headline_counts_the_jobs_and_each_has_its_cause_and_button(
     reader = await with_key(scopes=["read"])
     text = (await reader.open()).text
     assert "Open the run" in text
-    assert "Run again" not in text
+    assert "Retry" not in text
     await admin.open()
-    assert "Started the run again" in (await admin.press("Run again: backup")).text
+    assert "Retrying the run" in (await admin.press("Retry: backup")).text
 
 
 async def test_the_overview_names_held_jobs_before_any_run_has_passed(world, admin, with_key):
     for name in ("backup", "report", "other"):
         await world.job(name=name)
-    assert "on hold:" not in (await admin.open()).text
-    for name in ("backup", "report"):
+    await world.job(name="fourth")
+    assert "are fine" in (await admin.open()).text
+    await world.local.post("/holds", {"scope": "job", "target": "backup"})
+    text = (await admin.open()).text
+    assert "1 job is on hold backup On hold by local" in text
+    assert "Release…" not in (await (await with_key(scopes=["read"])).open()).text
+    for name in ("report", "other", "fourth"):
         await world.local.post("/holds", {"scope": "job", "target": name})
-    assert "2 jobs are on hold: backup, report" in (await admin.open()).text
+    assert "4 jobs are on hold: backup, report" in (await admin.open()).text
     assert "Release…" not in (await (await with_key(scopes=["read"])).open()).links
     await admin.click("Release…")
     await admin.press("Release", missed="skip")
-    assert "on hold:" not in (await admin.open()).text
+    assert "are fine" in (await admin.open()).text
 
 
 async def test_a_jobs_page_begins_with_what_it_runs_and_its_last_output(world, admin):
@@ -73,7 +78,7 @@ async def test_jobs_are_in_the_order_of_their_next_start(world, admin):
     await world.job(name="a-boot", schedule=None, tags=["@reboot"])
     await world.job(name="b-later", schedule="@every 3h")
     await world.job(name="c-sooner", schedule="@every 2h")
-    text = (await admin.open()).text.partition("Next to start")[2]
+    text = (await admin.open()).text.partition("All 3 jobs are fine")[2]
     assert text.index("c-sooner") < text.index("b-later") < text.index("a-boot")
     assert "When its machine starts" in text
 

@@ -89,7 +89,7 @@ async def test_an_earlier_action_needs_the_rights_of_then_and_of_now(world, with
     await edit(world, action={"url": "http://example.com/other"})
     reader, writer = [await world.client(scopes=it) for it in (["read"], ["read", "write"])]
     assert "example.com/hook" not in (await listed(reader)).text
-    assert "who" not in (await listed(reader)).text
+    assert {it["who"] for it in (await listed(reader)).data} == {"local"}
     assert "example.com/hook" in (await listed(writer)).text
     assert PASSWORD not in (await listed(writer)).text
     assert PASSWORD in (await listed(world.local)).text

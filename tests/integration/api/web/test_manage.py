@@ -155,9 +155,9 @@ async def test_the_audit_log_has_filters_and_pages(world, admin):
     for number in range(55):
         await world.local.put(f"/limits/l{number}", {"most": 1})
     assert "nightly" not in (await admin.open("audit")).text
-    assert "Created nightly" in (await admin.click("Older changes")).text
+    assert "created nightly" in (await admin.click("Older changes")).text
     page = await admin.open("audit?kind=job&target=nightly&who=local")
-    assert ("Created nightly" in page.text, "l54" in page.text) == (True, False)
+    assert ("created nightly" in page.text, "l54" in page.text) == (True, False)
     assert "No change matches" in (await admin.open("audit?who=ann")).text
 
 

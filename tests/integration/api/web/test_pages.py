@@ -46,9 +46,9 @@ async def test_the_sum_accounts_for_every_kind_of_slot(world, admin):
     await world.local.post("/holds", {"scope": "all", "reason": "upgrade"})
     world.clock.us = at + 21 * MINUTE
     page = await admin.open()
-    counts = {"succeeded": 1, "failed": 1, "missed": 3, "skipped": 0, "still": 2, "unaccounted": 0}
+    counts = {"succeeded": 1, "failed": 1, "missed": 3, "skipped": 0, "not": 2, "without": 0}
     assert sum_of(page) == {"planned": 7, **counts}
-    assert "Every planned run is accounted for" in page.text
+    assert "1 succeeded, 1 failed, 3 missed, 2 not finished." in page.text
     assert "upgrade. 2 planned runs of 1 job passed" in page.text
     # The hour begins within the range of missed slots.
     world.clock.us = at + 61 * MINUTE
@@ -62,7 +62,7 @@ async def test_a_slot_without_a_row_is_the_headline(world, admin):
     await world.store.decide("n", [skipping], job.next_slot_us)
     world.clock.us = job.next_slot_us + 11 * MINUTE
     page = await admin.open()
-    assert "2 planned runs are unaccounted for" in page.text
+    assert "2 planned runs have no record" in page.text
     assert "No record" in (await admin.click("2 planned runs without a record")).text
 
 
@@ -73,16 +73,16 @@ async def test_the_failed_job_its_reason_and_its_repetition_are_two_clicks_away(
     )
     await admin.open()
     assert "no route" in (await admin.click("Failed: HTTP 502")).text
-    page = await admin.press("Run again")
+    page = await admin.press("Retry")
     assert page.url.startswith(f"/ui/runs/{failed.id}-")
-    assert "Started the run again" in page.text
+    assert "Retrying the run" in page.text
 
 
 async def test_a_job_is_created_held_and_released(world, admin):
     await admin.click("New job")
     page = await admin.press("Create job", name="dump", argv="pg_dump | gzip", day=["mon", "fri"])
     job = await stored(world)
-    assert (job["schedule"], job["action"]["argv"][:2]) == ("0 2 * * mon,fri", ["/bin/sh", "-c"])
+    assert (job["schedule"], job["action"]["argv"][:2]) == ("0 4 * * mon,fri", ["/bin/sh", "-c"])
     assert "Created dump" in page.text
     await admin.click("Hold…")
     assert "On hold by local: moving" in (await admin.press("Hold", reason="moving")).text
@@ -196,11 +196,11 @@ async def test_saving_over_another_change_needs_a_second_try(world, admin):
 
 async def test_the_preview_shows_next_slots_and_a_quiet_minute(world, admin):
     for name in "abc":
-        await world.job(name=name, schedule="0 2 * * *")
+        await world.job(name=name, schedule="0 4 * * *")
     await admin.open("jobs/new")
     page = await admin.press("Preview")
-    assert "Tue 3 Feb 02:00 UTC" in page.text
-    assert "3 jobs start at 02:00. The quietest minute near it is 02:01" in page.text
+    assert "Mon 2 Feb 04:00 UTC" in page.text
+    assert "3 jobs start at 04:00. The quietest minute near it is 04:01" in page.text
 
 
 async def test_commands_are_only_offered_with_exec(with_key):
@@ -231,7 +231,7 @@ async def test_selected_jobs_are_changed_together(world, admin):
         ("Skip or move the next run…", "Skip the run", {"at": "18:00"}, "runs at 18:00 instead"),
         ("Catch up on past runs…", "Start the runs", {"from": "2026-02-02T02:41"}, "Started 1 run"),
         ("Override the schedule…", "Save", {"override": "@every 7m"}, "Every 7 minutes"),
-        ("Undo version 2", "Undo", {}, "Skip the new run"),
+        ("Undo version 2", "Undo", {}, "defaults Schedule */5 * * * * Alerts"),
         ("Delete…", "Delete", {}, "No job matches"),
     ],
 )
@@ -317,5 +317,5 @@ async def test_times_and_colors_are_the_readers(world, admin):
     await world.job(schedule="0 2 * * *")
     await admin.open("jobs/1")
     page = await admin.press("Apply", zone="Asia/Tokyo", theme="dark")
-    assert "Next: Tue 11:00" in page.text
+    assert "Next: Tue 3 Feb 11:00" in page.text
     assert 'data-theme="dark"' in page.html

@@ -155,9 +155,9 @@ def test_a_schedule_with_every_slot_excluded_is_reported():
 
 def test_words_name_the_exclusions():
     described = parse_schedule("0 9 * * *", exclude=["--12-25", " sat,sun "]).describe()
-    assert described == "every day at 09:00 (UTC), not in --12-25 and sat,sun"
+    assert described == "every day at 09:00 (UTC), except 25 Dec and sat,sun"
     many = parse_schedule("0 9 * * *", exclude=[f"--12-{day}" for day in range(10, 20)])
-    assert many.describe().endswith("--12-14 and 5 more")
+    assert many.describe().endswith("14 Dec and 5 more")
 
 
 def test_equal_exclusions_give_equal_schedules():
