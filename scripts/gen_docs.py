@@ -112,7 +112,7 @@ def commands(command: click.Command, path: str) -> Iterator[tuple[str, click.Com
 CLI_INTRO = """\
 # Command line
 
-All commands accept these options:
+All commands have a summary (`-h`) and full help (`--help`), and accept these options:
 
 {options}
 These options have the same meaning in all commands that list them:
@@ -213,7 +213,7 @@ def options_of(command: click.Command) -> dict[str, str]:
     records = [
         param.get_help_record(context)
         for param in command.get_params(context)
-        if isinstance(param, click.Option) and param.name != "help"
+        if isinstance(param, click.Option) and "--help" not in param.opts
     ]
     return dict(record for record in records if record)
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 import difflib
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from importlib import import_module
+from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import click
 
@@ -203,10 +204,96 @@ class _WholeNumber(click.IntRange):
             self.fail(f"`{value}` is not a whole number{most}", param, ctx)
 
 
+# --- help ----------------------------------------------------------------------------------------
+
+_IS_SHORT = "everbell.short_help"
+"""The key in a context's ``meta`` that says whether the summary was requested, not all help."""
+
+
+class Layout(NamedTuple):
+    """The help of a command that is longer than a screen.
+
+    ``headings`` maps each heading of ``--help`` to the names of its commands or options, separated
+    by spaces; the rest is listed last. ``-h`` shows only the first heading. ``examples`` maps a
+    purpose to a command line.
+    """
+
+    headings: Mapping[str, str]
+    examples: Mapping[str, str]
+
+
+FIRST_EXAMPLES = {
+    "Back up every night": (
+        'everbell job create backup --schedule "daily at 02:00" -- /opt/backup.sh'
+    ),
+    "Get a mail when any job fails": "everbell alert create ops --to ops@example.com",
+}
+"""What most newcomers want first; the help on their way to it shows these."""
+
+
+class _WithLayout(click.Command):
+    """A command or group whose help follows its ``layout``, if it has one."""
+
+    def __init__(self, *args: Any, layout: Layout | None = None, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.layout = layout
+
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:  # noqa: ARG002
+        """Return the same names in every context, because click caches the option."""
+        return ["-h", "--help"]
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the arguments. Click has one option for ``-h`` and ``--help``, so note which."""
+        ctx.meta[_IS_SHORT] = "--help" not in takewhile(lambda word: word != "--", args)
+        return super().parse_args(ctx, args)
+
+    def help_rows(self, ctx: click.Context) -> dict[str, tuple[str, str]]:
+        """Return the term and the description of each visible entry, by its name in a layout."""
+        options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
+        return {
+            next(name for name in option.opts if name.startswith("--")): row
+            for option in options
+            if (row := option.get_help_record(ctx))
+        }
+
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the entries under their headings, then the examples."""
+        if self.layout is None:
+            super().format_help(ctx, formatter)
+            return
+        is_short = ctx.meta.get(_IS_SHORT, False)
+        rows = self.help_rows(ctx)
+        sections = {
+            heading: [rows.pop(name) for name in names.split()]
+            for heading, names in self.layout.headings.items()
+        }
+        for name, row in rows.items():
+            other = "Other options" if name.startswith("-") else "Other commands"
+            sections.setdefault(other, []).append(row)
+        self.format_usage(ctx, formatter)
+        if is_short:
+            formatter.write_paragraph()
+            with formatter.indentation():
+                formatter.write_text((self.help or "").partition("\n\n")[0])
+        else:
+            self.format_help_text(ctx, formatter)
+        for heading, entries in list(sections.items())[: 1 if is_short else None]:
+            with formatter.section(heading):
+                formatter.write_dl(entries)
+        with formatter.section("Examples"):
+            for purpose, line in self.layout.examples.items():
+                formatter.write(f"  # {purpose}\n  {line}\n")  # unwrapped, so it can be copied
+        if is_short:
+            formatter.write_paragraph()
+            formatter.write_text(f"This is a summary. `{ctx.command_path} --help` has everything.")
+        else:
+            self.format_epilog(ctx, formatter)
+
+
 # --- commands and groups -------------------------------------------------------------------------
 
 
-class Command(click.Command):
+class Command(_WithLayout):
     """A command with the common options."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -240,7 +327,7 @@ def _refuse_empty(ctx: click.Context, param: click.Parameter) -> None:
         raise UsageError(f"{what} is empty", hint=UNSET)
 
 
-class LazyGroup(click.Group):
+class LazyGroup(_WithLayout, click.Group):
     """A group whose commands are imported when they are used.
 
     ``lazy`` maps a name to (``module:attribute``, help); an empty help hides it. ``hints`` says
@@ -283,8 +370,8 @@ class LazyGroup(click.Group):
         assert isinstance(command, click.Command)
         return command
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands without importing them."""
+    def _command_rows(self, ctx: click.Context) -> list[tuple[str, str]]:
+        """Return the visible commands with their summaries, without importing them."""
         rows = []
         for name in self.list_commands(ctx):
             if name in self.lazy:
@@ -294,7 +381,15 @@ class LazyGroup(click.Group):
                 about = "" if command is None or command.hidden else command.get_short_help_str(80)
             if about:
                 rows.append((name, about))
-        if rows:
+        return rows
+
+    def help_rows(self, ctx: click.Context) -> dict[str, tuple[str, str]]:
+        """Return the commands and the options."""
+        return {row[0]: row for row in self._command_rows(ctx)} | super().help_rows(ctx)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands of a group that has no layout."""
+        if rows := self._command_rows(ctx):
             with formatter.section("Commands"):
                 formatter.write_dl(rows)
 
@@ -335,6 +430,7 @@ def _show_help(ctx: click.Context, group: LazyGroup, words: Iterable[str]) -> No
         if child is None:
             raise group.unknown(ctx, word)
         ctx, command = click.Context(child, parent=ctx, info_name=word), child
+    ctx.meta[_IS_SHORT] = False
     click.echo(command.get_help(ctx))
     raise click.exceptions.Exit(EXIT_OK)
 

@@ -10,7 +10,7 @@ from typing import NoReturn
 import click
 
 from everbell import __version__
-from everbell.cli.base import Command, LazyGroup, State, state
+from everbell.cli.base import FIRST_EXAMPLES, Command, Layout, LazyGroup, State, state
 from everbell.cli.messages import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -83,7 +83,7 @@ COMMANDS = {
     ),
     "apply": ("everbell.cli.files.apply:apply", "Create, change and remove jobs to match a file."),
     "export": ("everbell.cli.files.apply:export", "Write jobs to a file or a crontab."),
-    "verify": ("everbell.cli.ledger:verify", "Check that every scheduled run is accounted for."),
+    "verify": ("everbell.cli.ledger:verify", "Check that no scheduled run was lost or doubled."),
     "simulate": ("everbell.cli.ledger:simulate", "Show what would happen during an outage."),
     "backfill": ("everbell.cli.ledger:backfill", "Run a job for times in the past."),
     "project": ("everbell.cli.projects:project", "Manage projects, the namespaces of jobs."),
@@ -119,12 +119,27 @@ COMMANDS = {
     "ps": ("everbell.cli.cluster:status", ""),
     "logs": ("everbell.cli.runs.run:job_logs", ""),
 }
+LAYOUT = Layout(
+    {
+        "Common commands": "demo init start open status job run alert import",
+        "Schedules and missed runs": "why schedule hold backfill verify simulate",
+        "Managing jobs": "apply export project limit secret ping",
+        "Server": "service stop config doctor",
+        "Database": "backup restore compact migrate",
+        "Access": "person credential sign-in",
+        "Several machines": "node agent cluster",
+        "Other commands": "completion version",
+        "Options of every command": "--config --server --output --json --quiet --no-color",
+    },
+    FIRST_EXAMPLES,
+)
 
 
 @click.group(
     cls=LazyGroup,
     is_program=True,
     lazy=COMMANDS,
+    layout=LAYOUT,
     hints={
         "pause": "`everbell hold job NAME` pauses a job, `everbell hold all` pauses everything",
         **dict.fromkeys(
@@ -133,16 +148,13 @@ COMMANDS = {
         ),
         "restart": "`everbell stop`, then `everbell start`",
     },
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+    context_settings={"max_content_width": 100},
     epilog="Exit codes: 0 ok, 1 failed, 2 usage, 3 run failed, 4 not allowed, 5 not found, "
     "6 conflict, 7 unreachable, 8 pending, 130 interrupted.",
 )
 @click.version_option(__version__, prog_name="everbell", message="%(prog)s %(version)s")
 def cli() -> None:
-    """Everbell is a cron server that accounts for every scheduled run.
-
-    The options below work with every command.
-    """
+    """Everbell is a cron server that accounts for every scheduled run."""
 
 
 class Verb(LazyGroup):

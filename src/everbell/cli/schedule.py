@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from everbell.cli.base import LazyGroup, state
+from everbell.cli.base import Layout, LazyGroup, state
 from everbell.cli.jobs.job_options import RULES
 from everbell.cli.messages import note
 from everbell.cli.output import local_time, print_answer, print_json
@@ -48,6 +48,20 @@ def _options(function: Any) -> Any:
     for option in reversed(options):
         function = option(function)
     return click.argument("text")(function)
+
+
+def _layout(verb: str) -> Layout:
+    return Layout(
+        {
+            "Common options": "--tz --n --after",
+            "Holidays and clock changes": "--exclude --on-day-off --dst-gap --dst-overlap",
+            "Adjusting the schedule": "--start-at --end-at --week-start",
+        },
+        {
+            "A cron expression": f'everbell schedule {verb} "30 2 * * 1-5" --tz Europe/Berlin',
+            "A schedule in words": f'everbell schedule {verb} "daily at 02:00" -n 3',
+        },
+    )
 
 
 def _parse(text: str, given: dict[str, Any], anchor_us: int | None = None) -> Schedule:
@@ -122,10 +136,17 @@ def _changes(found: Explanation, tz: str) -> list[dict[str, Any]]:
     ]
 
 
-@schedule.command("explain")
+@schedule.command(layout=_layout("explain"))
 @_options
 @click.option(
-    "-n", "--n", "count", metavar="N", type=click.IntRange(0, 1000), default=5, show_default=True
+    "-n",
+    "--n",
+    "count",
+    metavar="N",
+    type=click.IntRange(0, 1000),
+    default=5,
+    show_default=True,
+    help="Number of times to show.",
 )
 @click.option("--after", metavar="TIME", help="Start after this time (default: now).")
 def explain(text: str, count: int, after: str | None, **given: Any) -> None:
@@ -157,10 +178,17 @@ def explain(text: str, count: int, after: str | None, **given: Any) -> None:
         )
 
 
-@schedule.command("next")
+@schedule.command("next", layout=_layout("next"))
 @_options
 @click.option(
-    "-n", "--n", "count", metavar="N", type=click.IntRange(1, 100_000), default=5, show_default=True
+    "-n",
+    "--n",
+    "count",
+    metavar="N",
+    type=click.IntRange(1, 100_000),
+    default=5,
+    show_default=True,
+    help="Number of times to show.",
 )
 @click.option("--after", metavar="TIME", help="Start after this time (default: now).")
 def next_(text: str, count: int, after: str | None, **given: Any) -> None:

@@ -25,7 +25,7 @@ def ready(ready):
         (["ps"], "nodes "),
         (["show", "job", "backup"], "backup"),
         (["job", "update", "backup", "--every", "2h"], "changed"),
-        (["help"], "Commands:"),
+        (["help"], "Other commands:"),
         (["help", "job", "create"], "Usage: everbell job create"),
         (["job", "help", "rm"], "Usage: everbell job"),
     ],

@@ -11,7 +11,7 @@ from typing import Any, get_args
 import click
 
 from everbell.cli.api import Api
-from everbell.cli.base import LazyGroup, project_option, state, yes_option
+from everbell.cli.base import Layout, LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect
 from everbell.cli.files.apply import confirm_removals, send
 from everbell.cli.files.apply_parts import POINTER
@@ -46,6 +46,18 @@ LAZY = {
         "Import all crontabs and timers of this machine.",
     ),
 }
+_CRONTAB = Layout(
+    {
+        "Common options": "--dry-run --user --tz --project --skip-bad --watch",
+        "Reading the file": "--system --dialect --prefix",
+        "How the jobs run": "--cwd --run-on --as-node --timeout --overlap --misfire --delivery",
+        "Importing again": "--prune --take-over",
+    },
+    {
+        "See what would be imported": "everbell import crontab /etc/cron.d --dry-run",
+        "Import your own crontab": "crontab -l | everbell import crontab -",
+    },
+)
 
 
 @click.group("import", cls=LazyGroup, lazy=LAZY)
@@ -53,7 +65,7 @@ def import_() -> None:
     """Import jobs from other schedulers."""
 
 
-@import_.command("crontab")
+@import_.command("crontab", layout=_CRONTAB)
 @click.argument("file")
 @click.option("--user", help="Owner of the crontab; its commands run as this user.")
 @click.option("--system", is_flag=True, help="Lines name a user before the command (/etc/crontab).")
@@ -66,8 +78,14 @@ def import_() -> None:
 @click.option("--cwd", metavar="DIR", help="Working directory (default: the home directory).")
 @click.option("--run-on", metavar="LABEL", help="Machines that run the jobs (default: this one).")
 @click.option("--as-node", is_flag=True, help="Run all commands as the node's user.")
-@click.option("--misfire", type=field_type(Misfire, "policy"), help="See `job create`.")
-@click.option("--overlap", type=field_type(Definition, "overlap"))
+@click.option(
+    "--misfire",
+    type=field_type(Misfire, "policy"),
+    help="Runs missed while no node was up: run none, the latest, or all.",
+)
+@click.option(
+    "--overlap", type=field_type(Definition, "overlap"), help="If the previous run is still active."
+)
 @click.option(
     "--delivery",
     type=field_type(Definition, "delivery"),

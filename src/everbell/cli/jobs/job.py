@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from everbell.cli.base import (
+    FIRST_EXAMPLES,
+    Layout,
     LazyGroup,
     job_argument,
     project_option,
@@ -92,9 +94,18 @@ HINTS = {
     "resume": "`everbell hold release ID --missed once` ends a hold; or `everbell job enable NAME`",
     "start": "`everbell job run NAME` runs it now, `everbell job enable NAME` enables it",
 }
+LAYOUT = Layout(
+    {
+        "Common commands": "create list get edit run logs disable enable delete",
+        "Scheduled and failed runs": "next skip-next run-instead resolve",
+        "Earlier versions": "history restore erase-actions",
+        "Other commands": "import",
+    },
+    FIRST_EXAMPLES,
+)
 
 
-@click.group(cls=LazyGroup, lazy=LAZY, hints=HINTS)
+@click.group(cls=LazyGroup, lazy=LAZY, hints=HINTS, layout=LAYOUT)
 def job() -> None:
     """Create, edit, run and list jobs."""
 

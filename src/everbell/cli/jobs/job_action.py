@@ -1,4 +1,4 @@
-"""The action that the options of ``job create`` and ``job edit`` describe."""
+"""The options of ``job create`` and ``job edit`` for what a job runs, and the action they set."""
 
 from __future__ import annotations
 
@@ -6,10 +6,68 @@ import os
 from pathlib import Path
 from typing import Any
 
+import click
+
 from everbell.cli.input_files import PART_OF_JOB, read_text
 from everbell.cli.messages import UsageError, note
-from everbell.cli.values import read_file, read_pairs
+from everbell.cli.values import DURATION, default_help, read_file, read_pairs
+from everbell.domain.job import ExternalAction, HttpAction
 
+ACTION_OPTIONS = (
+    click.option("--http", metavar="URL", help="Call this URL instead of running a command."),
+    click.option(
+        "--method", metavar="METHOD", help=f"HTTP method {default_help(HttpAction, 'method')}."
+    ),
+    click.option(
+        "--header", "headers", metavar="NAME:VALUE", multiple=True, help="HTTP header. Repeatable."
+    ),
+    click.option("--body", metavar="TEXT|@FILE", help="Send this instead of Everbell's body."),
+    click.option("--batch", is_flag=True, help="Send simultaneous runs in one request."),
+    click.option("--script", metavar="FILE", help="Run this script; - reads it from stdin."),
+    click.option("--interpreter", help="Interpreter (default: the #! line, or sh)."),
+    click.option(
+        "--container",
+        metavar="NAME",
+        help="Run the command in this container; without one, start it.",
+    ),
+    click.option(
+        "--service", metavar="PROJECT/NAME", help="Like --container, for a Compose service."
+    ),
+    click.option("--queue", metavar="DRIVER", help="Send a message to the queue of this driver."),
+    click.option(
+        "--external", is_flag=True, help="Another machine runs it and reports with `everbell ping`."
+    ),
+    click.option(
+        "--grace",
+        type=DURATION,
+        help=f"How late its ping may arrive {default_help(ExternalAction, 'grace_s')}.",
+    ),
+    click.option("--cwd", metavar="DIR", help="Working directory."),
+    click.option(
+        "--user",
+        metavar="NAME",
+        help="Run as this user; outside containers, the node must be root.",
+    ),
+    click.option("--umask", metavar="OCTAL", help="Umask, such as 022 (default: the node's)."),
+    click.option(
+        "--keep-background/--stop-background",
+        default=None,
+        help="Leave its background programs running when it exits, or stop them.",
+    ),
+    click.option(
+        "--leftovers",
+        type=click.Choice(["wait", "stop", "stop-group"]),
+        help="When it exits: wait while its other processes work (default), stop them at once,"
+        " or stop all but daemons.",
+    ),
+    click.option(
+        "--env",
+        "env",
+        metavar="NAME=VALUE",
+        multiple=True,
+        help="Environment variable. Repeatable.",
+    ),
+)
 _KINDS = ("http", "script", "queue", "external")
 _PLACES = ("container", "service")
 

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from everbell.cli.base import job_argument, project_option, state
+from everbell.cli.base import FIRST_EXAMPLES, Layout, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, note_if_no_node
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
 from everbell.cli.jobs.job import show_changed
-from everbell.cli.jobs.job_action import action_body, keep_place, use_full_paths
+from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place, use_full_paths
 from everbell.cli.messages import UsageError, note, say
 from everbell.cli.takes_command import TakesCommand
 from everbell.cli.values import (
@@ -30,8 +30,6 @@ from everbell.domain.fields import WEEKDAYS
 from everbell.domain.job import (
     Definition,
     Dst,
-    ExternalAction,
-    HttpAction,
     Misfire,
     Needs,
     OnDayOff,
@@ -51,8 +49,8 @@ RULES = (
         metavar="WHEN",
         multiple=True,
         callback=lambda _context, _option, given: tuple(CalendarFiles().expand(given)),
-        help="Excluded times: 2026-12-25, --12-24..--01-06, sat,sun 22:00-06:00, or the events of"
-        " a calendar: @holidays.ics. Repeatable.",
+        help="Holidays and other times without runs: 2026-12-25, --12-25 (every year),"
+        " --12-24..--01-06, sat,sun 22:00-06:00, or a calendar: @holidays.ics. Repeatable.",
     ),
     click.option(
         "--on-day-off",
@@ -79,7 +77,9 @@ RULES = (
 """Rules that the schedule's text doesn't contain; `everbell schedule` takes them, too."""
 
 _SCHEDULE = (
-    click.option("--schedule", metavar="TEXT", help="Any schedule text."),
+    click.option(
+        "--schedule", metavar="TEXT", help='When to run: "daily at 02:00", or cron syntax.'
+    ),
     click.option("--cron", metavar="EXPR", help='Cron expression, such as "0 2 * * 1-5".'),
     click.option("--every", metavar="DURATION", help="Interval, such as 10s or 1h30m."),
     click.option("--at", metavar="TIME", help="Once, such as 2026-12-24T18:00."),
@@ -93,7 +93,7 @@ _SCHEDULE = (
         "--timezone",
         "tz",
         shell_complete=zones,
-        help="Time zone of the schedule (default: the setting server.timezone, or UTC).",
+        help="Time zone (default: setting server.timezone, or UTC).",
     ),
     click.option("--start-at", metavar="TIME", help="Don't run before."),
     click.option("--end-at", metavar="TIME", help="Don't run after."),
@@ -101,53 +101,6 @@ _SCHEDULE = (
     click.option("--jitter", type=DURATION, help="Shift all runs by a fixed delay up to this."),
     click.option("--once/--repeat", "once", default=None, help="Run once, or repeatedly."),
     *RULES,
-)
-_ACTION = (
-    click.option("--http", metavar="URL", help="Call this address."),
-    click.option(
-        "--method", metavar="METHOD", help=f"HTTP method {default_help(HttpAction, 'method')}."
-    ),
-    click.option("--header", "headers", metavar="NAME:VALUE", multiple=True, help="Repeatable."),
-    click.option("--body", metavar="TEXT|@FILE", help="Send this instead of Everbell's body."),
-    click.option("--batch", is_flag=True, help="Send simultaneous runs in one request."),
-    click.option("--script", metavar="FILE", help="Run this script; - reads it from stdin."),
-    click.option("--interpreter", help="Interpreter (default: the #! line, or sh)."),
-    click.option(
-        "--container",
-        metavar="NAME",
-        help="Run the command in this container; without one, start it.",
-    ),
-    click.option(
-        "--service", metavar="PROJECT/NAME", help="Like --container, for a Compose service."
-    ),
-    click.option("--queue", metavar="DRIVER", help="Send a message to the queue of this driver."),
-    click.option(
-        "--external", is_flag=True, help="Another machine runs it and reports with `everbell ping`."
-    ),
-    click.option(
-        "--grace",
-        type=DURATION,
-        help=f"How late its ping may arrive {default_help(ExternalAction, 'grace_s')}.",
-    ),
-    click.option("--cwd", metavar="DIR", help="Working directory."),
-    click.option(
-        "--user",
-        metavar="NAME",
-        help="Run as this user; outside containers, the node must be root.",
-    ),
-    click.option("--umask", metavar="OCTAL", help="Umask, such as 022 (default: the node's)."),
-    click.option(
-        "--keep-background/--stop-background",
-        default=None,
-        help="Leave its background programs running when it exits, or stop them.",
-    ),
-    click.option(
-        "--leftovers",
-        type=click.Choice(["wait", "stop", "stop-group"]),
-        help="When it exits: wait while its other processes work (default), stop them at once,"
-        " or stop all but daemons.",
-    ),
-    click.option("--env", "env", metavar="NAME=VALUE", multiple=True, help="Repeatable."),
 )
 _POLICIES = (
     click.option(
@@ -186,7 +139,7 @@ _POLICIES = (
         default=None,
         help="Give it a secret URL at which a webhook starts it, or remove that URL.",
     ),
-    click.option("--description"),
+    click.option("--description", help="What the job is for; alerts include it."),
     click.option(
         "--timeout", type=DURATION, help="Stop a run after this time (commands: no limit)."
     ),
@@ -262,15 +215,51 @@ _EXPECT = (
     ),
 )
 
+_HEADINGS = {
+    "Common options": "--schedule --tz --cwd --timeout --retries --script --http",
+    "Other ways to write the schedule": "--cron --every --at --times --interval --once",
+    "Holidays and clock changes": "--exclude --on-day-off --dst-gap --dst-overlap",
+    "Adjusting the schedule": "--start-at --end-at --jitter --anchor-at --week-start --override"
+    " --override-times --override-interval",
+    "Commands and scripts": "--env --user --interpreter --umask --keep-background --leftovers",
+    "HTTP requests": "--method --header --body --batch",
+    "Where it runs": "--run-on --container --service --queue --external --grace",
+    "Success and failure": "--retry-delay --park-after --ok-code --expect-text --fail-on-text"
+    " --min-duration",
+    "Overlapping and missed runs": "--overlap --max-running --limit --misfire --misfire-window"
+    " --delivery",
+    "Conditions and other jobs": "--check --check-url --then --needs --needs-wait --start-url",
+}
+_CREATE = Layout(
+    _HEADINGS,
+    {
+        **FIRST_EXAMPLES,
+        "Call a URL": "everbell job create sync --every 5m --http https://example.com/sync",
+    },
+)
+_EDIT = Layout(
+    {
+        **_HEADINGS,
+        "Removing and replacing settings": "--name --no-schedule --no-override --no-exclude"
+        " --no-on-day-off --no-check --no-container --no-then --no-needs --no-expect --no-limit"
+        " --new-ping-url --new-start-url",
+    },
+    {
+        "Run at another time": 'everbell job edit backup --schedule "daily at 03:30"',
+        "Run another command": "everbell job edit backup -- /opt/backup.sh --full",
+        "Rename it": "everbell job edit backup --name nightly-backup",
+    },
+)
+
 
 def definition_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add all options that define a job."""
-    for option in reversed((*_SCHEDULE, *_ACTION, *_EXPECT, *_POLICIES)):
+    for option in reversed((*_SCHEDULE, *ACTION_OPTIONS, *_EXPECT, *_POLICIES)):
         function = option(function)
     return function
 
 
-@click.command("create", cls=TakesCommand)
+@click.command("create", cls=TakesCommand, layout=_CREATE)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @project_option
@@ -279,10 +268,7 @@ def definition_options(function: Callable[..., Any]) -> Callable[..., Any]:
 def create(
     name: str, command: tuple[str, ...], project: str | None, *, disabled: bool, **given: Any
 ) -> None:
-    """Create a job. Put the command to run after `--`.
-
-    Example: everbell job create hello --every 10s -- echo hi
-    """
+    """Create a job. Put the command to run after `--`."""
     body = {"name": name, **job_body({**given, "zone": _server_zone}, command)}
     if "action" not in body:
         hint = "add --http URL, --script FILE, or a command after `--`"
@@ -309,7 +295,7 @@ def create(
         note_if_no_node(api)
 
 
-@click.command("edit", cls=TakesCommand)
+@click.command("edit", cls=TakesCommand, layout=_EDIT)
 @job_argument
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @project_option

@@ -273,7 +273,7 @@ def cancel(run_id: str) -> None:
 @click.option("--downstream", is_flag=True, help="Also retry the runs that gave up waiting for it.")
 @yes_option
 def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
-    """Repeat a run with the same scheduled time and parameters, as a new run.
+    """Retry a run with the same scheduled time and parameters, as a new run.
 
     Runs that still wait for it continue when it succeeds.
     """

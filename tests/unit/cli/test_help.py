@@ -1,0 +1,85 @@
+"""`--help` has every entry once, `-h` fits a screen, and the examples are valid."""
+
+import re
+import shlex
+
+import click
+import pytest
+
+from everbell.cli.base import FIRST_EXAMPLES, CommonOption
+from everbell.cli.main import cli as root
+
+COLUMNS, LINES = 80, 24
+
+
+def commands(command=root, path=()):
+    yield path, command
+    if isinstance(command, click.Group):
+        ctx = click.Context(command)
+        for name in command.list_commands(ctx):
+            if not (child := command.get_command(ctx, name)).hidden:
+                yield from commands(child, (*path, name))
+
+
+def entries(command):
+    """The names of the commands and options that the help of a command must list."""
+    names = ["-h", "--help"]
+    for param in command.params:
+        is_listed = command is root or not isinstance(param, CommonOption)
+        if isinstance(param, click.Option) and not param.hidden and is_listed:
+            names += [*param.opts, *param.secondary_opts]
+    if isinstance(command, click.Group):
+        names += [name for name, (_, about) in command.lazy.items() if about]
+        names += [name for name, child in command.commands.items() if not child.hidden]
+    return sorted(names)
+
+
+def listed(text):
+    """The heading and the name of each entry in a help text."""
+    for heading, body in re.findall(r"^(\w.*):\n((?:  .*\n)+)", text, re.MULTILINE):
+        for term in re.findall(r"^  (\S+(?: \S+)*)", body, re.MULTILINE):
+            if heading != "Examples":
+                names = re.findall(r"(?:^|, | / )([\w-]+)", term)
+                yield from ((heading, name) for name in names)
+
+
+def parse(line):
+    """Read a command line with the real parser, without running it."""
+    words = shlex.split(line)
+    command, words = root, words[words.index("everbell") + 1 :]
+    while isinstance(command, click.Group):
+        command = command.get_command(click.Context(command), words.pop(0))
+    command.make_context("everbell", words)
+
+
+def test_all_help_is_complete_and_readable(cli, monkeypatch):
+    monkeypatch.setenv("COLUMNS", str(COLUMNS))
+    for path, command in commands():
+        assert cli(*path, "--help") == 0
+        full = cli.out
+        found = list(listed(full))
+        assert sorted(name for _, name in found) == entries(command), path
+        assert all(name[0] == "-" for heading, name in found if "options" in heading.lower()), path
+
+        assert cli(*path, "-h") == 0
+        lines = cli.out.splitlines()
+        assert len(lines) < LINES, path  # the prompt needs a line
+        assert max(map(len, lines)) <= COLUMNS, path
+        if cli.out != full:
+            assert f"`{shlex.join(['everbell', *path])} --help` has everything" in lines[-1]
+            examples = re.findall(r"^  # .*\n  (.*)", cli.out, re.MULTILINE)
+            assert examples, path
+            for line in examples:
+                assert line in full
+                parse(line)
+
+
+@pytest.mark.parametrize("words", ["-h", "job -h", "job create -h", "job create a -h -- b --help"])
+def test_the_summary_leads_to_a_nightly_backup_with_a_mail(ready, tmp_path, words):
+    (tmp_path / "sendmail").touch(0o700)
+    assert ready(*words.split()) == 0
+    summary = ready.out
+    assert "This is a summary" in summary
+    for line in FIRST_EXAMPLES.values():
+        assert line in summary
+        assert ready(*shlex.split(line)[1:]) == 0, ready.err
