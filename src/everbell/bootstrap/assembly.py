@@ -36,7 +36,7 @@ from everbell.ports.destinations import DestinationMeter
 from everbell.ports.executor import Executor, ProgramMail
 from everbell.ports.load import LoadMeter
 from everbell.ports.store import JobFilter, Page, SharedStore
-from everbell.ports.wakeups import HasWakeups
+from everbell.ports.wakeups import HasWakeups, ReportsWrites
 from everbell.telemetry.clock import SystemClock, SystemEntropy, thread_cpu_s
 from everbell.telemetry.instruments import Instruments, open_instruments
 from everbell.telemetry.load import SystemLoad
@@ -164,7 +164,8 @@ def _transports(store: Store, redis: RedisParts | None) -> Transports:
     """Return the node's channels to other nodes, besides the store."""
     store_wakeups = (store.wakeups(),) if isinstance(store, HasWakeups) else ()
     if redis is None:
-        return Transports(wakeups=store_wakeups)
+        writes = store.watch_writes() if isinstance(store, ReportsWrites) else None
+        return Transports(wakeups=store_wakeups, writes=writes)
     return Transports(redis.ready, (redis.wakeups, *store_wakeups), redis.registry)
 
 

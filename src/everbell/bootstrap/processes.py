@@ -26,6 +26,8 @@ from everbell.telemetry.systemd import ASIDE, Parent, Supervisor
 log = logging.getLogger(__name__)
 
 POLL_S = 0.2
+STEADY_S = 5.0
+"""The longest wait while all processes are up. A report or a signal, also SIGCHLD, ends it."""
 RESTART_S = 1.0
 SILENT_S = 30.0
 """A process whose event loop hasn't reported for this long is killed, and started again."""
@@ -73,6 +75,7 @@ class _Group:
         self._clock, self._systemd, self._pid = SystemClock(), Supervisor(os.environ), os.getpid()
         self._pairs = [socket.socketpair(type=socket.SOCK_DGRAM) for _ in self._children]
         self._lifeline = os.pipe()
+        self._signalled = socket.socketpair()
         self._hangup_stops = stops_on_hangup(log_file=bool(settings.log.file))
         self._handlers = {number: signal.getsignal(number) for number in _SIGNALS}
         self._is_stopping = self._is_ready = False
@@ -89,6 +92,9 @@ class _Group:
         for number, handler in self._handlers.items():
             if number != signal.SIGHUP or handler is signal.SIG_DFL:  # not under nohup
                 signal.signal(number, self._on_signal)
+        self._signalled[1].setblocking(False)
+        signal.set_wakeup_fd(self._signalled[1].fileno(), warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
         first = self._children[0]
         while self._is_busy():
             for child in self._children if first.was_ready else [first]:
@@ -125,6 +131,10 @@ class _Group:
             if child.pid:
                 return None
             os.setpgid(0, 0)  # Ctrl-C must arrive once, through the supervisor
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            for end in self._signalled:
+                end.close()
             for number, handler in self._handlers.items():
                 signal.signal(number, handler)
         finally:
@@ -139,7 +149,13 @@ class _Group:
     def _listen(self) -> None:
         """Wait a moment for reports."""
         ours = [pair[0] for pair in self._pairs]
-        for ready in select.select(ours, [], [], POLL_S)[0]:
+        is_steady = not self._is_stopping and all(it.pid and it.was_ready for it in self._children)
+        steady_s = min(STEADY_S, (self._systemd.watchdog_s or math.inf) / 4)
+        wait_s = steady_s if is_steady else POLL_S
+        for ready in select.select([*ours, self._signalled[0]], [], [], wait_s)[0]:
+            if ready is self._signalled[0]:
+                ready.recv(4096)
+                continue
             child = self._children[ours.index(ready)]
             report = ready.recv(4096)
             if report == ASIDE.encode():

@@ -327,7 +327,7 @@ def start_watches(
     url = services.settings.notifications.heartbeat_url
     ping = partial(call_monitor, url, services.settings.callbacks) if url else None
     watches = [
-        loop.create_task(keep_copies(services)),
+        loop.create_task(keep_copies(services, engine.rest.ended)),
         loop.create_task(watch_alerts(services, lambda: not not_ready_reason(engine), ping)),
     ]
     settings = services.settings
@@ -354,8 +354,8 @@ async def _watched(
 ) -> AsyncIterator[None]:
     clock, loop = SystemClock(), asyncio.get_running_loop()
     watches = start_watches(engine, services, is_first=is_first)
-    if isinstance(engine.dependencies.observer, Metrics):
-        watches.append(loop.create_task(watch_loop(clock, engine.dependencies.observer)))
+    if isinstance(metrics := engine.dependencies.observer, Metrics):
+        watches.append(loop.create_task(watch_loop(clock, metrics, engine.rest.ended)))
     try:
         yield
     finally:

@@ -222,6 +222,10 @@ class Claims:
         self._search_pauses_s = iter(SEARCH_PAUSES_S)
         self._unsure_us = max(self._unsure_us, self.planned_us)
 
+    def is_settled(self) -> bool:
+        """Return whether this node has no claim, and no lost reply may have given it one."""
+        return self._inflight.is_empty() and self._search_at_s == math.inf
+
     def is_search_due(self) -> bool:
         """Return whether it is time for ``find_lost``."""
         return self._search_at_s <= self._clock.monotonic()

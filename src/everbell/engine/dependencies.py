@@ -15,7 +15,7 @@ from everbell.ports.observer import RunObserver, Tracer
 from everbell.ports.queue import ReadyQueue
 from everbell.ports.registry import Registry
 from everbell.ports.store import Store
-from everbell.ports.wakeups import WakeUps
+from everbell.ports.wakeups import WakeUps, Writes
 
 
 class Transports(NamedTuple):
@@ -24,6 +24,7 @@ class Transports(NamedTuple):
     ready: ReadyQueue | None = None
     wakeups: tuple[WakeUps, ...] = ()
     registry: Registry | None = None
+    writes: Writes | None = None
 
     @property
     def problem(self) -> str:

@@ -155,6 +155,10 @@ class InFlight:
         """Return how many runs are in a phase."""
         return self._counts[phase]
 
+    def is_empty(self) -> bool:
+        """Return whether no run is in any phase."""
+        return not self._runs and not self.running
+
     def unstarted(self) -> int:
         """Return how many runs wait for their time or for a worker."""
         return self._counts["waiting"] + self._counts["ready"]

@@ -27,6 +27,7 @@ from everbell.engine.node_clock import NodeClock
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.placement import Placement
 from everbell.engine.reconciler import Reconciler
+from everbell.engine.rest import Rest
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
 from everbell.ports.observer import Change
@@ -128,8 +129,22 @@ class NodeEngine:
         self.holds = HoldEnds(clock, store, self.on_released, lambda: self.watcher.counter)
         days = (settings.engine.history_days, settings.api.audit_days)
         self.retention = Retention(clock, store, *days)
+        self.rest = self._new_rest()
         for wakeups in transports.wakeups:
             wakeups.listen(self._on_notified)
+
+    def _new_rest(self) -> Rest:
+        loop, given = self.run_loop, self.dependencies
+        polling: list[Service] = [self.watcher, self.placement, self.recovery, self.reconciler]
+        polling += [self.clock_correction, self.holds, loop.needs]
+        if self.settings.engine.poll == Settings().engine.poll:  # else the user has chosen it
+            polling.append(loop)
+
+        def is_working() -> bool:
+            return self.may_claim() and all(it.healthy for it in polling)
+
+        writes = given.transports.writes
+        return Rest(self.clock, given.store, writes, loop, is_working=is_working, polling=polling)
 
     @property
     def node_id(self) -> str:
@@ -155,6 +170,7 @@ class NodeEngine:
                 self.holds,
                 self.retention,
             )
+            services += () if self.dependencies.transports.writes is None else (self.rest,)
         return services if self.intake is None else (*services, self.intake)
 
     async def start(self) -> None:
@@ -229,6 +245,7 @@ class NodeEngine:
     async def _return_unstarted(self) -> None:
         """Start nothing more. Return claims, also pending ones, and runs that only wait."""
         claims = self.run_loop.claims
+        await self.rest.stop()
         if self.intake is not None:
             await self.intake.stop()
         await self.run_loop.stop()
@@ -261,6 +278,7 @@ class NodeEngine:
 
     def changed(self, change: Change) -> None:
         """React to a change that is stored."""
+        self.rest.interrupt()
         self.catalog.forget(change.jobs)
         if change.nodes:
             self.heartbeat.wake()
@@ -299,6 +317,7 @@ class NodeEngine:
 
     def on_claimed(self) -> None:
         """See RunEvents."""
+        self.rest.interrupt()
         self.watcher.on_claimed()
         self.run_loop.successors.on_claimed()
 
@@ -353,6 +372,7 @@ class NodeEngine:
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Log once if the live nodes disagree on something."""
         self.heartbeat.on_nodes_seen(nodes)
+        self.rest.on_nodes_seen(nodes)
         self.agents.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
         self.run_loop.quarantine.on_nodes_seen(nodes)

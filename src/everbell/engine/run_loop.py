@@ -556,12 +556,15 @@ class RunLoop(Service):
         connections, workers = self.inflight.ready.room().free
         return max(min(self._queue_space(), max(workers, min(connections, OFFERS_MAX))), 0)
 
+    async def next_due_us(self) -> int | None:
+        """Return when the next slot or queued run for this node is due; None = there is none."""
+        share, labels = self._share if self.is_scheduler else NO_SLOTS, self._decided_labels
+        return await self._store.next_due_us(share, queued=self.is_worker, labels=labels)
+
     async def _pause(self, wait_us: int | None, *, progress: bool) -> float:
         """Return the seconds until more can be decided; blocked slots can be at ``wait_us``."""
         now_us, ahead_us = self.clock.now_us(), self._planning.look_ahead_us
-        share = self._share if self.is_scheduler else NO_SLOTS
-        labels = self._decided_labels
-        next_us = await self._store.next_due_us(share, queued=self.is_worker, labels=labels)
+        next_us = await self.next_due_us()
         self._has_overdue = next_us is not None and next_us <= now_us
         self._is_idle = next_us is None or next_us > now_us + ahead_us + int(self._poll_s * US)
         if next_us is None:

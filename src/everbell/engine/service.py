@@ -93,6 +93,7 @@ class Service:
         self.clock = clock
         self.wakeup = Wakeup(clock)
         self.healthy = True
+        self._is_paused = False
         self._task: asyncio.Task[None] | None = None
 
     def start(self, on_failure: Callable[[str, BaseException], None]) -> None:
@@ -121,6 +122,15 @@ class Service:
         """Change the usual pause between two steps."""
         self.period_s = seconds
 
+    def pause_polls(self) -> None:
+        """After one more step, wait for ``wake`` or ``resume_polls`` instead of the time."""
+        self._is_paused = True
+
+    def resume_polls(self) -> None:
+        """Make the next step run now, and the later ones at their usual times."""
+        self._is_paused = False
+        self.wake()
+
     async def step(self) -> float:
         """Do one round of work; return the seconds until the next."""
         raise NotImplementedError
@@ -129,7 +139,10 @@ class Service:
         pause, failures = 0.05, 0
         while True:
             try:
+                was_paused = self._is_paused
                 delay = await self.step()
+                if was_paused and self._is_paused and delay > 0:
+                    delay = IDLE_S
                 pause, failures, self.healthy = 0.05, 0, True
             except (StoreUnavailable, StoreConflict, StoreUnknownOutcome) as error:
                 self.healthy = False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Protocol, runtime_checkable
 
 
@@ -25,6 +25,27 @@ class WakeUps(Protocol):
 
     async def close(self) -> None:
         """Stop listening and close connections. May be called twice."""
+        ...
+
+
+class Writes(Protocol):
+    """Reports writes to a database by any process, except the heartbeats of this one."""
+
+    async def mark(self) -> Hashable:
+        """Return a value that each such write changes. Raises StoreError."""
+        ...
+
+    async def wait(self, mark: Hashable) -> None:
+        """Return when the mark has changed, or can't be watched. Raises StoreError."""
+        ...
+
+
+@runtime_checkable
+class ReportsWrites(Protocol):
+    """A store that may be able to report writes."""
+
+    def watch_writes(self) -> Writes | None:
+        """Return the reports, which end with the store; None = this system has none."""
         ...
 
 

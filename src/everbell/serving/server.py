@@ -10,9 +10,11 @@ import logging
 import math
 import socket
 from collections.abc import Callable, Iterator
+from email.utils import formatdate
 from typing import TYPE_CHECKING, Any
 
 import uvicorn
+from uvicorn.server import ServerState
 
 from everbell.config.schema import Bus, Settings
 from everbell.config.schema import Server as ServerSettings
@@ -78,6 +80,18 @@ def unencrypted(server: ServerSettings) -> str:
     )
 
 
+class _State(ServerState):
+    """Writes the header ``date`` for each request, which uvicorn would do on a timer."""
+
+    @property
+    def default_headers(self) -> list[tuple[bytes, bytes]]:
+        return [(b"date", formatdate(usegmt=True).encode())]
+
+    @default_headers.setter
+    def default_headers(self, _: list[tuple[bytes, bytes]]) -> None:
+        pass
+
+
 class Server(uvicorn.Server):
     """uvicorn without its own signal handlers: the node decides when to stop.
 
@@ -87,9 +101,25 @@ class Server(uvicorn.Server):
     def __init__(
         self, config: uvicorn.Config, up: Callable[[], None], certificate: Certificate | None = None
     ) -> None:
+        self._exit = asyncio.Event()
         super().__init__(config)
+        self.server_state = _State()
         self._up = up
         self._certificate = certificate
+
+    @property
+    def should_exit(self) -> bool:
+        """Whether the server is to stop. Set it in the server's event loop."""
+        return self._exit.is_set()
+
+    @should_exit.setter
+    def should_exit(self, value: bool) -> None:
+        if value:
+            self._exit.set()
+
+    async def main_loop(self) -> None:
+        """Wait for ``should_exit``; uvicorn would check it ten times a second."""
+        await self._exit.wait()
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:

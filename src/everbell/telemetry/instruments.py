@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from inspect import iscoroutinefunction
 from typing import Any, NamedTuple, cast
 
@@ -80,9 +80,10 @@ class _Metered:
         return call
 
 
-async def watch_loop(clock: Clock, metrics: Metrics) -> None:
-    """Measure once a second how late the event loop wakes this task, until cancelled."""
+async def watch_loop(clock: Clock, metrics: Metrics, awake: Callable[[], Awaitable[None]]) -> None:
+    """Measure how late the event loop wakes this task: once a second, unless the node rests."""
     while True:
+        await awake()
         begun = clock.monotonic()
         await clock.sleep(LAG_PERIOD_S)
         metrics.lag.add(max(clock.monotonic() - begun - LAG_PERIOD_S, 0.0))

@@ -22,6 +22,8 @@ POLL_S = 0.05
 """Pause between checks of runs that are ending."""
 PARENT_POLL_S = 1.0
 """A fork of the node may keep the socket open, so the launcher also checks its parent."""
+IDLE_POLL_S = 10.0
+"""Without a run, nothing is left to kill when the node dies."""
 WORKING_MAX_S = 300.0
 """How long processes that keep working can continue after their program has exited."""
 WORKING_CPU_S = 0.015
@@ -82,7 +84,8 @@ class Launcher:
         self._selector.register(signals, selectors.EVENT_READ)
         try:
             while os.getppid() == self._parent:
-                wait_s = 0 if self._orders else POLL_S if self._ending else PARENT_POLL_S
+                usual_s = PARENT_POLL_S if self._runs else IDLE_POLL_S
+                wait_s = 0 if self._orders else POLL_S if self._ending else usual_s
                 for key, _ in self._selector.select(wait_s):
                     if key.fd == NODE:
                         self._receive()

@@ -25,7 +25,7 @@ class Presence:
 
     def __init__(self, database: str) -> None:
         # All processes use the same name, even if some open the database through a link.
-        self._database = Path(database).resolve()
+        self.database = Path(database).resolve()
         self._held: dict[str, int] = {}
         _ALL.add(self)
 
@@ -35,7 +35,7 @@ class Presence:
             return
         with contextlib.suppress(OSError):
             # The same users can read the lock and the database.
-            mode = self._database.stat().st_mode & 0o777
+            mode = self.database.stat().st_mode & 0o777
             held = os.open(self._path(node_id), os.O_RDONLY | os.O_CREAT, mode)
             self._held[node_id] = held
             with contextlib.suppress(OSError):
@@ -79,7 +79,7 @@ class Presence:
             os.close(self._held.popitem()[1])
 
     def _path(self, node_id: str) -> Path:
-        return self._database.with_name(f"{self._database.name}{LOCK}{node_id}")
+        return self.database.with_name(f"{self.database.name}{LOCK}{node_id}")
 
 
 def _in_child() -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import copy
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -34,10 +35,11 @@ from everbell.stores.sqlite.connection import (
 from everbell.stores.sqlite.operations import reads, writes
 from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.sql_store import SqlStore
-from everbell.stores.sqlite.worker import Inline, Transaction, Worker
+from everbell.stores.sqlite.worker import Inline, Transaction, Worker, file_identity
 
 if TYPE_CHECKING:
     from everbell.stores.sqlite.older_copy import OlderCopy
+    from everbell.stores.sqlite.write_watch import WriteWatch
 
 Synchronous = Literal["off", "normal", "full", "extra"]
 
@@ -63,6 +65,8 @@ class SqliteStore(SqlStore):
         self._new_reader = new_reader
         self._queue_parts: dict[int, queue.Position] = {}
         self._presence = presence
+        self._watch: WriteWatch | None = None
+        self._beat_changes = 0
 
     @property
     def sees_deaths(self) -> bool:
@@ -144,6 +148,8 @@ class SqliteStore(SqlStore):
         for reader in self._readers:
             await reader.close()
         await self._writer.close()
+        if self._watch is not None:
+            self._watch.close()
         if self._presence is not None:
             self._presence.close()
 
@@ -156,6 +162,22 @@ class SqliteStore(SqlStore):
         self._readers.append(reader)
         same._reader = reader  # noqa: SLF001  (a copy of this store)
         return same
+
+    def watch_writes(self) -> WriteWatch | None:
+        """See ReportsWrites. Only Linux reports them."""
+        if self._presence is None or self._watch is not None:
+            return None
+        database = str(self._presence.database)
+
+        def mark(sql: apsw.Cursor) -> Hashable:
+            own = sql.connection.total_changes() - self._beat_changes
+            return cluster.change_counter(sql), own, file_identity(database)
+
+        with contextlib.suppress(ImportError, OSError):
+            from everbell.stores.sqlite.write_watch import WriteWatch
+
+            self._watch = WriteWatch(database, lambda: self._writer.call(mark))
+        return self._watch
 
     # --- runs ---
 
@@ -192,7 +214,18 @@ class SqliteStore(SqlStore):
         """See ClusterStore."""
         if self._presence is not None and not node.is_agent:
             self._presence.hold(node.id)
-        reply = await self._writer.call(lambda sql: cluster.heartbeat(sql, node))
+
+        def beat(sql: apsw.Cursor) -> HeartbeatReply:
+            before = sql.connection.total_changes()
+            reply = cluster.heartbeat(sql, node)
+            self._beat_changes += 0 if node.is_agent else sql.connection.total_changes() - before
+            return reply
+
+        if isinstance(self._writer, Worker) and not node.is_agent:
+            # A power loss ends all nodes of the file, so their last heartbeats may be lost.
+            reply = await self._writer.call(beat, flush=False)
+        else:
+            reply = await self._writer.call(beat)
         if self._presence is not None and not reply.accepted:
             self._presence.forget([node.id])
         return reply

@@ -31,6 +31,8 @@ IDLE_S = 0.05
 BATCHES_MAX = 500
 """Deleted data is removed from the log after ``IDLE_S`` without a call, or after this many
 batches."""
+NORMAL = 1
+"""``PRAGMA synchronous``: flush the log only before a checkpoint."""
 GROUP_MAX = 64
 """How many waiting calls can share one transaction, and so one flush."""
 
@@ -75,6 +77,16 @@ class Transaction:
                 # Not left to the garbage collector, because a stored exception would keep it open.
                 cursor.close(force=True)
             return answer
+
+    def run_unflushed(self, operation: Operation[T]) -> T:
+        """Like ``run``, but a power loss may undo it until a later transaction is flushed."""
+        with translated(self.path):
+            usual = self.db.pragma("synchronous")
+            self.db.pragma("synchronous", min(usual, NORMAL))
+        try:
+            return self.run(operation)
+        finally:
+            self.db.pragma("synchronous", usual)
 
     def run_plain(self, operation: Operation[T]) -> T:
         """Run a reading operation without a transaction.
@@ -134,6 +146,7 @@ class _Call(NamedTuple):
     loop: asyncio.AbstractEventLoop
     future: asyncio.Future[Any]
     plain: bool
+    flush: bool
 
 
 class _Caught:
@@ -164,7 +177,7 @@ class Worker:
         self._thread = threading.Thread(target=self._serve, name=name, daemon=False)
         self._thread.start()
 
-    async def call(self, operation: Operation[T], *, plain: bool = False) -> T:
+    async def call(self, operation: Operation[T], *, plain: bool = False, flush: bool = True) -> T:
         """Run an operation in the thread, in a transaction unless ``plain``.
 
         Raises StoreUnavailable after ``close``; if ``plain``, also while another process blocks
@@ -178,7 +191,7 @@ class Worker:
             self._transaction.waiting.check()
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
-        self._calls.put(_Call(operation, loop, future, plain))
+        self._calls.put(_Call(operation, loop, future, plain, flush))
         return await future
 
     async def close(self) -> None:
@@ -243,7 +256,8 @@ class Worker:
         _deliver(batch, answers)
 
     def _single(self, call: _Call) -> Any:
-        run = self._transaction.run_plain if call.plain else self._transaction.run
+        writes = self._transaction.run if call.flush else self._transaction.run_unflushed
+        run = self._transaction.run_plain if call.plain else writes
         with _Caught() as caught:
             return run(call.operation)
         return caught.error

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from uuid import UUID, uuid5
 
 import msgspec
@@ -42,8 +42,10 @@ log = logging.getLogger(__name__)
 PERIOD_S = 2.0
 
 
-async def keep_copies(services: Services) -> None:
-    """Update the copies every 2 seconds until cancelled."""
+async def keep_copies(
+    services: Services, awake: Callable[[], Awaitable[None]] | None = None
+) -> None:
+    """Update the copies every 2 seconds until cancelled; ``awake`` waits while nothing changes."""
     logged: set[tuple[str, int, str]] = set()
     while True:
         try:
@@ -53,6 +55,8 @@ async def keep_copies(services: Services) -> None:
                     log.warning("can't create job %s: %s", name, error.message)
         except StoreError as error:
             log.debug("can't update the copies of jobs, retrying: %s", error)
+        if awake is not None:
+            await awake()
         await services.clock.sleep(PERIOD_S)
 
 

@@ -1,0 +1,124 @@
+"""Lets a node sleep while it is alone and has nothing to do.
+
+A rest only pauses polls that would find nothing. It ends before the next run is claimed, and the
+heartbeat continues, so claims and leases follow the same rules as without it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from everbell.domain.job import US
+from everbell.domain.records import LIVING, Node
+from everbell.domain.run import ACTIVE
+from everbell.engine.node_clock import NodeClock
+from everbell.engine.run_loop import RunLoop
+from everbell.engine.service import Service, Wakeup
+from everbell.ports.store import RunFilter, Store
+from everbell.ports.wakeups import Writes
+
+AWAKE_S = 1.0
+"""How long a node stays awake after a write, and how often a busy one checks if it can rest."""
+EARLY_US = 2 * US
+"""A rest ends this long before there is work: longer than a tick and the time to claim ahead."""
+TICK_S = 0.9
+"""How often a resting node compares its clocks, to notice a step or a resume within a second."""
+LONGEST_US = 600 * US
+
+
+class Rest(Service):
+    """Decides when the node rests; ``ended`` is for the loops that poll while it doesn't.
+
+    ``writes``: None = the database can't report writes, so the node never rests.
+    ``is_working``: whether all services work, and the node takes runs.
+    ``polling``: the services that pause.
+    """
+
+    name = "rest"
+    clock: NodeClock
+
+    def __init__(
+        self,
+        clock: NodeClock,
+        store: Store,
+        writes: Writes | None,
+        run_loop: RunLoop,
+        *,
+        is_working: Callable[[], bool],
+        polling: Sequence[Service],
+    ) -> None:
+        super().__init__(clock)
+        self._store = store
+        self._writes = writes
+        self._run_loop = run_loop
+        self._is_working = is_working
+        self._polling = polling
+        self._is_alone = False
+        self._interrupted = Wakeup(clock)
+        self._is_over = False
+        self._ended: asyncio.Event | None = None
+
+    def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
+        """Note whether other nodes or agents are alive."""
+        me = self._run_loop.node_id
+        self._is_alone = all(it.id == me or it.state not in LIVING for it in nodes)
+
+    def interrupt(self) -> None:
+        """End the rest now."""
+        self._is_over = True
+        self._interrupted.set()
+
+    async def ended(self) -> None:
+        """Return when the rest has ended; at once if the node is awake."""
+        if self._ended is not None:
+            await self._ended.wait()
+
+    async def step(self) -> float:
+        """Rest once, if there is nothing to do."""
+        if self._writes is None or not self._is_idle():
+            return AWAKE_S
+        self._is_over = False
+        mark = await self._writes.mark()  # first: a write during the reads ends the rest
+        until_us = await self._next_work_us() - EARLY_US
+        if until_us <= self.clock.now_us():
+            return AWAKE_S
+        written = asyncio.ensure_future(self._writes.wait(mark))
+        written.add_done_callback(lambda _: self.interrupt())
+        self._ended = ended = asyncio.Event()
+        for service in self._polling:
+            service.pause_polls()
+        try:
+            while not self._is_over and self._is_idle() and self.clock.now_us() < until_us:
+                await self._interrupted.wait(TICK_S)
+                self.clock.observe()
+        finally:
+            self._ended = None
+            ended.set()
+            for service in self._polling:
+                service.resume_polls()
+            written.cancel()
+            await asyncio.wait([written])
+            error = None if written.cancelled() else written.exception()
+        if error is not None:
+            raise error
+        return AWAKE_S
+
+    def _is_idle(self) -> bool:
+        is_steady = not self.clock.difference()
+        has_no_runs = self._run_loop.claims.is_settled()
+        return self._is_alone and is_steady and has_no_runs and self._is_working()
+
+    async def _next_work_us(self) -> int:
+        """Return when the next run is due or a hold ends; 0 = something needs polls now."""
+        store, now_us = self._store, self.clock.now_us()
+        due_us = await self._run_loop.next_due_us()
+        if due_us is not None and due_us - EARLY_US <= now_us:
+            return 0
+        self.on_nodes_seen(await store.list_nodes())
+        if await store.list_runs(RunFilter(states=ACTIVE), 1) or await store.waiting_runs(
+            now_us, 1
+        ):
+            return 0
+        ends_us = [hold.until_us for hold in await store.list_holds()]
+        return min(it for it in (due_us, *ends_us, now_us + LONGEST_US) if it is not None)
