@@ -16,7 +16,7 @@ from typing import Any
 
 HERE = Path(__file__).parent
 BENCHES = ("cron", "store", "storm", "python", "peers", "http", "commands", "scale", "django")
-BENCHES += ("agents", "callbacks", "size", "processes", "needs", "containers", "later")
+BENCHES += ("agents", "callbacks", "size", "processes", "needs", "containers", "later", "rest")
 QUICK = frozenset(BENCHES) - {"cron", "store"}
 
 
@@ -43,6 +43,7 @@ def table(found: dict[str, Any]) -> list[tuple[str, str, str, str]]:
         *_needs(found["needs"]),
         _containers(found["containers"]),
         _later(found["later"]),
+        _rest(found["rest"]),
     ]
 
 
@@ -244,6 +245,15 @@ def _later(found: dict[str, Any]) -> tuple[str, str, str, str]:
         figures.format(**found["with"]),
         figures.format(**found["without"]),
         "targets: +20 MB, +100 ms",
+    )
+
+
+def _rest(found: dict[str, Any]) -> tuple[str, str, str, str]:
+    return (
+        "node at rest, with 30 daily jobs",
+        "{wakeups_per_s} wake-ups/s, {cpu_percent} % of a core".format(**found),
+        "{written_mb_per_day} MB written each day, {pss_mb} MB (PSS)".format(**found),
+        "",
     )
 
 

@@ -6,6 +6,7 @@ import dataclasses
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -13,8 +14,8 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
-from starlette.types import Receive, Scope, Send
+from starlette.routing import BaseRoute, Match, Route
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from everbell import compat
 from everbell.api import scheduler0
@@ -59,7 +60,7 @@ def create_app(
     limits = RateLimiter(services.settings)
     refusals = Refusals(services.settings.api.max_failures)
     context = _AppContext(services, ready, notices, limits, refusals, answered, offload)
-    routes = _server_routes(context) if is_server else _routes(context, ENDPOINTS)
+    routes = _server_routes(context) if is_server else _routes(context, ENDPOINTS, _LazyRoute)
 
     async def refuse(request: Request, error: Exception) -> Response:
         request_id = _request_id(services, request)
@@ -98,14 +99,30 @@ def _server_routes(context: _AppContext) -> Sequence[BaseRoute]:
     ]
 
 
-def _routes(context: _AppContext, endpoints: Iterable[Endpoint]) -> list[Route]:
+class _LazyRoute(BaseRoute):
+    """Compiles its pattern when a path may match it: a command calls only a few routes."""
+
+    def __init__(self, path: str, app: ASGIApp, *, include_in_schema: bool) -> None:
+        self._fixed = path.partition("{")[0]
+        self._route = cache(partial(Route, path, app, include_in_schema=include_in_schema))
+
+    def matches(self, scope: Scope) -> tuple[Match, Scope]:
+        return self._route().matches(scope) if self._fixed in scope["path"] else (Match.NONE, {})
+
+    async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self._route().handle(scope, receive, send)
+
+
+def _routes(
+    context: _AppContext, endpoints: Iterable[Endpoint], route: Callable[..., BaseRoute] = Route
+) -> list[BaseRoute]:
     table: dict[str, dict[str, Endpoint]] = {}
     for one in endpoints:
         for path in (one.path, *compat.PATHS.get(one.path, ())):
             table.setdefault(path, {})[one.method] = one
     # Without methods: the resource answers 405 itself, and lists the allowed ones.
     return [
-        Route(prefix + path, _Resource(context, path, methods), include_in_schema=False)
+        route(prefix + path, _Resource(context, path, methods), include_in_schema=False)
         for path, methods in table.items()
         for prefix in PREFIXES
     ]

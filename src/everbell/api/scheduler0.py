@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Match, Route
+from starlette.routing import BaseRoute, Match
 from starlette.types import Receive, Scope, Send
 
 from everbell.api.call import Call, Endpoint, Param, answer, no_content
@@ -38,7 +38,7 @@ def is_client(scope: Scope) -> bool:
 class ClientRoutes(BaseRoute):
     """Routes that only requests of Scheduler0's clients can reach."""
 
-    def __init__(self, routes: Sequence[Route]) -> None:
+    def __init__(self, routes: Sequence[BaseRoute]) -> None:
         self._routes = routes
 
     def matches(self, scope: Scope) -> tuple[Match, Scope]:

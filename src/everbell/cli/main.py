@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -182,10 +183,18 @@ for _name in ("create", "list", "get", "delete"):
     cli.add_command(Verb(name=_name, hidden=True, help=f"{_name.title()} something."))
 
 
+COLLECT_AFTER = 100_000
+"""New objects between two runs of the garbage collector. A node sets its own number."""
+
+
 def main(args: Sequence[str] | None = None) -> NoReturn:
     """Run the command line and exit with the documented code."""
     _fill_closed_streams()
-    sys.exit(run(args))
+    # Most objects of a command come from imports, and stay: collecting them only takes time.
+    gc.set_threshold(COLLECT_AFTER)
+    code = run(args)
+    gc.freeze()
+    sys.exit(code)
 
 
 def _fill_closed_streams() -> None:

@@ -4,8 +4,7 @@ The text below a setting is its description in the reference, in new configurati
 error messages.
 """
 
-from __future__ import annotations
-
+# Annotations aren't postponed here: every command would have to parse them again.
 import socket
 from typing import Annotated, Literal
 

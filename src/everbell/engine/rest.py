@@ -59,6 +59,11 @@ class Rest(Service):
         self._is_over = False
         self._ended: asyncio.Event | None = None
 
+    @property
+    def is_resting(self) -> bool:
+        """Whether polls are paused."""
+        return self._ended is not None
+
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Note whether other nodes or agents are alive."""
         me = self._run_loop.node_id

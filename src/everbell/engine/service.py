@@ -93,7 +93,8 @@ class Service:
         self.clock = clock
         self.wakeup = Wakeup(clock)
         self.healthy = True
-        self._is_paused = False
+        self._must_pause = False
+        self.is_paused = False
         self._task: asyncio.Task[None] | None = None
 
     def start(self, on_failure: Callable[[str, BaseException], None]) -> None:
@@ -124,11 +125,11 @@ class Service:
 
     def pause_polls(self) -> None:
         """After one more step, wait for ``wake`` or ``resume_polls`` instead of the time."""
-        self._is_paused = True
+        self._must_pause = True
 
     def resume_polls(self) -> None:
         """Make the next step run now, and the later ones at their usual times."""
-        self._is_paused = False
+        self._must_pause = self.is_paused = False
         self.wake()
 
     async def step(self) -> float:
@@ -139,10 +140,10 @@ class Service:
         pause, failures = 0.05, 0
         while True:
             try:
-                was_paused = self._is_paused
+                is_last = self._must_pause
                 delay = await self.step()
-                if was_paused and self._is_paused and delay > 0:
-                    delay = IDLE_S
+                self.is_paused = is_last and self._must_pause and delay > 0
+                delay = IDLE_S if self.is_paused else delay
                 pause, failures, self.healthy = 0.05, 0, True
             except (StoreUnavailable, StoreConflict, StoreUnknownOutcome) as error:
                 self.healthy = False

@@ -1,7 +1,6 @@
 """A job in requests, files and programs, and in responses."""
 
-from __future__ import annotations
-
+# Annotations aren't postponed here: every command would have to parse them again.
 from collections.abc import Iterator
 from typing import Any
 

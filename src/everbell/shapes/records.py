@@ -1,7 +1,6 @@
 """Requests and responses about projects, credentials, runs, holds, schedules and nodes."""
 
-from __future__ import annotations
-
+# Annotations aren't postponed here: every command would have to parse them again.
 from typing import Annotated, Any, Literal
 
 import msgspec

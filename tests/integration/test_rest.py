@@ -1,0 +1,110 @@
+"""A node with nothing to do pauses its polls, and still reacts to everything.
+
+A rest lasts ten minutes, so a node that misses an event makes its test time out.
+"""
+
+import asyncio
+import sys
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from everbell import Everbell
+from everbell.domain.job import US
+from everbell.domain.records import Hold
+from everbell.domain.run import NewRun, RunKey
+from everbell.engine import rest
+from everbell.ports.store import JobFilter, Page
+from everbell.stores.sqlite import SqliteStore
+from everbell.telemetry.clock import SystemClock
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports writes")
+
+
+async def until(condition):
+    async with asyncio.timeout(40):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
+@pytest.fixture
+async def resting(tmp_path, monkeypatch):
+    """A resting node whose polls have ended, and another connection to its database."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("everbell.stores.sqlite.write_watch.UNREPORTED_S", 3600)
+    monkeypatch.setattr(rest, "AWAKE_S", 0.05)
+    monkeypatch.setattr(rest, "TICK_S", 0.05)
+    settings = {"node.heartbeat": 0.1, "node.lease": 60}
+    app, starts = Everbell("shop", database="sqlite:///shop.db", settings=settings), []
+
+    async def work():
+        starts.append(SystemClock().now_us())
+
+    app.add(work, None, name="work")
+    async with app.running():
+        engine = app.node.engine
+        other = await SqliteStore.open(tmp_path / "shop.db")
+        [job], _ = await other.list_jobs(JobFilter(name="work"), Page())
+
+        async def request(store, after_us=0):
+            now_us = engine.clock.now_us()
+            key, due_us = RunKey(now_us, job.id, "by-hand"), now_us + after_us
+            given = {"project_id": job.project_id, "version": job.version, "trigger": "manual"}
+            await store.enqueue(NewRun(key=key, due_us=due_us, **given), now_us)
+            return due_us
+
+        await until(lambda: engine.rest.is_resting and engine.run_loop.is_paused)
+        yield SimpleNamespace(engine=engine, other=other, starts=starts, request=request)
+        await other.close()
+
+
+async def beats(engine, count):
+    for _ in range(count):
+        last = engine.heartbeat.last_sent
+        await until(lambda last=last: engine.heartbeat.last_sent is not last)
+
+
+async def test_heartbeats_continue_without_a_poll(resting, monkeypatch):
+    engine, polls = resting.engine, []
+    await until(lambda: engine.watcher.is_paused)
+    monkeypatch.setattr(engine.dependencies.store, "change_counter", lambda: polls.append(1))
+    await beats(engine, 5)
+    assert (polls, engine.rest.is_resting) == ([], True)
+    monkeypatch.undo()
+
+
+@pytest.mark.parametrize("writer", ["another process", "this one, without a hint"])
+async def test_a_write_ends_the_rest(resting, writer):
+    own = resting.engine.dependencies.store
+    await resting.request(resting.other if writer == "another process" else own)
+    await until(lambda: resting.starts)
+    await until(lambda: resting.engine.rest.is_resting)
+
+
+async def test_the_rest_ends_for_a_run_and_for_the_end_of_a_hold(resting):
+    due_us = await resting.request(resting.other, after_us=int(2.5 * US))
+    await until(lambda: resting.starts)
+    until_us = resting.engine.clock.now_us() + int(2.5 * US)
+    about = {"reason": "", "who": "ops", "created_us": due_us, "until_us": until_us}
+    await resting.other.add_hold(Hold(id=0, scope="all", target_id=0, then="once", **about))
+    await resting.request(resting.other)
+    await until(lambda: len(resting.starts) == 2)
+    assert resting.starts[0] >= due_us
+    assert resting.starts[1] >= until_us
+
+
+async def test_no_node_rests_beside_another(resting):
+    engine = resting.engine
+    await resting.other.heartbeat(replace(engine.heartbeat.last_sent, id="n2", name="second"))
+    await until(lambda: not engine.rest.is_resting)
+    await beats(engine, 5)
+    assert not engine.rest.is_resting
+    await resting.other.leave("n2", engine.clock.now_us())
+    await until(lambda: engine.rest.is_resting)
+
+
+async def test_a_step_of_the_clock_ends_the_rest(resting, monkeypatch):
+    real = SystemClock.now_us
+    monkeypatch.setattr(SystemClock, "now_us", lambda self: real(self) - 3600 * US)
+    await until(lambda: not resting.engine.rest.is_resting)
