@@ -45,6 +45,8 @@ def run(seconds: int) -> dict[str, float]:
 
         Path(place, "jobs.json").write_text(json.dumps({"jobs": jobs}))
         call("init", ".")
+        mail = '[notifications]\nsmtp.host = "127.0.0.1"\n'
+        Path(place, "everbell.toml").write_text(mail)
         call("apply", "-f", "jobs.json", "--yes")
         call("alert", "create", "ops", "--to", "ops@example.com")
         words, null = [*everbell, "start", "--port", str(free_port())], subprocess.DEVNULL

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from typing import Any
 
@@ -172,7 +173,12 @@ async def _create(visit: Visit, draft: Draft) -> Job:
         name, on = draft.definition.name, (await alerts.new_alert(services, actor)).on
         action = {"kind": "notify", "to": to, "on": list(on), "jobs": [name]}
         body = {"name": f"{name[:150]}-alert", "timezone": draft.definition.timezone}
-        drafts.append(replace(to_draft(body | {"action": action})[0], project=draft.project))
+        alert = replace(to_draft(body | {"action": action})[0], project=draft.project)
+        with contextlib.suppress(NameTaken):
+            return (await jobs.create(services, actor, [draft, alert]))[0]
+        # A deleted job of this name may have left its alert, which isn't ours to change.
+        unique = f"{body['name']}-{services.entropy.token_bytes(2).hex()}"
+        drafts.append(replace(alert, definition=replace(alert.definition, name=unique)))
     return (await jobs.create(services, actor, drafts))[0]
 
 

@@ -169,7 +169,7 @@ async def test_a_preview_shows_what_is_excluded(world):
     seen = (await world.local.post("/schedules/preview", asked)).data
     assert [one["at"][8:10] for one in seen["next"]] == ["04", "05"]
     assert [one["at"][8:10] for one in seen["excluded"]] == ["02", "03"]
-    assert seen["description"].endswith("not in 2026-02-02..2026-02-03")
+    assert seen["description"].endswith("except 2026-02-02..2026-02-03")
 
 
 @pytest.mark.parametrize(

@@ -147,7 +147,6 @@ def test_nicknames_are_kept_and_reboot_is_explained():
         ("0 0 1 * * * tool", "six_fields", 11, "* tool"),
         ("0 1 * * * root tool", "system_crontab", 11, "root"),
         ("1A=b", "bad_variable", 1, "1A"),
-        ("CRON_TZ=Mars/Base", "bad_zone", 9, "Mars"),
         ("RANDOM_DELAY=soon", "bad_delay", 14, "soon"),
         ("0 1 * * * to\x07ol", "control_character", 13, " "),
     ],
@@ -282,3 +281,10 @@ def test_no_text_breaks_the_reader(text):
         for found in read.findings:
             assert 0 <= found.line <= len(lines)
             assert found.column <= len(found.text) + 1
+
+
+def test_no_line_gets_another_zone_than_the_mistyped_one():
+    read = user("0 1 * * * a\nCRON_TZ=Mars/Base\n0 2 * * * b\nCRON_TZ=UTC\n0 3 * * * c\n")
+    errors = [(it.line, it.column, it.code) for it in read.errors]
+    assert errors == [(2, 9, "bad_zone"), (3, 1, "bad_zone")]
+    assert [one.command for one in read.entries] == ["a", "c"]

@@ -258,6 +258,8 @@ def _show_import(
         print_json({**answer, "data": data})
         return
     importing.show_jobs(answer, bodies, fields=True)
+    if bad := sum(len(found.errors) for found in read):
+        say(f"not imported: {count(bad, 'line')} with an error (see above)")
     if answer["data"]["applied"] and answer["data"]["added"]:
         say("next: remove the imported lines from the crontab (`crontab -e`), or they run twice")
         if file:

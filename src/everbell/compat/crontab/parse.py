@@ -94,6 +94,7 @@ class _Reader:
         self.findings: list[Finding] = []
         self._env: dict[str, str] = {}
         self._zone = source.timezone
+        self._bad_zone_line = 0
         self._jitter_s = 0.0
         self._comments: list[str] = []
         self._names = names
@@ -198,8 +199,9 @@ class _Reader:
         try:
             parse_schedule("@hourly", zone)
         except ScheduleError as error:
+            self._bad_zone_line = number
             raise _Refused("bad_zone", error.message, setting.start(4) + 1, error.hint) from None
-        self._zone = zone
+        self._zone, self._bad_zone_line = zone, 0
         self.report(
             "note",
             "cron_tz",
@@ -252,6 +254,9 @@ class _Reader:
         if text.count(" ") == 5:  # supercronic's sixth field is the year, not the second
             text = f"0 {text}"
         schedule = None if text == AT_BOOT else self._schedule(when, text)
+        if schedule is not None and self._bad_zone_line:
+            hint = f"fix CRON_TZ in line {self._bad_zone_line}"
+            raise _Refused("bad_zone", "has no valid time zone", 1, hint)
         entry = Entry(
             line=number,
             name=self._names.take(self.source.prefix, command, description(self._comments)),

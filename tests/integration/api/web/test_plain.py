@@ -43,6 +43,10 @@ async def test_the_form_creates_a_job_with_its_alert_or_neither(world, admin, mo
     assert (await world.local.get("/jobs")).data == []
     page = await admin.press("Create job", mail="ops@example.com")
     assert "Alerts backup-alert" in page.text
+    await world.local.delete("/jobs/backup")
+    await admin.open("jobs/new")
+    page = await admin.press("Create job", name="backup", argv="true", mail="dev@example.com")
+    assert "backup-alert-" in page.text
 
 
 async def test_lists_have_tags_and_future_runs_and_take_part_of_a_name(world, admin):
