@@ -419,7 +419,6 @@ def test_what_a_hold_stopped_does_not_start_though_it_could_not_be_handed_back()
         run = await small.start(job)
         await passes(0.5)
         assert [one.id for one in engine.run_loop.inflight.select("ready")] == [run.id]
-        hold = await holds.add(small.services, LOCAL, "job", job.id)
         real, tries = engine.dependencies.store.hand_back, []
 
         async def away(claims, now_us):
@@ -429,6 +428,7 @@ def test_what_a_hold_stopped_does_not_start_though_it_could_not_be_handed_back()
             return await real(claims, now_us)
 
         engine.dependencies.store.hand_back = away
+        hold = await holds.add(small.services, LOCAL, "job", job.id)
         await passes(10)
         assert ("held", "work", 1) not in small.calls
         assert len(tries) == 4
