@@ -1,4 +1,4 @@
-"""Explains a failed run: the last line of its error output, and what changed since a success."""
+"""Explains a failed run: the cause in its error output, and what changed since a success."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from everbell.core.attempts.output import readable
 from everbell.core.lookup import node_names
+from everbell.domain.attempts.cause import cause_line
 from everbell.domain.health.health import last_success
 from everbell.domain.job import US
 from everbell.domain.pipelines.chain import FAILED
@@ -17,7 +18,7 @@ from everbell.ports.store import RunFilter, Store
 
 LINE_LENGTH = 200
 SEARCHED_BYTES = 65_536
-"""How much of the end of the output is searched for the last line."""
+"""How much of the end of the output is searched for the cause."""
 SUCCESSES = 5
 """How many successes are read: a later retry of the same slot may be among them."""
 _OWN_NOTE = "everbell: "
@@ -27,7 +28,7 @@ _PROCESS = re.compile(r":\d+$")
 
 
 async def last_line(store: Store, run: Run | None) -> str:
-    """Return the last line of a failed run's error output; "" = none, or its error has it.
+    """Return the cause in a failed run's error output; "" = none, or its error has it.
 
     Secrets were hidden before the output was stored. Raises StoreError.
     """
@@ -35,15 +36,15 @@ async def last_line(store: Store, run: Run | None) -> str:
         return ""
     chunks = await store.read_output(run.key, run.attempt, -SEARCHED_BYTES, SEARCHED_BYTES)
     text = b"".join(it.data for it in chunks if it.stream == "err").decode("utf-8", "replace")
-    lines = (" ".join(it.split()) for it in reversed(readable(text).split("\n")))
-    line = next((it for it in lines if it and not it.startswith(_OWN_NOTE)), "")
+    lines = [it for it in readable(text).split("\n") if not it.lstrip().startswith(_OWN_NOTE)]
+    line = " ".join(cause_line(lines).split())
     if line[:LINE_LENGTH] in " ".join(run.error.split()):
         return ""
     return line if len(line) <= LINE_LENGTH else f"{line[: LINE_LENGTH - 1]}…"
 
 
 def with_line(text: str, line: str) -> str:
-    """Return a text about a failure, followed by its last line if there is one."""
+    """Return a text about a failure, followed by the line with its cause if there is one."""
     return f"{text}: {line}" if line else text
 
 

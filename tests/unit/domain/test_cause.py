@@ -1,0 +1,115 @@
+"""The cause of a failure, in what common tools really print (only paths are shortened)."""
+
+import pytest
+
+from everbell.domain.attempts.cause import SEARCHED_LINES, cause_line
+
+# `>` marks the line to choose.
+TOOLS = """\
+$ tar czf out/b.tgz data missing
+>tar: missing: Cannot stat: No such file or directory
+tar: Exiting with failure status due to previous errors
+$ tar xzf bad.gz
+
+>gzip: stdin: not in gzip format
+tar: Child returned status 1
+tar: Error is not recoverable: exiting now
+$ tar xzf nofile.tgz
+>tar (child): nofile.tgz: Cannot open: No such file or directory
+tar (child): Error is not recoverable: exiting now
+tar: Child returned status 2
+tar: Error is not recoverable: exiting now
+$ rsync -a missing/ out/
+>rsync: [sender] change_dir "/srv/missing" failed: No such file or directory (2)
+rsync error: some files/attrs were not transferred (see previous errors) (code 23) at \
+main.c(1394) [sender=3.5.0]
+$ rsync -a data/ no/such/dir/
+>rsync: [Receiver] mkdir "/srv/no/such/dir" failed: No such file or directory (2)
+rsync error: error in file IO (code 11) at main.c(808) [Receiver=3.5.0]
+$ curl -fsS --unix-socket sock/none http://localhost/
+>curl: (7) Failed to connect to localhost port 80 after 0 ms: Couldn't connect to server
+$ curl --bogus
+>curl: option --bogus: is unknown
+curl: try 'curl --help' or 'curl --manual' for more information
+$ git push ../missing.git HEAD
+>error: src refspec HEAD does not match any
+error: failed to push some refs to '../missing.git'
+$ git fetch ../missing.git
+>fatal: '../missing.git' does not appear to be a git repository
+fatal: Could not read from remote repository.
+
+Please make sure you have the correct access rights
+and the repository exists.
+$ python3 j.py
+Traceback (most recent call last):
+  File "/srv/j.py", line 3, in <module>
+    json.loads("")
+  File "/lib/python3.11/json/__init__.py", line 346, in loads
+    return _default_decoder.decode(s)
+           ^^^^^^^^^^^^^^^^^^^^^^^^^^
+  File "/lib/python3.11/json/decoder.py", line 337, in decode
+    obj, end = self.raw_decode(s, idx=_w(s, 0).end())
+               ^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^
+  File "/lib/python3.11/json/decoder.py", line 355, in raw_decode
+    raise JSONDecodeError("Expecting value", s, err.value) from None
+json.decoder.JSONDecodeError: Expecting value: line 1 column 1 (char 0)
+
+During handling of the above exception, another exception occurred:
+
+Traceback (most recent call last):
+  File "/srv/j.py", line 5, in <module>
+    open("settings.json")
+>FileNotFoundError: [Errno 2] No such file or directory: 'settings.json'
+$ make
+>cp: cannot stat 'missing': No such file or directory
+make: *** [Makefile:2: all] Error 1
+$ cp data/a
+>cp: missing destination file operand after 'data/a'
+Try 'cp --help' for more information.
+$ gzip -d bad.gz
+
+>gzip: bad.gz: not in gzip format
+$ pg_dump -h /srv/sock shop
+>pg_dump: error: connection to server on socket "/srv/sock/.s.PGSQL.5432" failed: No such file \
+or directory
+\tIs the server running locally and accepting connections on that socket?
+$ sh with-trap.sh
+starting backup
+>cp: cannot stat 'report.csv': No such file or directory
+cleaning up temporary files
+$ bash t.sh
+>t.sh: line 3: upload-report: command not found
+cleaning up temporary files
+"""
+PROGRESS = "copying\n" * SEARCHED_LINES
+MADE_UP = f"""\
+$ no line names an error
+starting
+>out of paper
+$ only a summary
+>make: *** [Makefile:2: all] Error 1
+$ a summary after an unusual error
+>tar: a: File shrank by 3 bytes
+tar: Exiting with failure status due to previous errors
+$ harmless lines
+warning: could not set the locale
+checked 3 files, 0 errors
+>out of paper
+$ an error long ago
+attempt 1 failed
+{PROGRESS}>out of paper
+$ an exception with any name
+attempt 1 failed
+Traceback (most recent call last):
+    raise error
+>shop.OutOfStock: 7
+"""
+
+
+@pytest.mark.parametrize(
+    "case", f"\n{TOOLS}{MADE_UP}".split("\n$ ")[1:], ids=lambda it: it.partition("\n")[0]
+)
+def test_the_cause_is_the_real_error(case):
+    lines = case.split("\n")[1:]
+    [marked] = [it[1:] for it in lines if it.startswith(">")]
+    assert cause_line([it.removeprefix(">") for it in lines]) == marked
