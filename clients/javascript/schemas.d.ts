@@ -405,7 +405,7 @@ export interface JobOut {
   failures: number
 }
 
-/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. */
+/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. */
 export interface RunOut {
   id: string
   job_id: number
@@ -423,6 +423,7 @@ export interface RunOut {
   attempts?: Array<AttemptOut>
   needs?: Array<NeedOut>
   downstream?: DownstreamOut
+  matching_line?: string | null
   project_id: number
   state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
   trigger: "backfill" | "catch_up" | "chain" | "manual" | "retry" | "schedule"
@@ -504,7 +505,7 @@ export interface HoldOut {
   pause_retries: boolean
 }
 
-/** A job that needs attention from `since` on. That of a stalled job is when its work was due. `cause`: the reason in words, and `code` for programs. `hint`: a command that helps. `last_line`: that of the failed run's error output, at most 200 characters. */
+/** A job that needs attention from `since` on. That of a stalled job is when its work was due. `cause`: the reason in words, and `code` for programs. `hint`: a command that helps. `last_line`: the line of the failed run's error output that names the cause, at most 200 characters. */
 export interface StallOut {
   job_id: number
   job: string

@@ -82,8 +82,9 @@ async def list_runs(call: Call) -> Response:
     if where is None:
         return answer([], page=PageOut(limit=limit, next=None))
     before = _cursor(call)
+    lines: dict[str, str] = {}
     if text := call.typed("grep"):
-        found, _, rest = await text_search.runs_with(
+        found, lines, rest = await text_search.runs_with(
             call.services, call.actor, where, text, limit=limit, before=before
         )
         more = rest.id if rest else None
@@ -91,6 +92,8 @@ async def list_runs(call: Call) -> Response:
         found = await runs.list_all(call.services, call.actor, where, limit + 1, before)
         more = found[limit - 1].id if len(found) > limit else None
     shown = await views.runs(call.services, found[:limit])
+    if text:
+        shown = [replace(one, matching_line=lines[one.id]) for one in shown]
     if call.words("include", ("node_name",)):
         shown = await _with_node_names(call, shown)
     total = await future_runs.count(call.services, call.actor, where) if where.future else UNSET

@@ -40,7 +40,7 @@ def known_names(
 
 def _kind(ctx: click.Context, param: click.Parameter) -> str:
     parent = ctx.parent.info_name if ctx.parent is not None else ""
-    if param.metavar == "JOB":
+    if param.metavar in {"JOB", "JOB..."}:
         return "job"
     if "--project" in param.opts or "project" in {ctx.info_name, parent}:
         return "project"

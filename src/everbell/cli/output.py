@@ -127,6 +127,8 @@ _TEXTS = (
     "DESCRIPTION",
     "SCHEDULE",
     "DETAIL",
+    "LINE",
+    "TAGS",
     "SCOPES",
     "TO",
     "ON",
@@ -269,8 +271,10 @@ def _shorten_times(headings: list[str], grid: list[list[str]], zones: list[str])
         form = "%m-%d %H:%M:%S"
         if all(at.date() == today[row] for row, at in found.items()):
             form = "%H:%M:%S"
+        elif any(at.year != today[row].year for row, at in found.items()):
+            form = "%Y-%m-%d %H:%M:%S"
         for row, at in found.items():
-            text = f"{at:{form}}" if at.year == today[row].year else f"{at:%Y-%m-%d %H:%M:%S}"
+            text = f"{at:{form}}"
             grid[row][column] = text if len(names) == 1 else f"{text} {at.tzname()}"
         if len(names) == 1 and heading != "UTC":
             headings[column] = f"{heading} {names.pop()}"

@@ -108,7 +108,7 @@ def time_in(text: str, zone: str, option: str, *, past: bool = False) -> str:
     try:
         return _read(text, zone, past=past)
     except ValueError as error:
-        hint = "examples: 2026-03-29T01:00, 2h ago, tomorrow 09:00"
+        hint = f"more examples: {'2h' if past else 'now + 5 minutes'}, noon, friday 18:00"
         raise UsageError(f"{option}: `{text}` {error}", hint=hint) from None
 
 

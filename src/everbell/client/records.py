@@ -452,7 +452,8 @@ class Run(Record, frozen=True, kw_only=True):
     ``parent`` is the id of the previous run in a chain. ``why`` explains in words why the run
     is in its state: its error, what it waits for, or why it didn't run. ``node_name`` is in
     lists only if ``include`` names it. ``needs`` is only in a single run, with the present
-    state of the jobs that it needs; ``downstream`` only on request.
+    state of the jobs that it needs; ``downstream`` only on request. ``matching_line`` is what
+    ``grep`` found.
     """
 
     id: str
@@ -470,6 +471,7 @@ class Run(Record, frozen=True, kw_only=True):
     attempts: tuple[Attempt, ...] = ()
     needs: tuple[Need, ...] = ()
     downstream: Downstream | None = None
+    matching_line: str | None = None
     project_id: int = 0
     state: str = ""
     trigger: str = ""
@@ -569,7 +571,8 @@ class Stall(Record, frozen=True, kw_only=True):
     due.
 
     ``cause``: the reason in words, and ``code`` for programs. ``hint``: a command that helps.
-    ``last_line``: that of the failed run's error output, at most 200 characters.
+    ``last_line``: the line of the failed run's error output that names the cause, at most 200
+    characters.
     """
 
     job_id: int = 0

@@ -21,9 +21,13 @@ _UNITS_S = {
 _SHORT = (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1))
 _PART = re.compile(r"(\d+(?:\.\d+)?)\s*([a-z]+)(?:\s*,\s*|\s+and\s+|\s*)")
 _DAYS = {"yesterday": -1, "today": 0, "tomorrow": 1}
-_DAY = re.compile(r"(yesterday|today|tomorrow)(?:\s+(?:at\s+)?(\S+(?: [ap]m)?))?")
+_WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+_WEEKDAY = {name[:length]: n for n, name in enumerate(_WEEKDAYS) for length in (3, None)}
+_DAY = re.compile(rf"({'|'.join([*_DAYS, *_WEEKDAY])})(?:\s+(?:at\s+)?(\S+(?: [ap]m)?))?")
+_FROM_NOW = re.compile(r"now\s*([+-])\s*(.+)")
 _CLOCK = re.compile(
     r"([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?|(0?[1-9]|1[0-2])(?::([0-5]\d))? ?([ap])m"
+    r"|noon"
 )
 _NO_ZONE = "has no zone: end it with Z, or an offset such as +02:00"
 
@@ -102,25 +106,27 @@ def parse_time(
     """Return microseconds since the epoch.
 
     Args:
-        text: ISO 8601, ``2h ago``, ``in 2h`` or ``2h``, ``tomorrow 09:00``, ``18:00``, ``now``.
+        text: ISO 8601, ``2h ago``, ``in 2h``, ``now + 2h`` or ``2h``, ``tomorrow 09:00``,
+            ``friday 18:00``, ``18:00``, ``noon``, ``now``.
         now_us: the start of relative times; None = they are refused.
         zone: for times without a zone; None = they are refused, and a date alone is midnight UTC.
-        past: ``18:00`` is the latest one in the past, not the next one, and ``2h`` is ``2h ago``.
+        past: ``18:00`` or ``friday`` is the last one, not the next, and ``2h`` is ``2h ago``.
 
     Raises:
         ValueError: the reason, to be put after the text or the name of its field.
     """
     text = text.strip()
+    others = "2h ago or yesterday 18:00" if past else "in 2h or tomorrow 09:00"
+    wrong = ValueError(f"is not a time, such as 2026-03-29T01:00:00Z, {others}")
     if len(text) > MAX_LENGTH:
-        raise ValueError("is not a time, such as 2026-03-29T01:00:00Z, 2h ago or tomorrow 09:00")
+        raise wrong
     relative = _relative(text.lower(), now_us, zone, past=past)
     if relative is not None:
         return relative
     try:
         at = datetime.fromisoformat(text)
     except ValueError:
-        message = "is not a time, such as 2026-03-29T01:00:00Z, 2h ago or tomorrow 09:00"
-        raise ValueError(message) from None
+        raise wrong from None
     if at.tzinfo is None:
         if zone is None and len(text) > 10:
             raise ValueError(_NO_ZONE)
@@ -138,17 +144,22 @@ def _relative(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool)
         raise ValueError("counts from now: give a date and a time, such as 2026-03-29T01:00:00Z")
     if span is not None or text == "now":
         span = span or 0
-        return now_us + (-abs(span) if past and not text.startswith("in ") else span)
+        return now_us + (-abs(span) if past and not text.startswith(("in ", "now")) else span)
     if zone is None:
         raise ValueError(_NO_ZONE)
     today = (_EPOCH + timedelta(microseconds=now_us)).astimezone(zone).date()
-    if day is not None:
+    if day is None:
+        first, step, at = today, 1, text
+    elif day[1] in _DAYS:
         return _at_clock(today + timedelta(days=_DAYS[day[1]]), day[2] or "00:00", zone)
-    found = _at_clock(today, text, zone)
+    else:
+        ahead = (_WEEKDAY[day[1]] - today.weekday()) % 7
+        first, step, at = today + timedelta(days=ahead), 7, day[2] or "00:00"
+    found = _at_clock(first, at, zone)
     if past and found > now_us:
-        return _at_clock(today - timedelta(days=1), text, zone)
+        return _at_clock(first - timedelta(days=step), at, zone)
     if not past and found < now_us:
-        return _at_clock(today + timedelta(days=1), text, zone)
+        return _at_clock(first + timedelta(days=step), at, zone)
     return found
 
 
@@ -156,6 +167,8 @@ def _span_us(text: str) -> int | None:
     """Return the distance from now of a text such as ``2h ago``; None for any other text."""
     sign = -1 if text.endswith(" ago") else 1
     span = text.removesuffix(" ago").removeprefix("in ").strip()
+    if signed := _FROM_NOW.fullmatch(text):
+        sign, span = -1 if signed[1] == "-" else 1, signed[2]
     if not span or span[-1].isdigit():
         return None  # a number alone could be anything
     try:
@@ -165,7 +178,7 @@ def _span_us(text: str) -> int | None:
 
 
 def _at_clock(day: date, clock: str, zone: tzinfo) -> int:
-    found = _CLOCK.fullmatch(clock)
+    found = _CLOCK.fullmatch("12:00" if clock == "noon" else clock)
     if found is None:
         raise ValueError(f"has no time of day that can be read: `{clock[:20]}`")
     hour, minute, second = (int(part or 0) for part in found.groups()[:3])

@@ -164,7 +164,7 @@ class RunOut(Out, frozen=True, kw_only=True):
     ``parent`` is the id of the previous run in a chain. ``why`` explains in words why the run is in
     its state: its error, what it waits for, or why it didn't run. ``node_name`` is in lists
     only if ``include`` names it. ``needs`` is only in a single run, with the present state of the
-    jobs that it needs; ``downstream`` only on request.
+    jobs that it needs; ``downstream`` only on request. ``matching_line`` is what ``grep`` found.
     """
 
     id: str
@@ -182,6 +182,7 @@ class RunOut(Out, frozen=True, kw_only=True):
     attempts: tuple[AttemptOut, ...] | msgspec.UnsetType = msgspec.UNSET
     needs: tuple[NeedOut, ...] | msgspec.UnsetType = msgspec.UNSET
     downstream: DownstreamOut | msgspec.UnsetType = msgspec.UNSET
+    matching_line: str | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class HoldIn(In, frozen=True, kw_only=True):
@@ -338,7 +339,8 @@ class StallOut(Out, frozen=True, kw_only=True):
     """A job that needs attention from ``since`` on. That of a stalled job is when its work was due.
 
     ``cause``: the reason in words, and ``code`` for programs. ``hint``: a command that helps.
-    ``last_line``: that of the failed run's error output, at most 200 characters.
+    ``last_line``: the line of the failed run's error output that names the cause,
+    at most 200 characters.
     """
 
     job_id: int

@@ -8,7 +8,7 @@ from typing import overload
 from zoneinfo import ZoneInfo
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-TIME_HINT = "such as 2026-03-29T01:00:00Z, 2h ago or tomorrow 09:00"
+TIME_HINT = "such as 2026-03-29T01:00:00Z or tomorrow 09:00"
 """The hint for an invalid time."""
 
 

@@ -37,6 +37,7 @@ async def why(client):
         ([("err", b"10%\r90%\r\x1b[K\x1b[1;31mdisk\x1b(B\x1b[m full\r\n")], "disk full"),
         ([("err", b"\x1b]0;title\x07|\b/\bdisk\0\t\xe2\x80\xaefull \xff\n")], "disk full \ufffd"),
         ([("err", b"disk full\neverbell: could not kill 12\n")], "disk full"),
+        ([("err", b"disk full\n\tnot sure why\ncleaning up\n")], "disk full"),
         ([("err", b"x" * 5000)], "x" * 199 + "…"),
         ([("err", b"exit code 1\n")], ""),
         ([("out", b"no error\n")], ""),
@@ -70,3 +71,11 @@ async def test_a_failure_is_compared_with_the_last_success(world):
     facts = (await why(await world.client(project="default")))["facts"]
     assert f"{changed}another machine" in facts
     assert "web" not in str(facts)
+
+
+async def test_a_search_of_the_output_returns_the_matching_line(world):
+    await world.job()
+    await ran(world, ("err", b"starting\ndisk full\ncleaning up\n"), **FAILED)
+    [found] = (await world.local.get("/runs?grep=DISK")).data
+    assert found["matching_line"] == "disk full"
+    assert "matching_line" not in (await world.local.get("/runs")).data[0]

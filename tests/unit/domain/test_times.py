@@ -65,6 +65,13 @@ def at(text, **options):
         ("12am", "2026-03-29T00:00:00+01:00"),
         ("yesterday", "2026-03-27T00:00:00+01:00"),
         ("today 23:15:10", "2026-03-28T23:15:10+01:00"),
+        ("noon", "2026-03-29T12:00:00+02:00"),
+        ("tomorrow noon", "2026-03-29T12:00:00+02:00"),
+        ("friday 18:00", "2026-04-03T18:00:00+02:00"),
+        ("Sat at 10pm", "2026-03-28T22:00:00+01:00"),
+        ("saturday noon", "2026-04-04T12:00:00+02:00"),
+        ("now + 5 minutes", "2026-03-28T21:05:00+01:00"),
+        ("now-2h", "2026-03-28T19:00:00+01:00"),
         ("23:00", "2026-03-28T23:00:00+01:00"),
         ("09:00", "2026-03-29T09:00:00+02:00"),
     ],
@@ -76,9 +83,15 @@ def test_times(text, expected):
 def test_a_time_of_day_may_mean_the_last_one():
     assert at("09:00", past=True) == "2026-03-28T09:00:00+01:00"
     assert at("23:00", past=True) == "2026-03-27T23:00:00+01:00"
+    assert at("friday 18:00", past=True) == "2026-03-27T18:00:00+01:00"
+    assert at("saturday", past=True) == "2026-03-28T00:00:00+01:00"
+    assert at("saturday 22:00", past=True) == "2026-03-21T22:00:00+01:00"
+    assert at("now + 1h", past=True) == "2026-03-28T22:00:00+01:00"
 
 
-@pytest.mark.parametrize("text", ["", "soon", "20", "2026-13-01", "tomorrow noon", "x" * 100])
+@pytest.mark.parametrize(
+    "text", ["", "soon", "20", "2026-13-01", "friday soon", "now + 5", "x" * 100]
+)
 def test_what_is_not_a_time(text):
     with pytest.raises(ValueError, match=r"is not a time|time of day"):
         at(text)

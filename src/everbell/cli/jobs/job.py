@@ -25,23 +25,27 @@ from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
-from everbell.cli.runs.future_runs import count_future
+from everbell.cli.runs.future_runs import count_future, list_future
 from everbell.cli.values import DURATION, count_option, read_data, read_json, read_pairs, time_in
-from everbell.client.errors import ApiError
+from everbell.client.errors import ApiError, NotFound
+from everbell.core.importing import local_zone
 from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.times import duration_text
+from everbell.shapes.times import zone_or_utc
 from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
 
 WAIT_MAX_S = 3600
+FUTURE_RUNS = 1000
+"""The list of jobs reads this many future runs."""
 COLUMNS: list[Column] = [
     ("ID", "id"),
     ("NAME", "name"),
     ("PROJECT", "project"),
     ("SCHEDULE", "schedule"),
-    ("ZONE", "timezone"),
+    ("ZONE", "own_timezone|timezone"),
     ("ENABLED", "enabled"),
     ("NEXT", "next_run"),
     ("LAST", "last_run"),
@@ -93,6 +97,13 @@ HINTS = {
     "pause": "`everbell hold job NAME` starts no new runs until you release the hold",
     "resume": "`everbell hold release ID --missed once` ends a hold; or `everbell job enable NAME`",
     "start": "`everbell job run NAME` runs it now, `everbell job enable NAME` enables it",
+    "undo": "`everbell job history NAME` lists its versions,"
+    " `everbell job restore NAME VERSION --with-action` brings one back",
+    **dict.fromkeys(
+        ("copy", "cp", "clone", "duplicate"),
+        "use Duplicate on the job's page in the dashboard; or copy it in the file from"
+        " `everbell export`, with a new name, and run `everbell apply -f FILE`",
+    ),
 }
 LAYOUT = Layout(
     {
@@ -103,6 +114,7 @@ LAYOUT = Layout(
     },
     FIRST_EXAMPLES,
 )
+_jobs_argument = click.argument("key", metavar="JOB...", nargs=-1, required=True)
 
 
 @click.group(cls=LazyGroup, lazy=LAZY, hints=HINTS, layout=LAYOUT)
@@ -144,7 +156,24 @@ def _ping_command(job: dict[str, Any]) -> str | None:
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=1000, show_default=True)
 def list_(limit: int, **query: Any) -> None:
     """List jobs."""
-    print_answer(connect(state(), reads=True).pages("jobs_list", query, limit), COLUMNS, _status)
+    api = connect(state(), reads=True)
+    answer = api.pages("jobs_list", query, limit)
+    if state().form == "table":
+        future = list_future(api, {"project": query["project"]}, FUTURE_RUNS)
+        soonest = {run["job_id"]: run["slot"] for run in reversed(future)}
+        for one in answer["data"]:
+            if one["enabled"] and one["id"] in soonest:
+                times = filter(None, (one["next_run"], soonest[one["id"]]))
+                one["next_run"] = min(times, key=datetime.fromisoformat)
+    zones = {one["timezone"] for one in answer["data"]}
+    zone = zones.pop() if len(zones) == 1 else local_zone()
+    print_answer(answer, [*COLUMNS, ("TAGS", "tags")], lambda one: _in_zone(_status(one), zone))
+
+
+def _in_zone(job: dict[str, Any], zone: str) -> dict[str, Any]:
+    """Return a job whose times a table shows in ``zone``, also one in its schedule."""
+    schedule = " ".join(local_time(word, zone) for word in (job["schedule"] or "").split())
+    return {**job, "schedule": schedule, "timezone": zone, "own_timezone": job["timezone"]}
 
 
 def _status(job: dict[str, Any]) -> dict[str, Any]:
@@ -221,24 +250,38 @@ def _action(action: dict[str, Any]) -> str:
     return ", ".join([shown, *(f"{name} {cell(value)}" for name, value in rest.items())])
 
 
-def _call(operation: str, key: str, project: str | None, verb: str) -> None:
+def _get_jobs(api: Api, keys: tuple[str, ...], project: str | None) -> list[dict[str, Any]]:
+    """Return each named job once. Raises as ``get_job``, so call it before the first change."""
+    found = (get_job(api, key, project) for key in keys)
+    return list({one["id"]: one for one in found}.values())
+
+
+def _call(operation: str, keys: tuple[str, ...], project: str | None, verb: str) -> None:
     api = connect(state(), changes=True)
-    show_changed(api.call(operation, get_job(api, key, project)["id"]), verb)
+    answers = (api.call(operation, one["id"]) for one in _get_jobs(api, keys, project))
+    if len(keys) == 1 or state().form == "table":
+        for answer in answers:
+            show_changed(answer, verb)
+        return
+    done = list(answers)
+    notes = [text for answer in done for text in answer.get("notes") or ()]
+    together = {"data": [answer["data"] for answer in done]}
+    show_changed(together | ({"notes": notes} if notes else {}), verb)
 
 
 @job.command("enable")
-@job_argument
+@_jobs_argument
 @project_option
-def enable(key: str, project: str | None) -> None:
-    """Enable a job: it runs on schedule again, starting now."""
+def enable(key: tuple[str, ...], project: str | None) -> None:
+    """Enable jobs: they run on schedule again, starting now."""
     _call("jobs_enable", key, project, "enabled")
 
 
 @job.command("disable")
-@job_argument
+@_jobs_argument
 @project_option
-def disable(key: str, project: str | None) -> None:
-    """Disable a job: it doesn't run on schedule until it is enabled."""
+def disable(key: tuple[str, ...], project: str | None) -> None:
+    """Disable jobs: they don't run on schedule until they are enabled."""
     _call("jobs_disable", key, project, "disabled")
 
 
@@ -247,37 +290,55 @@ def disable(key: str, project: str | None) -> None:
 @project_option
 def resolve(key: str, project: str | None) -> None:
     """Let a parked job run again; accept failed and missed runs."""
-    _call("jobs_resolve", key, project, "resolved")
+    _call("jobs_resolve", (key,), project, "resolved")
 
 
 @job.command("delete")
-@job_argument
+@_jobs_argument
 @project_option
 @yes_option
-def delete(key: str, project: str | None, *, yes: bool) -> None:
-    """Delete a job and all its runs."""
+def delete(key: tuple[str, ...], project: str | None, *, yes: bool) -> None:
+    """Delete jobs and all their runs."""
     api = connect(state(), changes=True)
-    found = get_job(api, key, project)
-    what = f"job `{found['name']}` (id {found['id']}) of project `{found['project']}`"
+    jobs = _get_jobs(api, key, project)
+    names = {
+        it["id"]: f"job `{it['name']}` (id {it['id']}) of project `{it['project']}`" for it in jobs
+    }
+    for found in jobs:
+        _warn_of_deleting(api, found, set(names))
+    runs = "its runs" if len(jobs) == 1 else "their runs"
+    confirm(f"Delete {', '.join(names.values())} and all {runs}?", yes=yes)
+    for number, (job_id, what) in enumerate(names.items()):
+        try:
+            api.call("jobs_delete", job_id)
+        except NotFound:
+            if not number:  # a later one may have gone with an earlier one, as its copy
+                raise
+        say(f"{what} deleted")
+
+
+def _warn_of_deleting(api: Api, found: dict[str, Any], deleted: set[int]) -> None:
+    """Print what is lost with a job; ``deleted`` has the ids of all jobs that go."""
+    this = "this job" if len(deleted) == 1 else f"`{found['name']}`"
     with contextlib.suppress(ApiError):  # an older server doesn't have this filter
         for one in api.pages("jobs_list", {"refers_to": found["uuid"]}, 100)["data"]:
+            if one["id"] in deleted:
+                continue
             is_alert = found["name"] in one["action"].get("jobs", ())
-            loss = "reports this job" if is_alert else "starts this job"
+            loss = f"reports {this}" if is_alert else f"starts {this}"
             result = "refer to a job that doesn't exist"
             if found["name"] in (one.get("needs") or {}).get("jobs", ()):
-                loss, result = "needs this job", "wait and fail without it"
+                loss, result = f"needs {this}", "wait and fail without it"
             say(f"warning: `{one['name']}` {loss}, and will {result}")
     if future := count_future(api, {"job": found["id"]}):
-        say(f"warning: this cancels {count(future, 'future run')}")
-    confirm(f"Delete {what} and all its runs?", yes=yes)
-    api.call("jobs_delete", found["id"])
-    say(f"{what} deleted")
+        whose = "" if len(deleted) == 1 else f" of {this}"
+        say(f"warning: this cancels {count(future, 'future run')}{whose}")
 
 
 @job.command("run")
 @job_argument
 @project_option
-@click.option("--at", metavar="TIME", help="Run later: 2h, 18:00, tomorrow 09:00, or ISO 8601.")
+@click.option("--at", metavar="TIME", help="Run later: 2h, noon, friday 18:00, or ISO 8601.")
 @click.option("--reason", default="", help="Reason, stored with the run.")
 @click.option("--data", metavar="JSON", help="Use this data instead of the job's. @FILE reads it.")
 @click.option(
@@ -369,13 +430,24 @@ def _show_run(run: dict[str, Any]) -> None:
 @project_option
 @click.option("-n", "--n", "number", metavar="N", **count_option(NEXT_SLOTS))
 def next_(key: str, project: str | None, number: int) -> None:
-    """Show the next scheduled runs of a job."""
+    """Show the next runs of a job."""
     api = connect(state(), reads=True)
     found = get_job(api, key, project)
     answer = api.call("jobs_next", found["id"], query={"n": number})
+    if state().form == "table":
+        remark = "requested" if found["enabled"] else "requested; waits while the job is disabled"
+        rows = answer["data"] + [
+            {"at": it["slot"], "local": _iso_in(it["slot"], found["timezone"]), "note": remark}
+            for it in list_future(api, {"job": found["id"]}, number)
+        ]
+        answer["data"] = sorted(rows, key=lambda row: datetime.fromisoformat(row["at"]))[:number]
     for row in answer["data"]:
         row["timezone"] = found["timezone"]
     print_answer(answer, [("AT", "local"), ("UTC", "at"), ("NOTE", "note")])
+
+
+def _iso_in(at: str, zone: str) -> str:
+    return datetime.fromisoformat(at).astimezone(zone_or_utc(zone)).isoformat()
 
 
 @job.command("import")

@@ -20,6 +20,13 @@ def count_future(api: Api, query: dict[str, Any]) -> int | None:
     return int(page["total"]) if "total" in page else None
 
 
+def list_future(api: Api, query: dict[str, Any], limit: int) -> list[dict[str, Any]]:
+    """Return the future runs of a job or project, soonest first."""
+    if not count_future(api, query):
+        return []
+    return list(api.pages("runs_list", query | {"future": True}, limit)["data"])
+
+
 def without_future(api: Api, query: dict[str, Any]) -> tuple[dict[str, Any], int]:
     """Return a query for runs that leaves out future ones, and their number."""
     number = count_future(api, query)

@@ -106,7 +106,11 @@ def list_(
     future = 0
     if not query["future"]:
         query, future = without_future(api, query | {"future": None})
-    print_answer(api.pages("runs_list", query, limit), COLUMNS, _row)
+    columns = COLUMNS
+    if query["grep"]:
+        query["without_alerts"] = None if job_key else True  # their messages repeat the output
+        columns = [*COLUMNS, ("LINE", "matching_line")]
+    print_answer(api.pages("runs_list", query, limit), columns, _row)
     if future and state().form == "table":
         say(
             f"{count(future, 'future run')}; add --future to list {'it' if future == 1 else 'them'}"

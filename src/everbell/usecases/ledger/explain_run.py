@@ -449,8 +449,14 @@ def _policies(it: Definition) -> str:
         "latest": f"the latest missed run starts {late}",
         "all": f"missed runs start {late}",
     }[it.misfire.policy]
-    most = f" (at most {it.max_running})" if it.max_running > 1 else ""
-    return f"{schedule}, overlap {it.overlap}{most}, {missed}"
+    others = f"{it.max_running} others are" if it.max_running > 1 else "another is"
+    overlap = {
+        "skip": f"a run is skipped while {others} active",
+        "queue": f"a run waits while {others} active",
+        "allow": "runs may overlap",
+        "replace": f"a new run takes over while {others} active",
+    }[it.overlap]
+    return f"{schedule}, {overlap}, {missed}"
 
 
 async def comparison(services: Services, actor: Actor, run: Run) -> failures.Comparison | None:
