@@ -18,7 +18,7 @@ def test_every_generator_succeeds_in_a_life_that_keeps_all_promises():
     result = live(draw(TOUR))
     assert_promises_kept(TOUR, result)
     kinds = {name.partition(".")[0] for name in result.used}
-    assert {*OPERATIONS, *fields.FIELDS, *tables.OF_THE_WORLD} - result.used == set()
+    assert {*OPERATIONS, *fields.FIELDS, *tables.OF_THE_WORLD, "rest"} - result.used == set()
     assert fields.ACTIONS.keys() - kinds == set()
 
 

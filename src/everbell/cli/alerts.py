@@ -199,4 +199,4 @@ def test(key: str, project: str | None) -> int:
 def delete(**given: Any) -> None:
     """Delete an alert."""
     _get_alert(connect(state(), reads=True), given["key"], given["project"])
-    click.get_current_context().invoke(delete_job, **given)
+    click.get_current_context().invoke(delete_job, **given | {"key": (given["key"],)})

@@ -70,7 +70,7 @@ class Life:
     def __init__(self, plan):
         self.plan, self.record, written = plan, Record(), {}
         self.world = World(
-            plan.seed, self.record, noting_store(written), plan.begin, plan.history_days
+            plan.seed, self.record, *noting_store(written), plan.begin, plan.history_days
         )
         self.root = Client(self.world, "root", "admin")
         self.observer = Observer(self.world, self.root, written)

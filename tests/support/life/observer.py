@@ -39,7 +39,10 @@ _WRITES = {
 
 
 def noting_store(written):
-    """Return a store that adds to a dictionary what it has written, so nothing needs polling."""
+    """Return a store that adds to a dictionary what it has written, so nothing needs polling.
+
+    The second result returns the number of changed rows.
+    """
     database = open_memory()
     database.create_scalar_function("note", lambda *key: written.__setitem__(key, None))
     for number, (event, values) in enumerate(_WRITES.items()):
@@ -47,7 +50,7 @@ def noting_store(written):
             f"CREATE TEMP TRIGGER t{number} AFTER {event} BEGIN SELECT note({values}); END"
         )
     only = Inline(Transaction(database, ":memory:", write=True))
-    return SqliteStore(only, only)
+    return SqliteStore(only, only), database.total_changes
 
 
 class Observer:

@@ -62,7 +62,35 @@ class _Clock(SimClock):
 
 
 class _Store(FaultyStore):
-    """Counts the writes of other nodes, which one connection to SQLite can't."""
+    """Counts the writes of other nodes, which one connection to SQLite can't.
+
+    It is its own ``Writes``, so a node that is alone rests.
+    """
+
+    def __init__(self, world, seed):
+        super().__init__(world.shared, seed, Faults())
+        self._world, self._beat_changes = world, 0
+
+    def watch_writes(self):
+        return self
+
+    async def mark(self):
+        return self._world.changes() - self._beat_changes
+
+    async def wait(self, mark):
+        self._world.used.add("rest")
+        while await self.mark() == mark:
+            self._world.written.clear()
+            await self._world.written.wait()
+
+    async def _call(self, verb, real, *args, **kwargs):
+        before = self._world.changes()
+        answer = await super()._call(verb, real, *args, **kwargs)
+        if verb == "heartbeat" and not args[0].is_agent:
+            self._beat_changes += self._world.changes() - before
+        elif self._world.changes() != before:
+            self._world.written.set()
+        return answer
 
     def __getattr__(self, verb):
         if verb in {"for_requests", "wakeups"}:
@@ -106,7 +134,7 @@ class Node(_Process):
     def __init__(self, world, name):
         super().__init__(world, name)
         settings = replace(world.settings, node=replace(world.settings.node, name=name))
-        store, clock = _Store(world.shared, self.seed, Faults()), _Clock(world.base_us)
+        store, clock = _Store(world, self.seed), _Clock(world.base_us)
         executors = dict.fromkeys((kind.name for kind in KINDS), world.target) | {
             "external": ExternalExecutor(clock, store),
             "notify": NotifyExecutor(settings.notifications, clock, world.target, store),
@@ -210,7 +238,7 @@ class Agent(_Process):
 class World:
     """``used``: the routes, fields and faults that have succeeded."""
 
-    def __init__(self, seed, record, store, begin, history_days):
+    def __init__(self, seed, record, store, changes, begin, history_days):
         self.seed, self.record, self.loop = seed, record, asyncio.get_running_loop()
         self.base_us, self.shared, self.store = begin * US, Shared(store), store
         self.settings = Settings(
@@ -223,6 +251,7 @@ class World:
         self.chance, self.target = random.Random(f"{seed}/world"), Target(self)
         self.processes, self.agent_keys, self.used = [], {}, set()
         self.stops, self.busy_until = [], 0
+        self.changes, self.written = changes, asyncio.Event()
         self.unstarted = Node(self, "none")
 
     def now(self):
