@@ -33,10 +33,15 @@ def for_reader(shown: JobOut, definition: Definition, known: int) -> Any:
 
 
 def _drop_newer(body: dict[str, Any], record: Record, known: int) -> None:
+    always_shown = min(known, IN_EVERY_ANSWER)
     for field in fields_of(type(record)):
+        value = getattr(record, field.name)
+        is_unused = field.format > always_shown and value == field.default
+        if not (is_unused or (value and isinstance(value, (Record, tuple)))):
+            continue
         key = field.key if field.key in body else public_name(field.name)
-        value, shown = getattr(record, field.name), body.get(key)
-        if field.format > min(known, IN_EVERY_ANSWER) and value == field.default:
+        shown = body.get(key)
+        if is_unused:
             body.pop(key, None)
         elif isinstance(value, Record) and shown:
             _drop_newer(shown, value, known)
