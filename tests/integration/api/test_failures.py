@@ -55,6 +55,21 @@ async def test_why_and_status_show_the_last_line_and_the_error_stays(world, outp
     assert stored["error"] == said["slot"]["run"]["error"] == "exit code 1"
 
 
+@pytest.mark.parametrize(
+    ("reason", "output", "line"),
+    [
+        ("nothing_to_do", [("out", b"looking\n0 new files\n")], ": 0 new files"),
+        ("nothing_to_do", [("err", b"ConditionA=b failed.\nConditions failed.\n")], "=b failed."),
+        ("nothing_to_do", [], "nothing to do"),
+        ("overlap", [("err", b"other\n")], "still active"),
+    ],
+)
+async def test_why_shows_the_last_line_of_a_check(world, reason, output, line):
+    await world.job()
+    await ran(world, *output, state="skipped", reason=reason)
+    assert (await why(world.local))["verdict"].endswith(line)
+
+
 async def test_a_failure_is_compared_with_the_last_success(world):
     await world.job()
     await ran(world, ("err", b"a warning\n"))

@@ -275,6 +275,22 @@ def test_conditions_decide_as_in_systemd(ready, setting, check, code, output):
     assert imported(ready)[0]["dump"]["check"] is None
 
 
+@pytest.mark.parametrize(
+    ("paths", "unmet"),
+    [
+        ("/etc !/etc |/none |/", "!/etc"),
+        ("|/none /etc |/a%%b", "|/none, ConditionPathExists=|/a%%b"),
+    ],
+)
+def test_the_check_names_the_conditions_that_are_not_met(ready, paths, unmet):
+    units(service="\nConditionPathExists=".join([TRUE, *paths.split()]))
+    argv = imported(ready)[0]["dump"]["check"]["argv"]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (1, f"ConditionPathExists={unmet} not met\n")
+    assert ready("job", "get", "dump") == 0
+    assert f"systemd's {', '.join(argv[4:])}\n" in ready.out
+
+
 def test_a_timer_of_an_unknown_user_can_be_skipped(ready):
     units(service=f"{TRUE}\nUser=no-such-user")
     units(name="good")

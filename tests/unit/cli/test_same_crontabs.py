@@ -183,6 +183,7 @@ def test_a_line_that_cannot_be_read_has_the_same_error(ways, imported):
     assert imported(text) == 2
     message = re.search(r"error: stdin:1: (.*)", ways.cli.err)[1]
     assert imported(text, "--skip-bad") == 0
+    assert "not imported: 1 line with an error" in ways.cli.err
     assert plain(f"Line 1 is left out: {message}") in plain(pasted(ways, text).text)
     assert stored(ways, "page") == stored(ways, "command")
 

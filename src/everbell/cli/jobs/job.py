@@ -228,6 +228,10 @@ def _expected(rules: dict[str, Any]) -> str:
 
 def _action(action: dict[str, Any]) -> str:
     """Return an action in one line: what it runs, then its other settings."""
+    from everbell.compat.systemd.conditions import tested_by
+
+    if conditions := tested_by(action):
+        return f"systemd's {', '.join(conditions)}"
     rest = {name: value for name, value in action.items() if value not in (None, {}, [], "", False)}
     kind = rest.pop("kind")
     if kind == "command":

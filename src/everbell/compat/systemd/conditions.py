@@ -14,9 +14,10 @@ ANALYZE = ["systemd-analyze", "condition"]
 TRY_S = 20
 _NAME = "systemd-conditions"
 # The program also exits with 1 if it is too old, doesn't know a condition, or may not see a path.
-# A condition that it can test is either true, or its opposite is.
+# A condition that it can test is either true, or its opposite is. Of the conditions with `|`,
+# one must be true.
 _SCRIPT = """cannot() { echo "can't test $one: $1" >&2; exit 2; }
-holds() { systemd-analyze condition "$1" >/dev/null 2>&1; }
+holds() { systemd-analyze condition "$@" >/dev/null 2>&1; }
 for one; do
   name=${one%%=*} value=${one#*=}; value=${value#|}; value=${value#!}; list=-dL
   case $name in *Environment|*Capability|*Credential) cannot "only systemd knows that";; esac
@@ -34,7 +35,16 @@ for one; do
     ! grep -q 'systemd-private-[^ ]* /tmp ' /proc/self/mountinfo || cannot "/tmp is private here"
   esac
 done
-exec systemd-analyze condition "$@"
+holds "$@"; code=$?; [ $code = 1 ] || exit $code
+unmet= either= met=
+for one; do
+  case ${one#*=} in
+    "|"*) either="$either, $one"; holds "$one" && met=yes;;
+    *) holds "$one" || unmet="$unmet, $one";;
+  esac
+done
+[ "$met" ] || unmet=$unmet$either
+unmet=${unmet#, }; printf '%s not met\\n' "${unmet:-a condition}" >&2; exit 1
 """
 _PATH_TEST = re.compile(r"Condition(?:Path|File|Directory)(\w+)=\|?!?(.*)")
 
@@ -45,17 +55,19 @@ def check_of(settings: Sequence[str], path: str) -> dict[str, Any]:
     return {"kind": "command", "argv": argv, "cwd": "/", "env": {"PATH": path}}
 
 
-def is_imported(check: Mapping[str, Any]) -> bool:
-    """Return whether an import made a check. That of 1.1 called the program directly."""
-    argv = check.get("argv", [])
-    return bool(argv[:2] == ANALYZE or argv[3:4] == [_NAME])
+def tested_by(check: Mapping[str, Any]) -> list[str]:
+    """Return the conditions of a check that an import made; none for any other check."""
+    argv = list(check.get("argv") or ())
+    if argv[:2] == ANALYZE:  # 1.1 called the program directly
+        return argv[2:]
+    return argv[4:] if argv[3:4] == [_NAME] else []
 
 
 def untestable(
     check: Mapping[str, Any], account: pwd.struct_passwd | None, *, is_sandboxed: bool
 ) -> str:
     """Try a check on this machine, as an account; return why it will fail, or ""."""
-    for found in filter(None, map(_PATH_TEST.match, check["argv"][4:] if is_sandboxed else ())):
+    for found in filter(None, map(_PATH_TEST.match, tested_by(check) if is_sandboxed else ())):
         path = Path(found[2], "*" if found[1] == "NotEmpty" else "")
         is_private = any(map(path.is_relative_to, ("/tmp", "/var/tmp")))  # noqa: S108
         if is_private or (account is None and any(map(_keeps_root_out, path.parents))):

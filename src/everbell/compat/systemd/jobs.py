@@ -84,7 +84,7 @@ def import_timer(name: str, manager: Manager, zone: str) -> Imported:
 def with_additions(body: dict[str, Any], job: dict[str, Any]) -> dict[str, Any]:
     """Return a timer's body with the other fields of its stored job, which has no defaults."""
     kept = {name: value for name, value in job.items() if name not in _FROM_TIMER}
-    if (check := kept.pop("check", None)) and not conditions.is_imported(check):
+    if (check := kept.pop("check", None)) and not conditions.tested_by(check):
         body = body | {"check": check}  # a person's own
     if "expect" in body:
         body = body | {"expect": kept.get("expect", {}) | body["expect"]}

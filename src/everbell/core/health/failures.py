@@ -30,12 +30,17 @@ _PROCESS = re.compile(r":\d+$")
 async def last_line(store: Store, run: Run | None) -> str:
     """Return the cause in a failed run's error output; "" = none, or its error has it.
 
-    Secrets were hidden before the output was stored. Raises StoreError.
+    If a check has skipped the run, return its last line, from either stream. Secrets were hidden
+    before the output was stored. Raises StoreError.
     """
-    if run is None or run.state != "failed" or run.started_us is None:
+    if run is None:
+        return ""
+    is_checked = (run.state, run.reason) == ("skipped", "nothing_to_do")
+    if not is_checked and (run.state != "failed" or run.started_us is None):
         return ""
     chunks = await store.read_output(run.key, run.attempt, -SEARCHED_BYTES, SEARCHED_BYTES)
-    text = b"".join(it.data for it in chunks if it.stream == "err").decode("utf-8", "replace")
+    data = b"".join(it.data for it in chunks if is_checked or it.stream == "err")
+    text = data.decode("utf-8", "replace")
     lines = [it for it in readable(text).split("\n") if not it.lstrip().startswith(_OWN_NOTE)]
     line = " ".join(cause_line(lines).split())
     if line[:LINE_LENGTH] in " ".join(run.error.split()):

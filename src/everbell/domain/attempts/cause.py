@@ -18,7 +18,8 @@ _HARMLESS = re.compile(
 )
 _SUMMARY = re.compile(
     r"previous errors?|errors? above|exiting now|returned status \d|\(code \d+\) at |\] Error \d+$"
-    r"|failed to push some refs|could not read from remote|--help\b",
+    r"|failed to push some refs|could not read from remote|--help\b"
+    r"|^(conditions|asserts) failed\.$",
     re.IGNORECASE,
 )
 """What tools print after the error: that they gave up, or where their help is."""

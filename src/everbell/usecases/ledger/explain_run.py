@@ -65,8 +65,9 @@ class Why(Record, frozen=True):
 
     ``blocked``: what prevents the job from running now. ``hint``: the command that helps most.
     ``version`` is the job's version at that time; None = the job did not exist. ``beside`` holds
-    other runs of the job that were active then. If the run failed, ``last_line`` is that of its
-    error output, with which the verdict ends, and ``comparison`` has the last success.
+    other runs of the job that were active then. The verdict ends with ``last_line``: that of a
+    failed run's error output, or of the check that skipped the run. If the run failed,
+    ``comparison`` has the last success.
     """
 
     at_us: int

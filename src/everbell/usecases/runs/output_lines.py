@@ -127,7 +127,7 @@ async def excerpt(
 
 
 async def last_line(services: Services, actor: Actor, run: Run) -> str:
-    """Return the cause in a failed run's error output; "" = there is none."""
+    """Return the cause in a failed run's error output, or the last line of a check; "" = none."""
     require_on(actor, "read", run)
     return await failures.last_line(services.store, run)
 
