@@ -285,6 +285,10 @@ def test_no_text_is_cut_off_with_long_names_and_errors_and_pages_stay_short(visi
             if found := page.evaluate(messy.CUT_OFF):
                 cut[path, width] = found
     assert not cut, str(cut)
+    page.set_viewport_size({"width": 360, "height": 860})
+    page.goto(f"{demo.url}jobs/nightly-report")
+    page.locator("#more summary").click()
+    expect(page.get_by_role("link", name="Skip or move the next run")).to_be_in_viewport(ratio=1)
     jobs = [{"name": f"more-{it}", "schedule": "@hourly", "action": MORE} for it in range(15)]
     (tmp_path / "jobs.json").write_text(json.dumps({"jobs": jobs}))
     demo.cli("apply", "-f", str(tmp_path / "jobs.json"), "--yes")

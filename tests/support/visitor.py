@@ -100,6 +100,11 @@ class Visitor:
         url = urljoin(self.page.url, form["action"])
         return await self.send("POST", url, [(name, value) for name, value in fields if name])
 
+    async def post(self, **fields):
+        """Send fields to the address of the page, even if it shows no form for them."""
+        token = re.search(r'name="csrf" value="([^"]+)"', self.page.html)[1]
+        return await self.send("POST", self.page.url, {"csrf": token, **fields})
+
     async def sign_in(self, services, actor=LOCAL):
         await self.open(f"sign-in?link={await sessions.create_link(services, actor)}")
         await self.press("Sign in")

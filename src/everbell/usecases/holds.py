@@ -127,6 +127,13 @@ def held_by(job: Job, holds: Iterable[Hold]) -> Hold | None:
     return next((hold for hold in holds if hold.covers(job)), None)
 
 
+def can_release(actor: Actor, hold: Hold) -> bool:
+    """Return whether the actor may release a hold that it sees."""
+    if hold.scope == "all":
+        return actor.has("admin") and actor.project_id is None
+    return actor.has("write")
+
+
 async def _visible(services: Services, actor: Actor) -> list[Hold]:
     return [one for one in await services.store.list_holds() if await _sees(services, actor, one)]
 

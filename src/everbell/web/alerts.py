@@ -25,7 +25,7 @@ from everbell.web.lists import SHOWN, lines, project_field, project_of, show_lis
 from everbell.web.render import page
 from everbell.web.rows import run_row
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.visit import Needs, Route, Visit, invalid
 
 NAMED = 3
 """How many jobs the line of a summary names."""
@@ -160,7 +160,7 @@ def _draft(visit: Visit, before: dict[str, Any]) -> Draft:
     return to_draft(before | given | {"action": action})[0]
 
 
-@Route("GET POST", "alerts/new")
+@Route("GET POST", "alerts/new", Needs("create alerts", "write"))
 async def create_alert(visit: Visit) -> Response:
     """Create an alert."""
 
@@ -179,7 +179,7 @@ async def create_alert(visit: Visit) -> Response:
     return await ask(visit, Sheet("New alert", text, "Create", visit.url("alerts"), fields), create)
 
 
-@Route("GET POST", "alerts/{id}/edit")
+@Route("GET POST", "alerts/{id}/edit", Needs("change alerts", "write", control_of="id"))
 async def edit_alert(visit: Visit) -> Response:
     """Change an alert, unless another request has changed it since the form was shown."""
     job = await visit.job()

@@ -163,6 +163,8 @@ class _Resource:
             if visit.is_post:
                 most = PUBLIC_BYTES if route.is_public else services.settings.api.max_body
                 visit.form = await _read_form(visit, most)
+            elif route.needs:
+                await route.needs.require(visit)
             if visit.is_refresh and not route.is_public:
                 return await self.feed.refreshed(visit, route.handler)
             response = await route.handler(visit)

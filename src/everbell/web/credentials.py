@@ -9,7 +9,7 @@ from everbell.usecases.rights import credentials, sessions
 from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
 from everbell.web.render import bare
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit
+from everbell.web.visit import Needs, Route, Visit
 from everbell.web.words import span
 
 _SCOPES = {
@@ -61,7 +61,7 @@ def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
     return Sheet(*words, visit.url("credentials"), fields)
 
 
-@Route("GET POST", "credentials/new")
+@Route("GET POST", "credentials/new", Needs("create API keys", "admin"))
 async def create_credential(visit: Visit) -> Response:
     """Create an API key, and show its secret once."""
 
@@ -85,7 +85,7 @@ async def create_credential(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, ("New API key", "", "Create"), *fields), create)
 
 
-@Route("GET POST", "credentials/{id}/edit")
+@Route("GET POST", "credentials/{id}/edit", Needs("change API keys", "admin"))
 async def edit_credential(visit: Visit) -> Response:
     """Replace the scopes of an API key."""
     it = await credentials.get(visit.services, visit.actor, visit.key)
@@ -98,7 +98,7 @@ async def edit_credential(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, words, _scopes_field(it.scopes)), save)
 
 
-@Route("GET POST", "credentials/{id}/rotate")
+@Route("GET POST", "credentials/{id}/rotate", Needs("rotate API keys", "admin"))
 async def rotate_credential(visit: Visit) -> Response:
     """Give an API key a new secret, and show it once."""
     it = await credentials.get(visit.services, visit.actor, visit.key)
@@ -113,7 +113,7 @@ async def rotate_credential(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, words, grace), rotate)
 
 
-@Route("GET POST", "credentials/{id}/revoke")
+@Route("GET POST", "credentials/{id}/revoke", Needs("revoke API keys", "admin"))
 async def revoke_credential(visit: Visit) -> Response:
     """Revoke an API key, after a confirmation."""
     it = await credentials.get(visit.services, visit.actor, visit.key)

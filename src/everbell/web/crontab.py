@@ -20,14 +20,14 @@ from everbell.usecases.importing.crontabs import Imported, Paste
 from everbell.usecases.schedule import preview
 from everbell.web.lists import project_field, project_of
 from everbell.web.render import page
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.visit import Needs, Route, Visit, invalid
 from everbell.web.words import count
 
 _FIELDS = frozenset({"text", "timezone", "project", "run_on", "user", "cwd"})
 _TAKE_OVER = {"yes": True, "no": False}
 
 
-@Route("GET POST", "jobs/crontab")
+@Route("GET POST", "jobs/crontab", Needs("import crontabs", "write", "exec"))
 async def paste_crontab(visit: Visit) -> Response:
     """Show the jobs of a crontab; with ``do=create``, store exactly those that were shown."""
     services, actor = visit.services, visit.actor

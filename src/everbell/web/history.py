@@ -17,7 +17,7 @@ from everbell.usecases.jobs import replanning
 from everbell.usecases.rights import control
 from everbell.web.render import page
 from everbell.web.sheets import Sheet, ask, submit
-from everbell.web.visit import Route, Visit
+from everbell.web.visit import CHANGE_JOB, Route, Visit
 
 SHOWN, MOST = 25, 1000
 """How many versions the page has at first, and at most."""
@@ -66,7 +66,7 @@ async def show_history(visit: Visit) -> Response:
     )
 
 
-@Route("GET POST", "jobs/{id}/restore")
+@Route("GET POST", "jobs/{id}/restore", CHANGE_JOB)
 async def restore_version(visit: Visit) -> Response:
     """Show what restoring a version changes, and restore it with or without its action."""
     services, actor = visit.services, visit.actor
@@ -104,7 +104,7 @@ async def restore_version(visit: Visit) -> Response:
     )
 
 
-@Route("GET POST", "jobs/{id}/undo")
+@Route("GET POST", "jobs/{id}/undo", CHANGE_JOB)
 async def undo_version(visit: Visit) -> Response:
     """Show what taking back one change does, and do it. Later changes of other fields stay."""
     services, actor = visit.services, visit.actor
@@ -146,7 +146,7 @@ async def _warnings(visit: Visit, job: Job, wanted: Definition) -> tuple[str, ..
         return ()
 
 
-@Route("GET POST", "jobs/{id}/erase-actions")
+@Route("GET POST", "jobs/{id}/erase-actions", CHANGE_JOB)
 async def erase_actions(visit: Visit) -> Response:
     """Erase the earlier actions of a job, after a confirmation."""
     job = await visit.job()

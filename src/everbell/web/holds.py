@@ -19,7 +19,7 @@ from everbell.web.overview import job_row
 from everbell.web.render import page
 from everbell.web.sheets import submit
 from everbell.web.strips import Axis
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.visit import Needs, Route, Visit, invalid
 from everbell.web.words import count
 
 CHOICES: tuple[ReleaseChoice, ...] = get_args(ReleaseChoice)
@@ -28,7 +28,7 @@ SHOWN, MAX_JOBS = 12, 100
 _RELEASED = {"once": "the latest one starts", "each": "each one starts", "skip": "they are skipped"}
 
 
-@Route("GET POST", "holds/new")
+@Route("GET POST", "holds/new", Needs("hold jobs", "write"))
 async def hold_jobs(visit: Visit) -> Response:
     """Hold the jobs ``job`` (ids with commas), their project, or everything."""
     services, actor = visit.services, visit.actor
@@ -66,7 +66,7 @@ async def hold_jobs(visit: Visit) -> Response:
     return done or await page(visit, "hold.html", jobs=found, project=project)
 
 
-@Route("GET POST", "holds/{id}/release")
+@Route("GET POST", "holds/{id}/release", Needs("release holds", "write"))
 async def release_hold(visit: Visit) -> Response:
     """Show the slots that passed under a hold, and release it with a choice about them."""
     services, actor = visit.services, visit.actor
@@ -74,6 +74,8 @@ async def release_hold(visit: Visit) -> Response:
     hold = next((it for it in held if str(it.id) == visit.key), None)
     if hold is None:
         raise missing("hold", visit.key)
+    if not visit.is_post and not visit.can_release(hold):
+        raise visit.cannot("release a hold of all projects")
     passed = await overview.passed(services, actor, hold)
 
     async def release() -> Response:

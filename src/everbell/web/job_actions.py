@@ -17,7 +17,7 @@ from everbell.usecases.ledger import backfill
 from everbell.usecases.runs import future_runs, runs, skipping
 from everbell.web.job_fields import pairs_of
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.visit import CHANGE_JOB, MAX_TIME_US, Needs, Route, Visit, invalid
 from everbell.web.words import count
 
 REASON_LENGTH = 1000
@@ -45,13 +45,13 @@ async def _patch(visit: Visit, job: Job, body: dict[str, object]) -> Job:
     return await jobs.change(visit.services, visit.actor, job.id, edit)
 
 
-@Route("GET POST", "jobs/{id}/run")
+@Route("GET POST", "jobs/{id}/run", Needs("run jobs", "run"))
 async def run_now(visit: Visit) -> Response:
     """Run a job now; the form has parameters for this run."""
     return await _run(visit, is_later=False)
 
 
-@Route("GET POST", "jobs/{id}/run-later")
+@Route("GET POST", "jobs/{id}/run-later", Needs("run jobs", "run"))
 async def run_later(visit: Visit) -> Response:
     """Run a job at a later time."""
     return await _run(visit, is_later=True)
@@ -104,7 +104,7 @@ async def _queue_for_later(visit: Visit, job: Job, given: RunInput) -> Response:
     return visit.done("; ".join([said, *future_runs.notes(job, run, at_us)]), "jobs", job.id)
 
 
-@Route("GET POST", "jobs/{id}/skip")
+@Route("GET POST", "jobs/{id}/skip", Needs("skip runs", "write"))
 async def skip_slot(visit: Visit) -> Response:
     """Skip a slot, and optionally run the job at another time instead."""
     job = await visit.job()
@@ -112,7 +112,7 @@ async def skip_slot(visit: Visit) -> Response:
     async def skip() -> Response:
         at_us = visit.instant("at")
         request = skipping.SkipRequest(
-            visit.number("slot"), reason(visit), at_us is not None, at_us
+            visit.number("slot", MAX_TIME_US), reason(visit), at_us is not None, at_us
         )
         done = await skipping.skip(visit.services, visit.actor, job, request)
         said = f"Skipped {job.name} at {visit.times.clock(done.row.key.slot_us)}"
@@ -124,7 +124,7 @@ async def skip_slot(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, words, instead, _REASON), skip)
 
 
-@Route("GET POST", "jobs/{id}/backfill")
+@Route("GET POST", "jobs/{id}/backfill", Needs("run jobs", "run"))
 async def fill_slots(visit: Visit) -> Response:
     """Run a job for past slots without a successful run."""
     job = await visit.job()
@@ -147,7 +147,7 @@ async def fill_slots(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, words, *fields, _REASON), fill)
 
 
-@Route("GET POST", "jobs/{id}/override")
+@Route("GET POST", "jobs/{id}/override", CHANGE_JOB)
 async def override_schedule(visit: Visit) -> Response:
     """Replace the schedule that a file or a program has set, until the override is cleared."""
     job = await visit.job()
@@ -162,7 +162,7 @@ async def override_schedule(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, words, field), override)
 
 
-@Route("GET POST", "jobs/{id}/ping-url")
+@Route("GET POST", "jobs/{id}/ping-url", CHANGE_JOB)
 async def replace_ping_url(visit: Visit) -> Response:
     """Give an external job a new ping URL."""
     job = await visit.job()
@@ -181,7 +181,7 @@ async def replace_ping_url(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, words), renew)
 
 
-@Route("GET POST", "jobs/{id}/start-url")
+@Route("GET POST", "jobs/{id}/start-url", CHANGE_JOB)
 async def renew_start_url(visit: Visit) -> Response:
     """Give a job a start URL, which replaces its current one."""
     job = await visit.job()
@@ -200,7 +200,7 @@ async def renew_start_url(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, words), renew)
 
 
-@Route("GET POST", "jobs/{id}/remove-start-url")
+@Route("GET POST", "jobs/{id}/remove-start-url", CHANGE_JOB)
 async def remove_start_url(visit: Visit) -> Response:
     """Remove a job's start URL."""
     job = await visit.job()
@@ -213,7 +213,7 @@ async def remove_start_url(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, job, words), remove)
 
 
-@Route("GET POST", "jobs/{id}/delete")
+@Route("GET POST", "jobs/{id}/delete", Needs("delete jobs", "write"))
 async def delete_job(visit: Visit) -> Response:
     """Delete a job and its runs, after a confirmation."""
     job = await visit.job()

@@ -32,7 +32,7 @@ from everbell.usecases.schedule.outlook import MINUTE_US
 from everbell.web import job_fields, job_merge, settings_words
 from everbell.web.job_fields import Body
 from everbell.web.render import page, part
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.visit import CHANGE_JOB, Needs, Route, Visit, invalid
 from everbell.web.words import Times
 
 DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
@@ -143,7 +143,7 @@ def _draft(visit: Visit, job: Job | None) -> Draft:
     )[0]
 
 
-@Route("GET POST", "jobs/new")
+@Route("GET POST", "jobs/new", Needs("create jobs", "write", control_of="from"))
 async def create_job(visit: Visit) -> Response:
     """Create a job, or a duplicate of the job ``from``; with ``do=run``, also run it once."""
     model = await _duplicate(visit)
@@ -182,7 +182,7 @@ async def _create(visit: Visit, draft: Draft) -> Job:
     return (await jobs.create(services, actor, drafts))[0]
 
 
-@Route("GET POST", "jobs/{id}/edit")
+@Route("GET POST", "jobs/{id}/edit", CHANGE_JOB)
 async def edit_job(visit: Visit) -> Response:
     """Change the fields that were edited, unless another request has changed the same ones."""
     job = await _as_seen(visit, visit.key)

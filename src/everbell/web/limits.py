@@ -9,7 +9,7 @@ from everbell.domain.run import Run
 from everbell.usecases.projects import limits
 from everbell.web.lists import project_field, project_of, show_list, wanted
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit
+from everbell.web.visit import Needs, Route, Visit
 
 
 @Route("GET", "limits")
@@ -24,7 +24,7 @@ async def list_limits(visit: Visit) -> Response:
     return await show_list(visit, "limits.html", total, owners, found=found, runs=runs)
 
 
-@Route("GET POST", "limits/set")
+@Route("GET POST", "limits/set", Needs("set limits", "write"))
 async def set_limit(visit: Visit) -> Response:
     """Create a limit, or change the one that the address names."""
     services, actor, name = visit.services, visit.actor, visit.text("name")
@@ -46,7 +46,7 @@ async def set_limit(visit: Visit) -> Response:
     return await ask(visit, Sheet(title, text, "Save", visit.url("limits"), fields), save)
 
 
-@Route("GET POST", "limits/delete")
+@Route("GET POST", "limits/delete", Needs("delete limits", "write"))
 async def delete_limit(visit: Visit) -> Response:
     """Delete the limit ``name``, after a confirmation."""
     it = await limits.get(visit.services, visit.actor, visit.text("name"), project_of(visit))

@@ -13,7 +13,7 @@ from everbell.web.job_actions import reason
 from everbell.web.lists import project_field, project_of, wanted
 from everbell.web.render import bare, page
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit
+from everbell.web.visit import Needs, Route, Visit
 
 SHOWN = 80
 EVEN = 1.25
@@ -50,7 +50,7 @@ async def list_nodes(visit: Visit) -> Response:
     )
 
 
-@Route("GET POST", "nodes/drain")
+@Route("GET POST", "nodes/drain", Needs("drain nodes", "admin", all_projects=True))
 async def drain_node(visit: Visit) -> Response:
     """Stop the node ``node`` from taking new runs."""
     name = visit.text("node")
@@ -76,7 +76,7 @@ async def change_node(visit: Visit) -> Response:
     return visit.done(f"Node {name} removed", "nodes")
 
 
-@Route("GET POST", "nodes/add-agent")
+@Route("GET POST", "nodes/add-agent", Needs("add agents", "admin", all_projects=True))
 async def add_agent(visit: Visit) -> Response:
     """Add an agent, and show the command that starts it once."""
 
@@ -103,7 +103,7 @@ async def add_agent(visit: Visit) -> Response:
     return await ask(visit, Sheet("Add an agent", text, "Add", visit.url("nodes"), fields), add)
 
 
-@Route("GET POST", "nodes/remove-agent")
+@Route("GET POST", "nodes/remove-agent", Needs("remove agents", "admin", all_projects=True))
 async def remove_agent(visit: Visit) -> Response:
     """Remove the agent ``agent``, after a confirmation."""
     name = visit.text("agent")

@@ -86,9 +86,10 @@ async def show_overview(visit: Visit) -> Response:
     starts = {
         job.id: (next_start(job, held, future.get(job.id)).at_us or math.inf, job.name, job)
         for job in (*soon, *requested)
-        if job.id not in ids and job.id not in paused
+        if job.id not in ids
     }
     room = NEXT - len(problems) if total <= BY_PROJECT else 0
+    room += total == NEXT + 1  # the row for one more job has room for that job
     others = [it[2] for it in sorted(starts.values(), key=lambda it: it[:2])[:room]]
     shown = [*(it.job for it in problems), *others]
     rows = await asyncio.gather(
@@ -196,7 +197,7 @@ def _columns(
         if project_ids is None or project_id in project_ids:
             planned.update(slots)
     for it in without:
-        if it.run is not None or it.first_us > now_us:
+        if it.run is not None or it.mark == "planned":
             (shown_planned if it.run is None else shown).add(it, step_us)
     slots, wrong = past.slots - shown.slots, past.wrong - shown.wrong
     planned -= shown_planned.slots

@@ -8,8 +8,9 @@ from everbell.usecases.rights import people
 from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
 from everbell.web.render import bare
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit
+from everbell.web.visit import Needs, Route, Visit
 
+_MANAGE = Needs("manage people", "admin", all_projects=True)
 _ROLES = {
     "viewer": "Viewer: sees jobs, runs and output",
     "operator": (
@@ -48,7 +49,7 @@ async def list_people(visit: Visit) -> Response:
     return await show_list(visit, "people.html", len(everyone), owners, found=found)
 
 
-@Route("GET POST", "people/new")
+@Route("GET POST", "people/new", _MANAGE)
 async def invite_person(visit: Visit) -> Response:
     """Invite a person, and show their link once."""
 
@@ -65,7 +66,7 @@ async def invite_person(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, words, *fields), invite)
 
 
-@Route("GET POST", "people/{id}/edit")
+@Route("GET POST", "people/{id}/edit", _MANAGE)
 async def edit_person(visit: Visit) -> Response:
     """Change a person's role."""
     it = await people.get(visit.services, visit.actor, visit.key)
@@ -78,7 +79,7 @@ async def edit_person(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, words, _role_field(people.role_of(it))), save)
 
 
-@Route("GET POST", "people/{id}/reset")
+@Route("GET POST", "people/{id}/reset", _MANAGE)
 async def reset_person(visit: Visit) -> Response:
     """Replace a person's password by a new link, and show it once."""
     it = await people.get(visit.services, visit.actor, visit.key)
@@ -90,7 +91,7 @@ async def reset_person(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, (f"New link for {it.name}?", text, "Create link")), reset)
 
 
-@Route("GET POST", "people/{id}/remove")
+@Route("GET POST", "people/{id}/remove", _MANAGE)
 async def remove_person(visit: Visit) -> Response:
     """Remove a person, after a confirmation."""
     it = await people.get(visit.services, visit.actor, visit.key)

@@ -9,7 +9,7 @@ from everbell.usecases.projects import projects
 from everbell.usecases.projects.project_keys import credentials_of
 from everbell.web.lists import show_list, wanted
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.visit import Needs, Route, Visit, invalid
 
 
 @Route("GET", "projects")
@@ -26,7 +26,7 @@ def _fields(name: str = "", description: str = "") -> list[Field]:
     ]
 
 
-@Route("GET POST", "projects/new")
+@Route("GET POST", "projects/new", Needs("create projects", "write", all_projects=True))
 async def create_project(visit: Visit) -> Response:
     """Create a project."""
 
@@ -43,7 +43,7 @@ async def create_project(visit: Visit) -> Response:
     return await ask(visit, sheet, create)
 
 
-@Route("GET POST", "projects/{id}/edit")
+@Route("GET POST", "projects/{id}/edit", Needs("change projects", "write"))
 async def edit_project(visit: Visit) -> Response:
     """Change the name or description of a project."""
     it = await projects.get(visit.services, visit.actor, visit.key)
@@ -60,7 +60,7 @@ async def edit_project(visit: Visit) -> Response:
     )
 
 
-@Route("GET POST", "projects/{id}/delete")
+@Route("GET POST", "projects/{id}/delete", Needs("delete projects", "write", all_projects=True))
 async def delete_project(visit: Visit) -> Response:
     """Delete a project without jobs, after a confirmation."""
     it = await projects.get(visit.services, visit.actor, visit.key)

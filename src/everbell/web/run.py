@@ -26,7 +26,7 @@ from everbell.web.jobs import row
 from everbell.web.render import page
 from everbell.web.rows import run_row
 from everbell.web.sheets import Sheet, ask
-from everbell.web.visit import Route, Visit
+from everbell.web.visit import Needs, Route, Visit
 from everbell.web.words import count, sentence, span
 
 ATTEMPTS, FOLLOWERS = 10, 16
@@ -175,7 +175,7 @@ async def retry_run(visit: Visit) -> Response:
     return visit.done("Retrying the run", "runs", run.id)
 
 
-@Route("GET POST", "runs/{id}/repair")
+@Route("GET POST", "runs/{id}/repair", Needs("retry runs", "run"))
 async def repair_run(visit: Visit) -> Response:
     """Retry a run and those that gave up waiting for it, after listing them."""
     services, actor = visit.services, visit.actor
@@ -202,7 +202,7 @@ async def repair_run(visit: Visit) -> Response:
     return await ask(visit, sheet, repair)
 
 
-@Route("GET POST", "runs/{id}/cancel")
+@Route("GET POST", "runs/{id}/cancel", Needs("cancel runs", "run"))
 async def cancel_run(visit: Visit) -> Response:
     """Cancel a run, after a confirmation."""
     run = await runs.get(visit.services, visit.actor, visit.key)

@@ -11,7 +11,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.usecases import secrets
 from everbell.web.lists import project_field, project_of, show_list, wanted
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit, invalid
+from everbell.web.visit import Needs, Route, Visit, invalid
 
 _VALUE = Field("value", "Value", "area", hint="It is stored encrypted, and never shown again.")
 _HOSTS = "Optional. Only web requests to these hosts get the value, such as `api.example.com`."
@@ -45,7 +45,7 @@ async def _put(visit: Visit, said: str) -> Response:
     return visit.done(f"{said} {name}", "secrets")
 
 
-@Route("GET POST", "secrets/new")
+@Route("GET POST", "secrets/new", Needs("create secrets", "write"))
 async def create_secret(visit: Visit) -> Response:
     """Store a secret whose name is new."""
 
@@ -60,7 +60,7 @@ async def create_secret(visit: Visit) -> Response:
     return await ask(visit, Sheet("New secret", "", "Store", visit.url("secrets"), fields), create)
 
 
-@Route("GET POST", "secrets/rotate")
+@Route("GET POST", "secrets/rotate", Needs("rotate secrets", "write"))
 async def rotate_secret(visit: Visit) -> Response:
     """Replace the value of the secret ``name``. Its hosts change only together with the value."""
     it = await secrets.get(visit.services, visit.actor, visit.text("name"), project_of(visit))
@@ -78,7 +78,7 @@ async def rotate_secret(visit: Visit) -> Response:
     return await ask(visit, sheet, rotate)
 
 
-@Route("GET POST", "secrets/delete")
+@Route("GET POST", "secrets/delete", Needs("delete secrets", "write"))
 async def delete_secret(visit: Visit) -> Response:
     """Delete the secret ``name``, after a confirmation."""
     services, actor = visit.services, visit.actor

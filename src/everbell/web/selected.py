@@ -17,7 +17,7 @@ from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Route, Visit, invalid, is_page
+from everbell.web.visit import Needs, Route, Visit, invalid, is_page
 from everbell.web.words import count
 
 _MISSED: dict[ReleaseChoice, str] = {
@@ -63,7 +63,7 @@ def _done(visit: Visit, verb: str, results: Sequence[Result]) -> Response:
     return visit.done(said, "jobs")
 
 
-@Route("GET POST", "selected/delete")
+@Route("GET POST", "selected/delete", Needs("delete jobs", "write"))
 async def delete_jobs(visit: Visit) -> Response:
     """Delete jobs and their runs, after naming them."""
     services, actor, found = visit.services, visit.actor, await _selected(visit)
@@ -83,7 +83,7 @@ async def delete_jobs(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, (f"{what}?", text, what)), delete)
 
 
-@Route("GET POST", "selected/tag")
+@Route("GET POST", "selected/tag", Needs("tag jobs", "write"))
 async def tag_jobs(visit: Visit) -> Response:
     """Add tags to jobs, and remove some."""
     found = await _selected(visit)
@@ -103,7 +103,7 @@ async def tag_jobs(visit: Visit) -> Response:
     return await ask(visit, _sheet(visit, words, *fields), tag)
 
 
-@Route("GET POST", "selected/release")
+@Route("GET POST", "selected/release", Needs("release holds", "write"))
 async def release_jobs(visit: Visit) -> Response:
     """Release the holds of jobs, with one choice about the runs that were planned meanwhile."""
     services, actor, found = visit.services, visit.actor, await _selected(visit)

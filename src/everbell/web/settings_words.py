@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from everbell.compat.systemd.conditions import tested_by
 from everbell.domain.attempts.expect import in_words
 from everbell.domain.attempts.settle import NO_LIMIT_S, Defaults, retry_of, timeout_of
 from everbell.domain.job import Action, Definition, needed_names
@@ -100,6 +101,7 @@ def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
     }
     fields = msgspec.structs.asdict(it.action)
     waits = f"waits up to {span(it.needs.wait_s)}" if it.needs else ""
+    conditions = tested_by(msgspec.structs.asdict(it.check)) if it.check else []
     found = [
         ("Directory", fields.get("cwd") or "", ""),
         ("User", fields.get("user") or "", ""),
@@ -114,7 +116,8 @@ def of(it: Definition, defaults: Defaults) -> list[tuple[str, str, str]]:
         ("On a day off", "", ON_DAY_OFF[it.on_day_off] if it.on_day_off else ""),
         ("Machines", it.run_on, ""),
         ("Needs", ", ".join(needed_names(it))[:SHOWN], waits),
-        ("Check first", target(it.check)[:SHOWN] if it.check else "", ""),
+        ("Conditions", ", ".join(conditions)[:SHOWN], ""),
+        ("Check first", target(it.check)[:SHOWN] if it.check and not conditions else "", ""),
         ("Expects", "", in_words(it.expect) if it.expect else ""),
         ("Previous run still active", "", said["overlap"]),
         ("No node was up", "", said["misfire"]),

@@ -13,18 +13,21 @@ from starlette.datastructures import MultiDict
 from starlette.requests import Request
 from starlette.responses import Response
 
-from everbell.domain.errors import FieldProblem, UserError, ValidationError
+from everbell.domain.errors import FieldProblem, ForbiddenError, UserError, ValidationError
 from everbell.domain.job import Job
+from everbell.domain.records import Hold, Scope
 from everbell.domain.times import parse_time
 from everbell.serving.limits import Share
 from everbell.shapes.times import zone_of
+from everbell.usecases import holds
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
+from everbell.usecases.rights import control
 from everbell.web import cookies
 from everbell.web.words import Times, sentence
 
 Word = TypeVar("Word", bound=str)
-MAX_NUMBER = 10**15
+MAX_NUMBER, MAX_TIME_US = 10**15, 10**17
 
 
 @dataclass(slots=True)
@@ -84,6 +87,11 @@ class Visit:
         query = self.request.url.query
         return f"{self.path}?{query}" if query else self.path
 
+    @property
+    def back(self) -> str:
+        """The link to the page that a form was opened from; "" = unknown."""
+        return self.base + back if is_page(back := self.text("back")) else ""
+
     def url(self, *parts: object, **query: object) -> str:
         """Return the link to a page; empty values of the query are left out."""
         path = "/".join(quote(str(part), safe="") for part in parts)
@@ -113,10 +121,12 @@ class Visit:
         message = f"is not one of {', '.join(known)}" if text else "needs a choice"
         raise invalid(name, message)
 
-    def number(self, name: str) -> int | None:
+    def number(self, name: str, most: int = MAX_NUMBER) -> int | None:
         """Return a whole number that isn't negative; None = empty. Raises ValidationError."""
         text = self.text(name)
-        if text and not (text.isascii() and text.isdigit() and int(text[:18]) <= MAX_NUMBER):
+        if text and not (
+            text.isascii() and text.isdigit() and len(text) < 19 and int(text) <= most
+        ):
             raise invalid(name, "is not a whole number")
         return int(text) if text else None
 
@@ -127,13 +137,24 @@ class Visit:
             at_us = parse_time(text, times.now_us, times.zone, past=past) if text else None
         except (ValueError, OverflowError) as error:
             raise invalid(name, str(error)) from None
-        if at_us is not None and not 0 <= at_us <= 100 * MAX_NUMBER:
+        if at_us is not None and not 0 <= at_us <= MAX_TIME_US:
             raise invalid(name, "is too far from now")
         return at_us
 
     async def job(self) -> Job:
         """Return the job of the path. Raises NotFoundError."""
         return await jobs.get(self.services, self.actor, self.key)
+
+    def can_release(self, hold: Hold) -> bool:
+        """Return whether the person may release a hold."""
+        return holds.can_release(self.actor, hold)
+
+    def cannot(self, what: str, why: str = "") -> ForbiddenError:
+        """Return the error in place of a form that the person has no right to send."""
+        if self.actor.is_person:
+            hint = "ask an administrator for a role that can"
+            return ForbiddenError(f"your role can't {what}", hint=hint)
+        return ForbiddenError(f"this API key can't {what}", hint=why)
 
     def refuse(self, error: UserError, field_of: Callable[[str], str] | None = None) -> None:
         """Show an error in the form. ``field_of`` returns the field of a JSON pointer, or ""."""
@@ -147,9 +168,8 @@ class Visit:
 
     def done(self, said: str, *parts: object, **query: object) -> Response:
         """Go to the form's ``back`` if it has one, or else to a page; say what was done there."""
-        back = self.text("back")
         said = "; ".join((said, *(it.replace("`", "") for it in self.warnings)))
-        return self.go(self.base + back if is_page(back) else self.url(*parts, **query), said)
+        return self.go(self.back or self.url(*parts, **query), said)
 
     def go(self, url: str, said: str = "") -> Response:
         """Go to a page, and say what was done there."""
@@ -175,6 +195,39 @@ def _message(message: str, hint: str) -> str:
     return " ".join(f"{sentence(text).rstrip('.')}." for text in (message, hint) if text)
 
 
+class Needs:
+    """The rights that it takes to send a form, which does ``what``.
+
+    ``all_projects``: they aren't limited to one project. ``control_of``: the parameter of the path
+    or the query that names a job which the person must control.
+    """
+
+    def __init__(
+        self, what: str, *scopes: Scope, all_projects: bool = False, control_of: str = ""
+    ) -> None:
+        self._what, self._scopes = what, scopes
+        self._all_projects, self._control_of = all_projects, control_of
+
+    async def require(self, visit: Visit) -> None:
+        """Raise ForbiddenError unless the person has these rights, or NotFoundError for the job."""
+        services, actor, name = visit.services, visit.actor, self._control_of
+        try:
+            for scope in self._scopes:
+                actor.require(scope)
+            if self._all_projects:
+                actor.require_all_projects("do that")
+        except ForbiddenError as error:
+            raise visit.cannot(self._what, f"{error.message}; {error.hint}") from None
+        if key := name and (visit.request.path_params.get(name) or visit.text(name)):
+            job = await jobs.get(services, actor, key)
+            if not await control.controlled(services, actor, [job]):
+                verb = "change" if name == "id" else "duplicate"
+                needed = "the scope 'exec'" + (" for all projects" if actor.has("exec") else "")
+                why = f"what it runs, or what runs after it, needs {needed}"
+                raise visit.cannot(f"{verb} {job.name:.80}", why)
+
+
+CHANGE_JOB = Needs("change jobs", "write", control_of="id")
 Handler = Callable[[Visit], Awaitable[Response]]
 
 
@@ -183,10 +236,12 @@ class Route:
     """A page or an action, declared above its handler: ``@Route("GET POST", "jobs/{id}/edit")``.
 
     A handler checks no rights: the use cases that it calls do. It changes nothing for a GET.
+    ``needs`` refuses the GET of a form, so that a person doesn't fill it in for nothing.
     """
 
     methods: str
     path: str
+    needs: Needs | None = None
     is_public: bool = False
     handler: Handler | None = None
 

@@ -15,7 +15,6 @@ from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.explain import mark_slots
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.holds import held_by
 from everbell.usecases.ledger import ledger
 from everbell.usecases.recent import Pause
 
@@ -53,11 +52,11 @@ def count_slots(schedule: Schedule, after_us: int, until_us: int, most: int) -> 
     return 1 + (most - 1) * (until_us - found[0]) // (found[-1] - found[0])
 
 
-def _undecided(job: Job, at_us: int, now_us: int, hold: Hold | None) -> Stretch:
-    """Return a slot that has no row yet."""
+def _undecided(job: Job, at_us: int, now_us: int, holds: Sequence[Hold]) -> Stretch:
+    """Return a slot that has no row yet; ``holds`` are those of its job."""
     if job.parked or job.quarantined:
         return Stretch("held", at_us, at_us, why="the job is parked")
-    if hold is not None and at_us < (hold.until_us or at_us + 1):
+    if hold := next((it for it in holds if at_us < (it.until_us or at_us + 1)), None):
         return Stretch("held", at_us, at_us, why=hold.reason)
     if at_us > now_us:
         return Stretch("planned", at_us, at_us)
@@ -77,7 +76,8 @@ async def by_slot(
     where = RunFilter(project_ids=actor.project_ids, job_id=job.id, future=False, now_us=now_us)
     runs = (await services.store.list_runs(where, behind + ahead))[::-1]
     past = [Stretch.of(run) for run in runs if run.key.slot_us <= now_us]
-    schedule, hold = schedule_of(job) if job.enabled else None, held_by(job, holds)
+    schedule = schedule_of(job) if job.enabled else None
+    own = [it for it in holds if it.covers(job)]
     if schedule is None:
         return past[-behind:], []
     decided = {run.key.slot_us: run for run in runs if not run.key.trigger_id}
@@ -86,11 +86,11 @@ async def by_slot(
         if at_us is None or job.next_slot_us is None or at_us < job.next_slot_us:
             break
         if at_us not in decided:
-            past.append(_undecided(job, at_us, now_us, hold))
+            past.append(_undecided(job, at_us, now_us, own))
         at_us = schedule.previous_us(at_us)
     coming = []
     for slot in mark_slots(schedule, schedule.slots_us(now_us, ahead)):
-        run, planned = decided.get(slot.at_us), _undecided(job, slot.at_us, now_us, hold)
+        run, planned = decided.get(slot.at_us), _undecided(job, slot.at_us, now_us, own)
         is_skipped = run is not None and run.state == "skipped"
         note = slot.note if slot.mark else planned.why
         coming.append(Stretch.of(run) if run and is_skipped else planned._replace(why=note))
@@ -144,10 +144,10 @@ def undecided(
     schedule = schedule_of(job) if job.enabled else None
     if schedule is None or job.next_slot_us is None:
         return []
-    found, hold = [], held_by(job, holds)
+    found, own = [], [it for it in holds if it.covers(job)]
     at_us = schedule.next_us(max(from_us, job.next_slot_us) - 1)
     while at_us is not None and at_us <= to_us:
         slots = count_slots(schedule, at_us - 1, at_us + step_us - 1, 3)
-        found.append(_undecided(job, at_us, now_us, hold)._replace(slots=slots))
+        found.append(_undecided(job, at_us, now_us, own)._replace(slots=slots))
         at_us = schedule.next_us(at_us + step_us - 1)
     return found

@@ -155,7 +155,8 @@ async def totals(services: Services, actor: Actor, period: Period) -> Totals:
 
     async def look_ahead(pause: Pause) -> Outlook:
         # Further than a chart shows, because the result is used for a while.
-        return await outlook(services, actor, (now_us, now_us + length_us // 2), step_us, pause)
+        times, holds = (now_us, now_us + length_us // 2), await services.store.list_holds()
+        return await outlook(services, actor, times, step_us, pause, holds=holds)
 
     return Totals(
         step_us,

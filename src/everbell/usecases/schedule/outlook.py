@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from everbell.domain.job import US, Job
+from everbell.domain.records import Hold
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
@@ -38,11 +39,17 @@ class Outlook:
         jobs, minute = max(coming, default=(0, 0))
         return (-minute * MINUTE_US, jobs) if jobs else None
 
-    def add(self, jobs: Sequence[Job], after_us: int, until_us: int) -> None:
-        """Count the slots of jobs in a time range."""
+    def add(
+        self, jobs: Sequence[Job], after_us: int, until_us: int, holds: Sequence[Hold] = ()
+    ) -> None:
+        """Count the slots of jobs in a time range, except those that the holds cover."""
+        ids = {key for job in jobs for key in (job.id, job.copy_of)}
+        holds = [it for it in holds if it.scope != "job" or it.target_id in ids]
         for job in jobs:
-            schedule = schedule_of(job)
-            at_us = None if schedule is None else schedule.next_us(after_us)
+            schedule = None if job.quarantined else schedule_of(job)
+            ends = (it.until_us or until_us + 1 for it in holds if it.covers(job))
+            free_us = max(after_us + 1, max(ends, default=0))
+            at_us = None if schedule is None else schedule.next_us(free_us - 1)
             while schedule is not None and at_us is not None and at_us <= until_us:
                 step = at_us // self.step_us
                 end_us = min(until_us, (step + 1) * self.step_us - 1)
@@ -57,15 +64,24 @@ class Outlook:
 
 
 async def outlook(
-    services: Services, actor: Actor, times: tuple[int, int], step_us: int, pause: Pause
+    services: Services,
+    actor: Actor,
+    times: tuple[int, int],
+    step_us: int,
+    pause: Pause,
+    *,
+    holds: Sequence[Hold] = (),
 ) -> Outlook:
-    """Count the slots of enabled jobs after one time and up to another. Raises ForbiddenError."""
+    """Count the slots of enabled jobs after one time and up to another. Raises ForbiddenError.
+
+    Slots that the ``holds`` cover are left out.
+    """
     actor.require("read")
     found, after = Outlook(step_us), 0
     while True:
         where = JobFilter(project_ids=actor.project_ids, enabled=True, parked=False, after=after)
         jobs, total = await services.store.list_jobs(where, PAGE)
-        await services.background().run(found.add, jobs, *times)
+        await services.background().run(found.add, jobs, *times, holds)
         if len(jobs) >= total:
             return found
         after = jobs[-1].id

@@ -2,6 +2,9 @@
 
 import re
 
+import pytest
+
+from everbell.compat.systemd.conditions import ANALYZE, check_of
 from everbell.core.alerts.alerts import enqueue, messages
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.ports.store import OutputChunk
@@ -46,6 +49,51 @@ async def test_the_headline_counts_the_jobs_and_each_has_its_cause_and_button(
     assert "Retry" not in text
     await admin.open()
     assert "Retrying the run" in (await admin.press("Retry: backup")).text
+    assert "Show what changed" not in (await admin.open(f"runs/{failed.id}")).links
+    await world.local.patch("/jobs/1", {"timeout": 3600})
+    failed = await ran(world, **FAILED)
+    for path in ("jobs/1", f"runs/{failed.id}"):
+        assert (await admin.open(path)).links["Show what changed"] == "/ui/jobs/1/history#v2"
+    assert "+1h" in (await admin.click("Show what changed")).html.partition('id="v2"')[2]
+
+
+CONDITION = "ConditionPathExists=/none"
+
+
+@pytest.mark.parametrize("argv", [check_of([CONDITION], "")["argv"], [*ANALYZE, CONDITION]])
+async def test_the_pages_name_the_conditions_of_a_timer(world, admin, argv):
+    await world.job(check={"kind": "command", "argv": argv})
+    run = await ran(world, errors=b"<A> not met\n", state="skipped", reason="nothing_to_do")
+    for path in (f"runs/{run.id}", "jobs/1"):
+        assert "nothing to do: <samp>&lt;A&gt; not met</samp>" in (await admin.open(path)).html
+    assert f"Conditions {CONDITION}" in admin.page.text
+    assert "systemd-analyze" not in admin.page.text
+
+
+def has_planned(page, row):
+    """Return whether a row of the timeline that stands for many jobs has planned runs."""
+    return 'class="kp"' in page.html.partition(f'id="{row}"')[2].partition("</tr>")[0]
+
+
+async def test_the_timeline_plans_no_run_of_a_held_job(world, admin, monkeypatch):
+    monkeypatch.setattr("everbell.web.overview.NEXT", 2)
+    for name in "zbc":
+        await world.job(name=name, schedule="@hourly" if name == "z" else None)
+    assert has_planned(await admin.open(), "all")
+    await admin.open("holds/new?job=1")
+    await admin.press("Hold", ends="until", until="in 2h", then="skip")
+    page = await admin.open()
+    assert "more job" not in page.text
+    assert re.search(r" z [^.]*on hold[^.]*planned[^.]* On hold by local", page.text)
+    await world.job(name="d", schedule=None)
+    page = await admin.open()
+    assert ("2 more jobs" in page.text, has_planned(page, "rest")) == (True, True)
+    await admin.open("holds/new")
+    page = await admin.press("Hold", scope="all")
+    assert not has_planned(page, "all")
+    assert not has_planned(page, "rest")
+    monkeypatch.setattr("everbell.web.overview.NEXT", 4)
+    assert re.search(r" z \d+ on hold Mon", (await admin.open()).text)
 
 
 async def test_the_overview_names_held_jobs_before_any_run_has_passed(world, admin, with_key):
@@ -81,6 +129,9 @@ async def test_jobs_are_in_the_order_of_their_next_start(world, admin):
     text = (await admin.open()).text.partition("All 3 jobs are fine")[2]
     assert text.index("c-sooner") < text.index("b-later") < text.index("a-boot")
     assert "When its machine starts" in text
+    page = await admin.press("Skip once: c-sooner")
+    assert (page.url, "Skipped c-sooner at" in page.text) == ("/ui/", True)
+    assert page.text.index("b-later") < page.text.index("c-sooner")
 
 
 async def test_a_waiting_run_has_all_times_in_the_readers_zone(world, admin):
@@ -89,6 +140,24 @@ async def test_a_waiting_run_has_all_times_in_the_readers_zone(world, admin):
     await admin.press("Skip the run", at="18:00")
     [run] = (await world.local.get("/runs?state=queued")).data
     assert "Starts at 18:00" in (await admin.open(f"runs/{run['id']}")).text
+
+
+async def test_a_held_run_offers_the_release_to_those_who_may(world, admin, with_key):
+    await world.job()
+    path = "runs/" + (await world.local.post("/jobs/1/runs")).data["id"]
+    await world.local.post("/holds", {"scope": "all", "reason": "upgrade"})
+    operator = await with_key(scopes=["read", "run", "write"])
+    for it in (path, "jobs/1", "jobs", ""):
+        assert "holds/1/release" not in (await operator.open(it)).html
+        assert operator.page.status == 200
+    assert (await operator.open("holds/1/release")).status == 403
+    await admin.open("holds/1/release")
+    await admin.press("Release")
+    await world.local.post("/jobs/1/hold")
+    assert "Waiting until the hold by local is released" in (await operator.open(path)).text
+    assert (await operator.click("Release…")).links["Keep the hold"] == f"/ui/{path}"
+    page = await operator.press("Release")
+    assert (page.url, "Release…" in page.links) == (f"/ui/{path}", False)
 
 
 async def test_the_messages_of_an_alert_name_their_jobs(world, admin):

@@ -55,6 +55,26 @@ async def test_a_get_changes_nothing_and_every_answer_is_strict(world, admin):
     assert (await world.local.get("/audit")).data == before
 
 
+async def test_a_viewer_gets_no_form_that_changes_something(world, with_key):
+    viewer = await with_key(scopes=["read"])
+    assert "New job" not in viewer.page.links
+    await world.job()
+    for route in PRIVATE:
+        if route.methods == "GET POST" and route.path not in {"password", "switch"}:
+            page = await viewer.open(route.path.format(id=1))
+            assert (page.status, "This API key can't " in page.text) == (403, True), route.path
+    assert "can't create jobs" in (await viewer.open("jobs/new?from=1")).text
+
+
+async def test_a_form_needs_all_that_sending_it_needs(world, with_key):
+    await world.job(action={"kind": "command", "argv": ["true"]})
+    person = await with_key(scopes=["admin"], project="default")
+    for path in ("jobs/1/edit", "jobs/new?from=1", "jobs/1/override", "projects/new", "people/new"):
+        assert (await person.open(path)).status == 403, path
+    for path in ("jobs/new", "jobs/1/delete", "jobs/1/run-later", "credentials/new"):
+        assert (await person.open(path)).status == 200, path
+
+
 async def test_a_link_signs_in_once_and_not_by_being_opened(world, site):
     link = f"sign-in?link={await sessions.create_link(world.services, LOCAL)}"
     first, second = Visitor(site), Visitor(site)

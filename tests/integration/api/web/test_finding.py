@@ -72,9 +72,18 @@ async def test_a_key_of_one_project_finds_nothing_of_another(world):
         assert (len((await world.local.get(url)).data), (await client.get(url)).data) == (1, [])
 
 
-async def test_the_dashboard_shows_the_line_as_text(world, admin):
+async def test_the_dashboard_shows_the_line_as_text(world, admin, monkeypatch):
     job = await world.job(name="backup", action={"kind": "command", "argv": ["df", "<b>disk</b>"]})
     await printed(world, job, b"fine\n", b"x" * 500 + b" <b>disk</b> full\n")
     assert "backup df <b>disk</b>" in (await admin.open("jobs?search=disk")).text
     page = await admin.click("Search the output of runs")
     assert "xx <b>disk</b> full" in page.text and "x" * 200 not in page.text
+    assert "Searched back" not in page.text
+    monkeypatch.setattr(text_search, "MOST_RUNS", 1)
+    world.clock.us += 3_600_000_000
+    await world.local.patch("/jobs/1", {"overlap": "allow", "max_running": 2})
+    await printed(world, job, b"disk again\n")
+    page = await admin.open("runs?grep=disk")
+    assert "disk again Search older runs Searched back to Mon 2 Feb 03:40:02." in page.text
+    page = await admin.click("Search older runs")
+    assert ("full" in page.text, "Searched back" in page.text) == (True, False)

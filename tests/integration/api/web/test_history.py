@@ -1,6 +1,7 @@
 """Earlier actions: who sees them, restoring and erasing them, in the API and on the pages."""
 
 import random
+import re
 from dataclasses import replace
 from itertools import groupby
 
@@ -41,6 +42,7 @@ async def test_a_colleague_sees_who_changed_the_script_and_undoes_it(world, with
     assert "+<b>rm</b> -r d" in page.text
     assert "+1h" in page.text
     assert "-<b>rm</b> -r d" in (await person.click("Undo this change, of version 2")).text
+    assert "also removes" not in person.page.text
     await person.press("Undo")
     job = (await world.local.get("/jobs/1")).data
     assert (job["action"]["text"], job["action"]["cwd"]) == (SCRIPT["text"], "/srv")
@@ -53,6 +55,16 @@ async def test_a_colleague_sees_who_changed_the_script_and_undoes_it(world, with
 
     reader = await with_key(scopes=["read"])
     assert "action or data" in (await reader.open("jobs/1/history")).text
+
+
+async def test_an_undo_warns_of_a_later_change_that_it_removes(world, admin):
+    await world.job()
+    for fields in ({"timeout": 60}, {"timeout": 3600}, {"description": "other"}):
+        await edit(world, **fields)
+    page = await admin.open("jobs/1/undo?version=2")
+    assert re.findall("also removes (.*?version .)", page.text) == [
+        "the later change of timeout in version 3"
+    ]
 
 
 async def test_the_page_restores_only_what_it_has_shown(world, admin):

@@ -140,7 +140,9 @@ async def test_only_those_who_control_a_job_read_its_variables(world, admin, wit
     for path in ("jobs/1/edit", "jobs/new?from=1"):
         assert "PATH=/opt/mine" in (await admin.open(path)).html
         assert "/opt/mine" not in (await person.open(path)).html
-    assert (await person.press("Create job")).status == 422
+    await person.open("jobs/new")
+    page = await person.press("Create job", kind="command", name="copy", **{"from": "1"})
+    assert (page.status, "/opt/mine" in page.html) == (422, False)
 
 
 async def test_a_duplicate_has_all_but_the_name_the_file_and_the_start_url(world, admin):

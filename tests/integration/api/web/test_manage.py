@@ -217,8 +217,8 @@ async def test_a_crontab_is_shown_before_its_jobs_are_created(world, admin):
 async def test_a_crontab_needs_the_scope_exec(world, with_key):
     person = await with_key(scopes=["read", "write"])
     assert "Paste a crontab" not in (await person.open("jobs")).links
-    await person.open("jobs/crontab")
-    page = await person.press("Show the jobs", text="@daily /bin/true")
+    assert "can't import crontabs" in (await person.open("jobs/crontab")).text
+    page = await person.post(text="@daily /bin/true")
     assert "lacks the scope 'exec'" in page.text
     assert await data(world, "/jobs") == []
 

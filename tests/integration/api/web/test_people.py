@@ -49,10 +49,11 @@ class Proxied(Visitor):
 async def test_each_role_can_do_more_than_the_one_before(world, role, allowed):
     await world.job()
     person = Proxied(world, "ann", f"others, {role}s")
+    assert ("Your role can't create jobs" in (await person.open("jobs/new")).text) == (not allowed)
     assert (await person.open("jobs/1/delete")).url == "/ui/jobs/1/delete"
-    await person.press("Delete")
+    await person.post()
     await person.open("jobs/crontab")
-    if (await person.press("Show the jobs", text="@daily /bin/backup")).status == 200:
+    if (await person.post(text="@daily /bin/backup", timezone="UTC")).status == 200:
         await person.press("Create 1 job")
     jobs = [it["name"] for it in (await world.local.get("/jobs")).data]
     done = ["nightly" not in jobs, "backup" in jobs, (await person.open("audit")).status == 200]

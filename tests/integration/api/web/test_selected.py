@@ -40,9 +40,9 @@ async def test_a_reader_changes_nothing(world, admin, with_key):
     await select(admin, "Hold…", 1)
     await admin.press("Hold")
     person = await with_key(scopes=["read"])
-    for path, button in (("delete", "Delete 1 job"), ("tag", "Save"), ("release", "Release")):
+    for path in ("delete", "tag", "release"):
         await person.open(f"selected/{path}?job=1")
-        assert "lacks the scope" in (await person.press(button, tags="a", missed="skip")).text
+        assert "lacks the scope" in (await person.post(tags="a", missed="skip")).text
     assert (await tags(world), len(await world.store.list_holds())) == ({"nightly": []}, 1)
 
 
