@@ -109,7 +109,7 @@ ACTIONS = {
     "python": lambda d, text: {
         "function": "shop:load",
         "args": [text],
-        **d.some(kwargs={"k": d.marker()}, mode="thread"),
+        **d.some(kwargs={"key": d.marker()}, mode="thread"),
     },
     "queue": lambda d, text: {"driver": "builds", "data": text, **d.some(max_length=10)},
     "external": lambda d, _: {"grace": d.pick(20, 3600), **d.some(url_number=2)},
