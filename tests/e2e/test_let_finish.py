@@ -1,6 +1,7 @@
 """`everbell stop --let-finish`: a node finishes its runs beside the one that replaces it."""
 
 import json
+import os
 import signal
 
 import pytest
@@ -87,7 +88,8 @@ def test_stop_also_stops_finishing_nodes(new_node, step_aside, tmp_path, has_suc
     old = step_aside(node)
     if has_successor:
         node.start()
-    node.cli("stop")
+    renamed = {**os.environ, "EVERBELL_NODE_HOST": "named-since-the-start"}
+    assert program.run(["stop"], node.directory, renamed).returncode == 0
     assert (old.wait(60), node.process.wait(60)) == (0, 0)
     ended = json.loads(node.cli("run", "get", run, "--json"))["data"]
     assert (ended["state"], ended["error"]) == ("failed", "its node shut down before the run ended")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import signal
+import socket
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -77,7 +78,8 @@ def _find(
         nodes = _own_member(loaded)
     else:
         nodes = connect(state(), reads=True).call("nodes_list")["data"]
-    nodes = [it for it in nodes if it["state"] in LIVING and it["host"] == state().host()]
+    hosts = {state().host(), socket.gethostname()}  # `node.host` may be newer than the node
+    nodes = [it for it in nodes if it["state"] in LIVING and it["host"] in hosts]
     named = [it for it in nodes if name in {None, it["name"]}]
     # The database shows a moment later that a node is finishing; a node may lack its lock file.
     old = set(finishing_pids(loaded.directory))
