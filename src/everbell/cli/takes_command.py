@@ -19,6 +19,8 @@ class TakesCommand(Command):
             program = args[at]
             hint = f"as in: {ctx.command_path} {shlex.join(args[:at])} -- {program} ..."
             message = f"put `--` between the options of the job and the command, `{program}`"
+            if self.name == "edit":
+                hint = f"`job edit` changes one job at a time; a new command is given {hint}"
             raise UsageError(message, hint=hint)
         return super().parse_args(ctx, args)
 

@@ -133,7 +133,7 @@ def section_docs() -> dict[str, str]:
 def expectation(field: Field) -> str:
     """Describe the values that a setting accepts."""
     if get_origin(field.base) is Literal:
-        return "one of " + ", ".join(str(item) for item in get_args(field.base))
+        return "one of " + ", ".join(str(item) or '""' for item in get_args(field.base))
     if _is_duration(field):
         example = min(30, _limits(field)[2] or 30)
         return f"a duration{_bounds(field)}, such as {example} or {example}s"
@@ -208,7 +208,8 @@ def _invalid(field: Field, value: Any, *, text: bool) -> ConfigError:
     if field.base is str and isinstance(value, str) and expectation(field) == "a string":
         return ConfigError(f"`{field.name}` can't be {shown}", hint=field.doc)
     message = f"`{field.name}` must be {expectation(field)}, not {shown[:100]}"
-    quoted = field.base is str and not isinstance(value, (dict, list, str))
+    is_text = field.base is str or str(value) in get_args(field.base)
+    quoted = is_text and not isinstance(value, (dict, list, str))
     hint = f'write it in quotes: "{value}"' if quoted else field.doc
     if not text and isinstance(value, str) and value.isdigit() and field.base in {int, float}:
         hint = f"write it without quotes: {value}" if len(value) < 10 else field.doc

@@ -64,11 +64,30 @@ def test_logs_of_a_job(ready):
         (["job", "create", "x", "--retry", "3", "--every", "1h", "--", "true"], "`--retries`?"),
         (["job", "create", "x", "--http", "example.com/x"], "write it like https://"),
         (["job", "edit", "backup", "--header", "a:b"], "kind"),
+        (["job", "edit", "backup", "other", "--timeout", "5m"], "one job at a time"),
     ],
 )
 def test_hints_say_what_works(ready, words, hint):
     assert ready(*words) == 2
     assert hint in ready.err, ready.err
+
+
+def test_an_edit_says_what_will_undo_it(ready):
+    job = {"name": "filed", "action": {"kind": "command", "argv": ["true"]}}
+    Path("jobs.json").write_text(json.dumps({"jobs": [job]}))
+    assert ready("apply", "-f", "jobs.json", "--owner", "containers:a", "--yes") == 0
+    for words, is_undone in (
+        (["backup", "--timeout", "5m"], False),
+        (["filed", "--timeout", "5m"], True),
+    ):
+        assert ready("job", "edit", *words) == 0
+        assert ("undo your change" in ready.err) == is_undone
+
+
+def test_the_check_of_the_settings_says_that_no_node_starts(ready):
+    labels = ["--set", "containers.labels=true", "--set", "containers.socket=/run/none.sock"]
+    assert ready("config", "check", *labels) == 0
+    assert "containers.labels needs node.host" in ready.err
 
 
 def test_jobs_are_listed_by_tag(ready):

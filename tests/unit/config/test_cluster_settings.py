@@ -130,6 +130,7 @@ def test_drivers_are_given_once(tmp_path):
         ("[node]\nmax_clock_offset = 0\n", "`node.max_clock_offset` must be"),
         ('[queues]\nkey = "builds"\n', "`queues.key` must contain {driver} once"),
         ('[queues]\nkey = "{driver}{x}"\n', "`queues.key` must contain {driver} once"),
+        ("[containers]\nofelia = 0.3\n", 'one of "", 0.3, 0.4, netresearch, not 0.3'),
         ('[queues]\nkind = "heap"\n', "`queues.kind` must be one of stream, list"),
         ('[queues]\ndrivers = ["a", "a"]\n', "`queues.drivers` contains `a` twice"),
         ('[queues]\ndrivers = ["a b"]\n', "`queues.drivers` contains an invalid name: 'a b'"),
@@ -137,6 +138,10 @@ def test_drivers_are_given_once(tmp_path):
 )
 def test_what_can_not_be_together_is_refused_under_its_name(tmp_path, text, words):
     assert words in refused(tmp_path, text).message
+
+
+def test_a_choice_that_looks_like_a_number_needs_quotes(tmp_path):
+    assert refused(tmp_path, "[containers]\nofelia = 0.3\n").hint == 'write it in quotes: "0.3"'
 
 
 def test_a_cluster_has_its_own_database_and_names_the_node(tmp_path):

@@ -38,6 +38,7 @@ from everbell.domain.job import (
     Then,
     ThenOn,
 )
+from everbell.domain.machines.containers import OWNER_PREFIX
 from everbell.domain.times import duration_text, parse_duration
 
 if TYPE_CHECKING:
@@ -320,7 +321,7 @@ def edit(
     new_name: str | None,
     **given: Any,
 ) -> None:
-    """Change the given settings of a job. All others stay as they are."""
+    """Change the given settings of a job. A list, such as its tags, is replaced as a whole."""
     is_off = any(given[name] is False for name in ("start_url", "once", "keep_background"))
     is_given = any(value is not False and value not in (None, ()) for value in given.values())
     if not (command or new_name or is_off or is_given):
@@ -349,6 +350,9 @@ def edit(
     show_changed(changed, "changed", new_url=any(given[name] for name in with_url))
     if copied:
         note(copied)
+    is_labeled = (found.get("owner") or "").startswith(OWNER_PREFIX)
+    if is_labeled and body.keys() - {"override", "start_url_number"}:
+        note("this job comes from a container's labels, which undo your change within a minute")
 
 
 def _remove_fields(body: dict[str, Any], given: dict[str, Any], stored: dict[str, Any]) -> None:

@@ -128,7 +128,7 @@ def show(assignments: tuple[str, ...], *, origin: bool) -> None:
 @set_option
 def check(assignments: tuple[str, ...]) -> None:
     """Check configuration file, environment and secrets; exit code 2 if something is invalid."""
-    from everbell.config.secrets import load_secrets, permission_note
+    from everbell.bootstrap.containers import check_container_settings
 
     at = state()
     apply_assignments(at, assignments)
@@ -138,6 +138,10 @@ def check(assignments: tuple[str, ...]) -> None:
     click.echo(f"secrets: {'ok' if secrets else 'none yet (everbell credential init)'}")
     if warning := permission_note(loaded.directory):
         note(warning)
+    try:
+        check_container_settings(loaded.settings)
+    except ConfigError as error:
+        note(f"this suits an agent, but a node won't start: {error.message}; {error.hint}")
 
 
 @config.command("schema")
