@@ -20,7 +20,10 @@ PAGES = {"overview": "", "jobs": "jobs", "job": "jobs/nightly-report", "new-job"
 # Pictures look the same on every machine that has this font (Debian: fonts-inter).
 FONTS = """<fontconfig><include>/etc/fonts/fonts.conf</include>
 <alias binding="strong"><family>system-ui</family><prefer><family>Inter</family></prefer></alias>
-<match><edit name="family" mode="prepend" binding="weak"><string>Inter</string></edit></match>
+<match><test qual="all" name="family" compare="not_contains"><string>mono</string></test>
+<test qual="all" name="family" compare="not_eq"><string>Menlo</string></test>
+<test qual="all" name="family" compare="not_eq"><string>Consolas</string></test>
+<edit name="family" mode="prepend" binding="weak"><string>Inter</string></edit></match>
 </fontconfig>"""
 
 
