@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import json
 import multiprocessing
+import sqlite3
 import sys
 import time
 from collections.abc import Iterator
@@ -28,6 +29,8 @@ from installation import Installation, cpu_s, installation
 JOBS = 1000
 ANSWER = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
 SETTLE_S = 3
+NOT_RUN = """SELECT sum(slots), state, reason FROM runs
+WHERE slot_us / 1000000 BETWEEN ? AND ? AND state != 'succeeded' GROUP BY state, reason"""
 
 
 @cache
@@ -126,7 +129,12 @@ def node(made: Installation, pipe: Connection, seconds: int) -> dict[str, Any]:
         before = cpu_s(process)
         time.sleep(seconds)
         used_s, rss = cpu_s(process) - before, process.memory_info().rss
-    return _figures(pipe, range(first, first + seconds), used_s) | {"rss_mb": round(rss / 1e6)}
+    found = _figures(pipe, range(first, first + seconds), used_s)
+    if found["lost"]:
+        with contextlib.closing(sqlite3.connect(made.place / "everbell.db")) as database:
+            for row in database.execute(NOT_RUN, (first, first + seconds - 1)):
+                print("not sent, according to the ledger:", *row, file=sys.stderr)
+    return found | {"rss_mb": round(rss / 1e6)}
 
 
 def main() -> None:
