@@ -9,6 +9,7 @@ from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 import requests
@@ -181,7 +182,9 @@ def test_a_job_without_an_executor_waits_for_one(client, project, webhook):
 
     def change(key: str, **fields: Any) -> tuple[Any, ...]:
         job = client.update_job(key, s0.JobUpdateRequestBody(modified_by="me", **fields))["data"]
-        assert job in client.list_jobs(str(project))["data"]["jobs"]
+        listed = {str(it["id"]): it for it in client.list_jobs(str(project))["data"]["jobs"]}
+        # The job may run between the two answers.
+        assert listed[key] == job | {"lastExecutionDate": ANY}
         return job["executorId"], job["status"], job["retryMax"]
 
     assert change(first, data="now") == (None, "active", 2)
