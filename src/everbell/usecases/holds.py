@@ -6,7 +6,13 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal, NamedTuple
 
-from everbell.domain.errors import FieldProblem, NotFoundError, StoreError, ValidationError
+from everbell.domain.errors import (
+    FieldProblem,
+    ForbiddenError,
+    NotFoundError,
+    StoreError,
+    ValidationError,
+)
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold, ReleaseChoice, hold_targets
 from everbell.domain.times import time_text
@@ -129,9 +135,17 @@ def held_by(job: Job, holds: Iterable[Hold]) -> Hold | None:
 
 def can_release(actor: Actor, hold: Hold) -> bool:
     """Return whether the actor may release a hold that it sees."""
+    try:
+        _require_release(actor, hold)
+    except ForbiddenError:
+        return False
+    return True
+
+
+def _require_release(actor: Actor, hold: Hold) -> None:
+    actor.require("write")
     if hold.scope == "all":
-        return actor.has("admin") and actor.project_id is None
-    return actor.has("write")
+        _require_all(actor, "release a hold of all projects")
 
 
 async def _visible(services: Services, actor: Actor) -> list[Hold]:
@@ -144,9 +158,8 @@ async def release(services: Services, actor: Actor, hold_id: int, choice: Releas
     holds = {one.id: one for one in await _visible(services, actor)}
     if hold_id not in holds:
         raise missing("hold", hold_id)
-    if holds[hold_id].scope == "all":
-        _require_all(actor, "release a hold of all projects")
     it = holds[hold_id]
+    _require_release(actor, it)
     store = audited_store(
         services, actor, f"hold.release.{choice}", it, project_id=await _project_of(services, it)
     )

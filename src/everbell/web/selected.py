@@ -17,7 +17,7 @@ from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS
 from everbell.web.sheets import Field, Sheet, ask
-from everbell.web.visit import Needs, Route, Visit, invalid, is_page
+from everbell.web.visit import Needs, Route, Visit, invalid
 from everbell.web.words import count
 
 _MISSED: dict[ReleaseChoice, str] = {
@@ -45,8 +45,7 @@ def _names(found: Sequence[Job]) -> str:
 
 
 def _sheet(visit: Visit, words: tuple[str, str, str], *fields: Field) -> Sheet:
-    back = visit.text("back")
-    return Sheet(*words, visit.base + back if is_page(back) else visit.url("jobs"), fields)
+    return Sheet(*words, visit.back or visit.url("jobs"), fields)
 
 
 def _done(visit: Visit, verb: str, results: Sequence[Result]) -> Response:
