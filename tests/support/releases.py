@@ -38,6 +38,7 @@ RELEASES = (
     Release("1d227be17cbfd8a8195f7025d854bb72b23cf631"),
     Release("7f4b56b466dd486ca91ec5abf2cbf1c44e01358f", format=1),
     Release("53f7b4eb962b7d9e8e20aaadf473f8ced1dff1ac", format=2),
+    Release("5a373296d3122ec0aec982cf701fa96387d96448", format=3),
 )
 """Oldest first. Add a line for each new release; never change or remove one."""
 

@@ -52,6 +52,10 @@ _FIELDS: tuple[dict[type[Record], str], ...] = (
         job.ContainerAction: "container service argv cwd env user",
         job.Expect: "codes min_duration_s text no_text",
     },
+    {
+        Definition: "pins first_day",
+        job.Pin: "name at_us calendar_us is_shared",
+    },
 )
 """The records and fields that each released format added."""
 
@@ -75,10 +79,11 @@ _VALUES: tuple[dict[tuple[type[Record], str], str], ...] = (
         (Definition, "on_day_off"): "next previous",
         (job.NotifyAction, "on"): "short",
     },
+    {},
 )
 """The choices that each released format added, for fields that have choices."""
 
-VERSIONS = ("0.", "1.0.", "1.1.")
+VERSIONS = ("0.", "1.0.", "1.1.", "1.2.")
 """How the versions of each released format begin."""
 
 FORMAT = len(_FIELDS)
