@@ -45,6 +45,7 @@ RESERVED_ENV = frozenset(
         "EVERBELL_SERVER",
         "EVERBELL_SLOT",
         "EVERBELL_TOKEN",
+        "EVERBELL_WORK_ID",
     }
 )
 """Variables that are not settings: those of the command line, the secrets and running jobs."""

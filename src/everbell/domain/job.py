@@ -421,6 +421,12 @@ class Definition(Record, frozen=True):
         return self.schedule if self.override is None else self.override
 
     @property
+    def is_one_time(self) -> bool:
+        """Whether the schedule has only one slot: it is a single time, or doesn't repeat."""
+        schedule = self.schedule if self.override is None else self.override
+        return schedule is not None and (not self.repeat or "@at" in schedule.split())
+
+    @property
     def may_have_start_url(self) -> bool:
         """Whether a request with data can start one run of it."""
         return not (self.on_each or isinstance(self.action, ExternalAction | NotifyAction))

@@ -23,6 +23,8 @@ State = Literal[
     "lost",
 ]
 Trigger = Literal["schedule", "catch_up", "manual", "retry", "chain", "backfill"]
+Listing = Literal["no", "with_input", "yes"]
+"""Whether the end of a run lists it as failed work. Only the store knows whether it has input."""
 
 PLANNED: frozenset[Trigger] = frozenset({"schedule", "catch_up"})
 
@@ -131,6 +133,7 @@ class NewRun(Record, frozen=True):
     """A run without a slot. Storing the same key twice starts only one run.
 
     ``input``: see ``domain.run_input``. ``parent``: the id of the run that it follows.
+    ``work``: the first run of the work that it does (``domain.runs.work``); None = it is the first.
     """
 
     key: RunKey
@@ -141,6 +144,7 @@ class NewRun(Record, frozen=True):
     reason: str = ""
     parent: str = ""
     input: str = ""
+    work: RunKey | None = None
 
 
 class Attempt(Record, frozen=True):
@@ -184,3 +188,4 @@ class Settlement(Record, frozen=True):
     next_due_us: int | None = None
     failures: Literal["reset", "count", "keep"] = "keep"
     park_after: int = 0
+    listing: Listing = "no"

@@ -111,6 +111,7 @@ class AttemptRunner:
             webhook_secret=derive_webhook_secret(self._secret_key, project.uuid),
             secrets=prepared.secrets,
             parent=prepared.parent,
+            work_id=prepared.work_id,
             holds=partial(self._has_lease, attempt),
             kill=attempt.kill,
         )

@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from everbell.core.lookup import nodes_without_history_until_us
+from everbell.core.runs import link_earlier_runs
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.attempts.settle import Defaults, recover
 from everbell.domain.database.stored import is_readable
@@ -15,6 +16,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
 from everbell.domain.records import LIVING, Node, name_scope
 from everbell.domain.run import Run, RunKey, Settlement
+from everbell.domain.runs.work import listing_of
 from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
@@ -147,7 +149,10 @@ class Recovery(Service):
                 then: tuple[NewRun, ...] = ()
                 if state == "lost" and job is not None and known is not None:
                     then = await self._successors.find(run, job, Settlement(state="lost"), now_us)
-                verdicts.append(Verdict(run=run, state=state, reason=reason, then=then))
+                listing = listing_of(run, known, state)
+                verdicts.append(
+                    Verdict(run=run, state=state, reason=reason, then=then, listing=listing)
+                )
                 if run.cancel_requested and run.due_us > now_us:
                     self._cancelled.add(run.key)
             count = await self._store.recover(verdicts, now_us)
@@ -275,6 +280,12 @@ class Retention(Service):
             return min(WRONG_CLOCK_S, self.period_s)
         now_us = self.clock.certain_us()
         before_us = now_us - self._history_us
+        # First, because work whose successful retry was deleted would count as expired.
+        await link_earlier_runs(self._store)
+        if settled := await self._store.settled_work(PURGE_MAX):
+            await self._store.forget_work(settled)
+        if len(settled) == PURGE_MAX:
+            return 0.1
         deleted = await self._store.purge(before_us - before_us % DAY_US, PURGE_MAX)
         for node in await self._store.list_nodes():
             if node.heartbeat_us < now_us - DAY_US:

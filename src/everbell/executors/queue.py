@@ -185,6 +185,7 @@ def body_of(work: AttemptRequest, action: QueueAction, salt: bytes) -> bytes:
     run = work.run
     shape: dict[str, Any] = {
         "id": run.id,
+        "work_id": work.work_id or run.id,
         "job": {
             "id": run.key.job_id,
             "uuid": work.job_uuid,

@@ -155,6 +155,7 @@ class Order(Claim, frozen=True, kw_only=True):
     ends_with_account: bool = False
     crashes: int = 0
     owner: str = ""
+    work_id: str = ""
 
 
 class Stop(Claim, frozen=True, kw_only=True):

@@ -24,6 +24,7 @@ class AttemptRequest(Record, frozen=True):
     ``traceparent``: the trace that the target continues; empty = no trace.
     ``secrets``: the values of the secrets in the action or the data.
     ``parent``: the previous run in a chain. ``leftovers``, ``owner``: as in the job.
+    ``work_id``: the id of the first run of the same work; empty = this run is the first.
     ``is_searched``: the sink must receive all output, even the part that it won't store.
     ``ends_with_account``: the attempt fails if the account of its user has expired.
     ``holds``, called on the event loop, returns whether this node certainly still has the run: its
@@ -49,6 +50,7 @@ class AttemptRequest(Record, frozen=True):
     owner: str = ""
     holds: Callable[[], bool] = lambda: True  # for runs that can't be taken over
     kill: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
+    work_id: str = ""
 
 
 class OutputSink(Protocol):

@@ -2,12 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
+from everbell.domain.job import AlertOn, Record
 from everbell.domain.remembered import Topic
 
 RECENT_ROWS = 100_000
 """How many rows of the ledger one search reads."""
+
+
+class PendingReport(Record, frozen=True):
+    """A job's problem in a message of an alert, which isn't known to have arrived.
+
+    ``message_slot_us``: the start of the message's period. ``alert_version``: the version of the
+    alert at ``queued_us``.
+    """
+
+    alert_id: int
+    job_id: int
+    event: AlertOn
+    message_slot_us: int
+    alert_version: int
+    queued_us: int
 
 
 class HealthStore(Protocol):
@@ -46,4 +63,24 @@ class HealthStore(Protocol):
 
         ``new`` None = forget it.
         """
+        ...
+
+    async def add_report(self, report: PendingReport) -> None:
+        """Store a report in place of that of its alert and job, if both still exist."""
+        ...
+
+    async def pending_reports(
+        self, alert_id: int, limit: int, after: int = 0
+    ) -> list[PendingReport]:
+        """Return an alert's reports about the jobs with an id above ``after``, sorted by job."""
+        ...
+
+    async def move_reports(
+        self, reports: Sequence[PendingReport], slot_us: int, alert_version: int, now_us: int
+    ) -> list[int]:
+        """Give another message to the unchanged reports; return the sorted ids of their jobs."""
+        ...
+
+    async def end_reports(self, reports: Sequence[PendingReport]) -> None:
+        """Delete the reports that are unchanged."""
         ...

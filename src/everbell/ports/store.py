@@ -33,7 +33,7 @@ from everbell.domain.records import (
     ReleaseChoice,
 )
 from everbell.domain.remembered import Topic
-from everbell.domain.run import Attempt, NewRun, Run, RunKey, State
+from everbell.domain.run import Attempt, Listing, NewRun, Run, RunKey, State
 from everbell.ports.audit import AuditStore
 from everbell.ports.cluster import ClusterStore, HeartbeatReply, ShardAssignment, Share
 from everbell.ports.health import HealthStore
@@ -42,6 +42,7 @@ from everbell.ports.needs import NeedsStore
 from everbell.ports.output import OutputChunk, OutputStore
 from everbell.ports.run_filter import RunFilter as RunFilter  # noqa: PLC0414
 from everbell.ports.secrets import SecretStore
+from everbell.ports.work import WorkStore
 
 __all__ = [  # noqa: RUF022  (grouped by port)
     "Claim",
@@ -321,7 +322,7 @@ class Finish(Record, frozen=True, gc=False):
     ``failures``: "reset", "count" or "keep" the job's number of failures in a row. With "count",
     the job is parked after ``park_after`` of them (0 = never). If ``started_us`` is None or
     ``reason`` is empty, the stored value is kept. ``then``: runs to queue with the end of this run,
-    if it wasn't stored before.
+    if it wasn't stored before. ``listing``: see WorkStore.
     """
 
     run: Run
@@ -337,6 +338,7 @@ class Finish(Record, frozen=True, gc=False):
     failures: Literal["reset", "count", "keep"] = "keep"
     park_after: int = 0
     then: tuple[NewRun, ...] = ()
+    listing: Listing = "no"
 
 
 class Verdict(Record, frozen=True):
@@ -346,6 +348,7 @@ class Verdict(Record, frozen=True):
     state: Literal["queued", "lost"]
     reason: str
     then: tuple[NewRun, ...] = ()
+    listing: Listing = "no"
 
 
 Marked = Literal["stored", "stale", "busy"]
@@ -567,6 +570,7 @@ class Store(
     RunStore,
     NeedsStore,
     HealthStore,
+    WorkStore,
     OutputStore,
     ClusterStore,
     AuditStore,

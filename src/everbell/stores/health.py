@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import astuple
+
 from everbell.domain.health.health import INTENDED
 from everbell.domain.reasons import BY_HAND, NEEDS
 from everbell.domain.remembered import ATTENTION
-from everbell.ports.health import RECENT_ROWS
+from everbell.ports.health import RECENT_ROWS, PendingReport
 from everbell.stores import rows
+from everbell.stores.dialect import Dialect
 from everbell.stores.reasons import has_code
 
 _IS_ODD = (
@@ -88,3 +94,41 @@ def revision(
         return f"DELETE FROM remembered {guard}", (scope, key, old)
     change = f"UPDATE remembered SET value = {mark}4, at_us = {mark}5 {guard}"
     return change, (scope, key, old, new, now_us)
+
+
+_REPORT = ", ".join(PendingReport.__struct_fields__)
+
+
+class ReportStatements:
+    """The statements for pending reports. Those that change some take ``reports_json`` first."""
+
+    def __init__(self, dialect: Dialect) -> None:
+        mark, given = dialect.mark, dialect.given("alert job event:text slot version queued")
+        is_unchanged = f"({_REPORT}) IN (SELECT * FROM {given})"
+        self.add = (
+            f"INSERT INTO pending_reports ({_REPORT}) SELECT * FROM {given}"
+            " WHERE (SELECT count(*) FROM jobs WHERE id IN (g.alert, g.job)) = 2"
+            " ON CONFLICT (alert_id, job_id) DO UPDATE SET event = excluded.event,"
+            " message_slot_us = excluded.message_slot_us, alert_version = excluded.alert_version,"
+            " queued_us = excluded.queued_us"
+        )
+        self.pending = (
+            f"SELECT {_REPORT} FROM pending_reports WHERE alert_id = {mark}1 AND job_id > {mark}2"
+            f" ORDER BY job_id LIMIT {mark}3"
+        )
+        self.move = (
+            f"UPDATE pending_reports SET message_slot_us = {mark}2, alert_version = {mark}3,"
+            f" queued_us = {mark}4 WHERE {is_unchanged}"
+        )
+        self.unchanged = f"SELECT job_id FROM pending_reports WHERE {is_unchanged} ORDER BY job_id"
+        self.end = f"DELETE FROM pending_reports WHERE {is_unchanged}"
+
+
+def reports_json(reports: Iterable[PendingReport]) -> str:
+    """Return reports as a parameter of ``ReportStatements``."""
+    return rows.json_list(map(astuple, reports))
+
+
+def report(row: Any) -> PendingReport:
+    """Build a report from a row of ``ReportStatements.pending``."""
+    return PendingReport(**rows.named(_REPORT, row))

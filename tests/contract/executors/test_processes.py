@@ -68,7 +68,7 @@ async def test_environment_is_an_allow_list(command, monkeypatch):
     assert set(env) <= {
         *("PATH", "HOME", "LANG", "LC_ALL", "TZ", "TMPDIR", "MINE"),
         *("EVERBELL_RUN_ID", "EVERBELL_JOB", "EVERBELL_JOB_UUID", "EVERBELL_PROJECT"),
-        *("EVERBELL_SLOT", "EVERBELL_ATTEMPT", "EVERBELL_TOKEN"),
+        *("EVERBELL_SLOT", "EVERBELL_ATTEMPT", "EVERBELL_TOKEN", "EVERBELL_WORK_ID"),
     }
 
 

@@ -97,6 +97,7 @@ async def test_the_message_is_what_the_reference_says(broker):
         },
         "slot": "2025-11-21T08:00:00Z",
         "scheduled_at": "2025-11-21T08:00:00Z",
+        "work_id": "17-1763712000000000",
         "attempt": 2,
         "token": 42,
         "trigger": "manual",

@@ -69,3 +69,7 @@ class TestRules(contracts.RulesContract):
 
 class TestNeeds(contracts.NeedsContract):
     pass
+
+
+class TestWork(contracts.WorkContract):
+    """See the contract."""

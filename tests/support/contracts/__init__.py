@@ -22,6 +22,7 @@ from support.contracts.rewind import RewindContract
 from support.contracts.rules import RulesContract
 from support.contracts.secrets import SecretsContract
 from support.contracts.sharing import SharingContract
+from support.contracts.work import WorkContract
 
 __all__ = [
     "AuditContract",
@@ -41,4 +42,5 @@ __all__ = [
     "RulesContract",
     "SecretsContract",
     "SharingContract",
+    "WorkContract",
 ]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -15,10 +15,19 @@ from everbell.domain.records import Credential, EarlierAction, Hold, Node, Proje
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import may_plan, may_start, never_starts
 from everbell.ports.cluster import ShardAssignment
+from everbell.ports.health import PendingReport
 from everbell.ports.store import NewRun, OutputChunk
 from everbell.stores.rows import possible_id
 
 T = TypeVar("T")
+
+
+class FailedRow(NamedTuple):
+    """Failed work, with the run that failed last."""
+
+    failed_us: int
+    last: RunKey
+    is_dismissed: bool = False
 
 
 class Data:
@@ -37,6 +46,10 @@ class Data:
         self.kept_attempts: dict[RunKey, dict[int, Attempt]] = {}
         self.output: dict[tuple[RunKey, int], dict[int, OutputChunk]] = {}
         self.inputs: dict[RunKey, str] = {}
+        self.links: dict[RunKey, RunKey] = {}
+        self.failed: dict[RunKey, FailedRow] = {}
+        self.expired: dict[int, int] = {}
+        self.reports: dict[tuple[int, int], PendingReport] = {}
         self.nodes: dict[str, Node] = {}
         self.drains: dict[str, str] = {}
         self.assignment = ShardAssignment()
@@ -142,6 +155,7 @@ class Data:
         self.drop(key)
         self.kept_attempts.pop(key, None)
         self.inputs.pop(key, None)
+        self.links.pop(key, None)
         for at in [at for at in self.output if at[0] == key]:
             del self.output[at]
 
@@ -189,6 +203,7 @@ class Data:
             self.mark(job, job.version, mark, now_us)
         if left.instead is not None:
             self._queue(job, left.instead)
+            self.links |= left.links(job.id)
 
     def _queue(self, job: Job, run: ReplacementRun) -> None:
         """Queue the run that replaces a slot, unless it exists."""
@@ -221,6 +236,8 @@ class Data:
         """Store a queued run unless there is one with the key; return it."""
         if (found := self.run(run.key)) is not None:
             return found
+        if run.work is not None:
+            self.links[run.key] = run.work
         if run.input:
             self.inputs[run.key] = run.input
         queued = Run(

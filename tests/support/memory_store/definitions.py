@@ -315,6 +315,9 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             del data.output[at]
         del data.runs[job_id], data.jobs[job_id], data.versions[job_id]
         data.open.pop(job_id, None)
+        data.failed = {key: row for key, row in data.failed.items() if key.job_id != job_id}
+        data.reports = {ids: report for ids, report in data.reports.items() if job_id not in ids}
+        data.expired.pop(job_id, None)
         data.earlier.pop(job_id, None)
         _drop_holds(data, "job", job_id)
 

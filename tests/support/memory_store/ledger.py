@@ -12,10 +12,10 @@ from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
 from everbell.ports.store import Finish, Finished, Marked, Verdict
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
-from support.memory_store.needs import MemoryNeeds
+from support.memory_store.work import MemoryWork, list_failure
 
 
-class MemoryLedger(MemoryNeeds):
+class MemoryLedger(MemoryWork):
     """Implements the other half of RunStore."""
 
     async def mark_running(
@@ -97,6 +97,7 @@ class MemoryLedger(MemoryNeeds):
             if it.state == "lost":
                 self._data.put(replace(found, state="lost", reason=it.reason, finished_us=now_us))
                 self._data.follow(it.then, now_us)
+                list_failure(self._data, found.key, it.listing, renews=True)
             else:
                 _hand_over(self._data, found, it.reason, now_us)
         return count
@@ -125,6 +126,7 @@ def _finish(data: Data, it: Finish, now_us: int) -> Finished:
     if run is None:
         return _again(data, it)
     _count(data, it)
+    list_failure(data, run.key, it.listing, renews=True)
     data.follow(it.then, now_us)
     return Finished(outcome="stored", run=run)
 

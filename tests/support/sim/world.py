@@ -32,6 +32,8 @@ READS = frozenset(
         "count_future_runs",
         "last_runs", "orphans", "list_nodes", "list_limits", "get_assignment", "shard_loads",
         "ahead_jobs", "bound_queue", "waiting_runs", "named_jobs", "needing_jobs", "slot_runs",
+        "read_links", "stand_ins", "unlinked_runs", "list_failed", "count_failed", "list_expired",
+        "settled_work", "pending_reports",
     }
 )  # fmt: skip
 PATIENCE_S = 3.0

@@ -26,6 +26,7 @@ def test_body():
             "token": 42,
             "trigger": "schedule",
             "scheduled_at": "2025-11-21T08:00:00Z",
+            "work_id": "17-1763712000000000",
         },
     }
 
@@ -60,5 +61,6 @@ def test_headers():
         "idempotency-key": f"17-{SLOT_US}",
         "everbell-slot": "2025-11-21T08:00:00Z",
         "everbell-attempt": "2",
+        "everbell-work-id": "17-1763712000000000",
         "everbell-token": "42",
     }

@@ -19,7 +19,8 @@ class Context(Record, frozen=True):
 
     ``run_id`` is the same for all attempts. ``token`` only increases for a job, so a target can use
     it to refuse outdated attempts. ``slot`` is the planned time (UTC). ``data`` is the job's data.
-    ``parent`` is the previous run in a chain. ``node`` is the id of the node.
+    ``parent`` is the previous run in a chain. ``node`` is the id of the node. ``work_id`` is the
+    same for a run and all runs that retry or replace it.
     """
 
     run_id: str
@@ -32,6 +33,7 @@ class Context(Record, frozen=True):
     data: Any = None
     parent: Parent | None = None
     node: str = ""
+    work_id: str = ""
 
 
 class Function(Record, frozen=True):

@@ -13,6 +13,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import CUT_OFF
 from everbell.domain.pipelines.needs import NEEDS, reason_after_wait
 from everbell.domain.run import NewRun, Outcome, Run, Settlement
+from everbell.domain.runs.work import listing_of
 from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import Finish
 
@@ -54,7 +55,7 @@ def settle_attempt(
     Otherwise it has failed.
     """
     if job is None:
-        return Settlement(state=outcome.state)
+        return Settlement(state=outcome.state, listing=listing_of(run, None, outcome.state))
     if stopped == "node_stopped" and outcome.state == "cancelled":
         only_waits = kind_of(job.definition.action).runs_elsewhere
         if only_waits or (may_repeat and job.definition.delivery == "at_least_once"):
@@ -68,6 +69,7 @@ def settle_attempt(
     if settlement.next_due_us is None and settlement.state in {"failed", "timed_out"}:
         why = " ".join(outcome.error[:300].split()) or settlement.state
         log.warning("run %s of job %r failed: %s", run.id, job.name, why)
+        settlement = replace(settlement, listing=listing_of(run, job.definition, settlement.state))
     return settlement
 
 
@@ -90,4 +92,5 @@ def result_of(
         failures=settlement.failures,
         park_after=settlement.park_after,
         then=then,
+        listing=settlement.listing,
     )

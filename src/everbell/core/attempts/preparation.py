@@ -9,6 +9,7 @@ from everbell.core.attempts.outcomes import refused
 from everbell.core.pipelines.chains import receive
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.rights import Chains
+from everbell.core.runs import work_key
 from everbell.core.secrets.redaction import Redaction
 from everbell.core.secrets.secrets import Filled, SecretReader
 from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
@@ -19,7 +20,7 @@ from everbell.domain.pipelines.needs import refusal
 from everbell.domain.records import Project
 from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.run_input import NOTHING, Parent, RunInput, input_problems, with_input
-from everbell.domain.runs.keys import allowed_rights, is_later
+from everbell.domain.runs.keys import allowed_rights, comes_from_later
 from everbell.ports.store import Store
 
 
@@ -38,6 +39,7 @@ class Prepared(NamedTuple):
     secrets: tuple[str, ...] = ()
     redaction: Redaction | None = None
     leftovers: Leftovers = "wait"
+    work_id: str = ""
     unmet: Outcome | None = None
     refusal: Outcome | None = None
 
@@ -92,10 +94,13 @@ class Preparation:
             except RefusedError as error:
                 return Prepared(definition.action, timeout_s, refusal=refused(error.message))
         # 3. Add what the run has received from a person or from the job before it.
-        received = NOTHING
+        received, work_id = NOTHING, ""
         if run.trigger not in PLANNED:
             received = await receive(self._store, run)
-            if is_later(run.key) and (why := await self._outdated(run, job, received.input)):
+            work_id = (await work_key(self._store, run)).id
+            if comes_from_later(run.key) and (
+                why := await self._outdated(run, job, received.input)
+            ):
                 return Prepared(definition.action, timeout_s, refusal=refused(why))
         definition = with_input(filled.definition, received.input)
         return Prepared(
@@ -107,4 +112,5 @@ class Preparation:
             filled.values,
             filled.redaction,
             definition.leftovers or "wait",
+            work_id,
         )

@@ -11,6 +11,7 @@ from everbell.domain.job import Record
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.records import ReleaseChoice
 from everbell.domain.run import Run, RunKey, Trigger
+from everbell.domain.runs.keys import work_in_key
 
 
 class Release(Record, frozen=True):
@@ -109,6 +110,13 @@ class UndecidedSlots(Record, frozen=True):
     cursor_us: int
     marks: tuple[SlotDecision, ...]
     instead: ReplacementRun | None = None
+
+    def links(self, job_id: int) -> dict[RunKey, RunKey]:
+        """Return the key of the run ``instead``, with that of the slot that it replaces."""
+        if self.instead is None:
+            return {}
+        key = RunKey(self.instead.at_us, job_id, self.instead.trigger_id)
+        return {key: work_in_key(key) or key}
 
 
 class Decision(Record, frozen=True, gc=False):

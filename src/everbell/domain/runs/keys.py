@@ -42,10 +42,10 @@ def retry_key(of: RunKey, now_us: int, unique: str) -> RunKey:
     """Return the key of a manual retry: the same slot, sorted after the slot's earlier runs.
 
     The key ends with ``m`` if the first run was manual or chained, and so isn't that of a slot,
-    and with ``t`` if it was requested for a time.
+    and with ``t`` if it was requested for a time. ``unique`` has only hex digits.
     """
     origin = "" if is_of_slot(of) else "t" if comes_from_later(of) else "m"
-    return RunKey(of.slot_us, of.job_id, f"{RETRY}{now_us:x}{unique[:4]}{origin}")
+    return RunKey(of.slot_us, of.job_id, f"{RETRY}{now_us:x}{unique}{origin}")
 
 
 def is_retry(key: RunKey) -> bool:
@@ -61,6 +61,15 @@ def replacement_id(slot_us: int) -> str:
 def is_replacement(key: RunKey) -> bool:
     """Return whether a run replaces a slot that a person has skipped."""
     return key.trigger_id.startswith(INSTEAD)
+
+
+def work_in_key(key: RunKey) -> RunKey | None:
+    """Return the first run of the work that a run does; None = the key doesn't say."""
+    if is_of_slot(key):
+        return RunKey(key.slot_us, key.job_id)
+    if is_replacement(key) and (slot := key.trigger_id.removeprefix(INSTEAD)).isdigit():
+        return RunKey(int(slot), key.job_id)
+    return None if is_retry(key) else key
 
 
 def later_key(at_us: int, job_id: int, rights: Rights, unique: str) -> RunKey:

@@ -206,6 +206,7 @@ class AgentAttempt:
             leftovers=order.leftovers,
             ends_with_account=order.ends_with_account,
             owner=order.owner,
+            work_id=order.work_id,
             holds=self._holds,
             kill=self._kill,
         )

@@ -221,6 +221,7 @@ class Dispatcher:
             parent=msgspec.to_builtins(work.parent),
             data=work.data,
             secrets=work.secrets,
+            work_id=work.work_id,
         )
 
     async def _stops(self, runs: Sequence[Run]) -> tuple[Stop, ...]:

@@ -24,7 +24,7 @@ iso = lru_cache(maxsize=256)(times.iso)
 
 def body_of(work: AttemptRequest) -> bytes:
     """Return the JSON body, as documented in docs/reference/actions.md."""
-    run = work.run
+    run, run_id = work.run, work.run.id
     if isinstance(work.action, HttpAction) and work.action.format == "scheduler0":
         return msgspec.json.encode(webhook_item(run, work.data))
     shape: dict[str, Any] = {
@@ -35,7 +35,8 @@ def body_of(work: AttemptRequest) -> bytes:
             "data": work.data,
         },
         "run": {
-            "id": run.id,
+            "id": run_id,
+            "work_id": work.work_id or run_id,
             "slot": iso(run.key.slot_us),
             "attempt": run.attempt,
             "token": run.token,
@@ -80,6 +81,7 @@ def headers_of(
         "webhook-timestamp": str(now_s),
         "webhook-signature": sign(work.webhook_secret, name, now_s, body),
         "idempotency-key": name,
+        "everbell-work-id": work.work_id or name,
         "everbell-slot": iso(run.key.slot_us),
         "everbell-attempt": str(run.attempt),
         "everbell-token": str(run.token),

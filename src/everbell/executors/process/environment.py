@@ -39,6 +39,7 @@ def run_variables(work: AttemptRequest) -> dict[str, str]:
     run = work.run
     env = {
         "EVERBELL_RUN_ID": run.id,
+        "EVERBELL_WORK_ID": work.work_id or run.id,
         "EVERBELL_JOB": work.job_name,
         "EVERBELL_JOB_UUID": work.job_uuid,
         "EVERBELL_PROJECT": work.project_name,

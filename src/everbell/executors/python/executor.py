@@ -240,6 +240,7 @@ def _context(work: AttemptRequest) -> Context:
         data=work.data,
         parent=work.parent,
         node=run.node,
+        work_id=work.work_id or run.id,
     )
 
 

@@ -15,12 +15,13 @@ from everbell.stores import rows
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.rows import ended
+from everbell.stores.work import failures_json, failures_of
 
 _ENDS = arrays.from_literals(
     "int8 int8 text int8 int8 text int8 int8 int8 text text int8 bool text int8"
 )
 _FINISH = f"SELECT finish_3({_ENDS})"
-_SETTLE = f"SELECT outcome, {arrays.RUN_IN} FROM settle_3($1, $2)"
+_SETTLE = f"SELECT outcome, {arrays.RUN_IN} FROM settle_4($1, $2, $3)"
 _RETRY = (
     "WITH locked AS MATERIALIZED (SELECT a.*, r.node FROM unnest($2::bigint[], $3::bigint[],"
     " $4::text[], $5::bigint[], $6::bigint[], $7::text[], $8::bigint[], $9::bigint[],"
@@ -67,7 +68,10 @@ def _by_kind(finishes: Sequence[Finish]) -> tuple[dict[int, Finish], dict[int, F
     counted: set[int] = set()
     for place, it in enumerate(finishes):
         key = it.run.key
-        if it.started_us is None or it.then or key in seen or key.job_id in counted:
+        if it.started_us is None or it.then or it.listing != "no":
+            counted.update(failing & {key.job_id})
+            continue
+        if key in seen or key.job_id in counted:
             continue
         seen.add(key)
         if it.next_due_us is None:
@@ -161,7 +165,8 @@ async def _settle(
         replace(it, error=arrays.clean(it.error), reason=arrays.clean(it.reason))
         for it in finishes.values()
     ]
-    found = await session.fetch_all(_SETTLE, now_us, msgspec.json.encode(given).decode())
+    failures = failures_json(failures_of(given))
+    found = await session.fetch_all(_SETTLE, now_us, msgspec.json.encode(given).decode(), failures)
     return {
         place: Finished(outcome=row[0], run=rows.run(row[1:]) if row[0] == "stored" else None)
         for place, row in zip(finishes, found, strict=True)

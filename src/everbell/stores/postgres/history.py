@@ -9,7 +9,7 @@ from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores import rows
-from everbell.stores.postgres import arrays, claims
+from everbell.stores.postgres import arrays, claims, work
 from everbell.stores.postgres.days import Days
 from everbell.stores.postgres.session import Session, Sql
 
@@ -144,6 +144,7 @@ async def purge(session: Session, days: Days, before_us: int, limit: int) -> int
             limit,
         )
         await claims.forget_releases(sql, before_us)
+        await sql.change(work.SQL.purge_links, before_us, limit)
         return count
 
     return gone + await session.write(rest)

@@ -35,6 +35,7 @@ from everbell.stores.postgres import arrays, limits, locks, queue, run_tables, s
 from everbell.stores.postgres.claims import jobs_with_overlaps, marked, reach
 from everbell.stores.postgres.projects import find
 from everbell.stores.postgres.session import Sql
+from everbell.stores.postgres.work import add_links
 
 _SELECT = f"SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id"
 _ADD = (
@@ -329,6 +330,8 @@ async def _mark_undecided(
         )
     if made:
         await run_tables.insert(sql, made)
+    if links := left.links(job.id):
+        await add_links(sql, links)
 
 
 async def _store_change(sql: Sql, job: Job, text: str, now_us: int, ranged_us: int) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.errors import NotFoundError
@@ -16,6 +15,7 @@ from everbell.stores.postgres import arrays
 from everbell.stores.postgres.claims import ACTIVE
 from everbell.stores.postgres.cluster import LEASE
 from everbell.stores.postgres.session import Session, Sql
+from everbell.stores.work import failures_json, failures_of
 
 _SAME_KEY = "r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger"
 # `|| ''` prevents the planner from using the partial index on active runs: rows are found by their
@@ -23,7 +23,7 @@ _SAME_KEY = "r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigge
 BY_KEY_ACTIVE = f"r.state || '' IN {rows.ACTIVE_STATES}"
 CANCEL_WAIT = "100ms"
 _START = "SELECT mark_running_3($1, $2, $3, $4, $5, $6, $7)"
-_RECOVER = "SELECT recover_3($1, $2)"
+_RECOVER = "SELECT recover_4($1, $2, $3)"
 
 
 async def mark_running(
@@ -85,7 +85,8 @@ async def orphans(sql: Sql, now_us: int, limit: int) -> list[Run]:
 async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) -> int:
     """See RunStore.recover."""
     given = [replace(it, reason=arrays.clean(it.reason)) for it in verdicts]
-    [count] = await session.fetch_one(_RECOVER, now_us, msgspec.json.encode(given).decode())
+    failures = failures_json(failures_of(given))
+    [count] = await session.fetch_one(_RECOVER, now_us, rows.json_list(given), failures)
     return int(count)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from everbell.domain.audit import AuditEntry
+from everbell.domain.errors import DatabaseOutdated
 from everbell.stores.postgres.audit import with_entry
 from everbell.stores.postgres.session import Pool, Session, Sql
 
@@ -35,6 +36,21 @@ def reads(
     async def call(self: Connected, /, *args: P.args, **named: P.kwargs) -> T:
         session = self._session if quick else self._queries
         return await session.read(lambda sql: operation(sql, *args, **named), quick=quick)
+
+    return call
+
+
+def reads_new_table(
+    operation: Callable[Concatenate[Sql, P], Awaitable[T]], empty: Callable[[], T]
+) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
+    """Like ``reads``, but a database that isn't upgraded yet answers as if the table were empty."""
+    read = reads(operation)
+
+    async def call(self: Connected, /, *args: P.args, **named: P.kwargs) -> T:
+        try:
+            return await read(self, *args, **named)
+        except DatabaseOutdated:
+            return empty()
 
     return call
 

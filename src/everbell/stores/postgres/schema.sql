@@ -6,6 +6,50 @@ CREATE SCHEMA everbell;
 SET search_path = everbell;
 SET check_function_bodies = false;
 
+CREATE FUNCTION add_failures_4(p_failures jsonb, p_renews boolean) RETURNS bigint
+    LANGUAGE plpgsql
+    AS $$
+DECLARE
+    f record;
+    run record;
+    added bigint := 0;
+BEGIN
+    FOR f IN SELECT g.slot, g.job, g.trigger, g.needs_input,
+            coalesce(l.work_slot_us, g.work_slot) AS work_slot,
+            coalesce(l.work_trigger_id, g.work_trigger) AS work_trigger
+        FROM (SELECT (v ->> 0)::bigint AS slot, (v ->> 1)::bigint AS job, v ->> 2 AS trigger,
+                (v ->> 3)::bigint AS work_slot, v ->> 4 AS work_trigger,
+                (v ->> 5)::boolean AS needs_input
+            FROM jsonb_array_elements(p_failures) v) g
+        LEFT JOIN LATERAL (SELECT * FROM run_links
+            WHERE slot_us = g.slot AND job_id = g.job AND trigger_id = g.trigger LIMIT 1) l ON true
+    LOOP
+        SELECT project_id, finished_us, input IS NOT NULL AS has_input INTO run FROM ledger
+        WHERE slot_us = f.slot AND job_id = f.job AND trigger_id = f.trigger
+            AND state IN ('failed', 'lost', 'timed_out');
+        CONTINUE WHEN NOT FOUND;
+        CONTINUE WHEN f.needs_input AND NOT run.has_input AND NOT EXISTS (SELECT 1 FROM failed_work
+            WHERE job_id = f.job AND slot_us = f.work_slot AND trigger_id = f.work_trigger);
+        -- Another run has done the work.
+        CONTINUE WHEN EXISTS (SELECT 1
+            FROM (SELECT f.work_slot AS slot, f.work_trigger AS trigger
+                UNION ALL SELECT slot_us, trigger_id FROM run_links WHERE job_id = f.job
+                    AND work_slot_us = f.work_slot AND work_trigger_id = f.work_trigger) k
+            CROSS JOIN LATERAL (SELECT state, started_us FROM ledger
+                WHERE slot_us = k.slot AND job_id = f.job AND trigger_id = k.trigger LIMIT 1) r
+            WHERE r.state = 'succeeded' OR r.state = 'skipped' AND r.started_us IS NOT NULL);
+        INSERT INTO failed_work AS w (slot_us, job_id, trigger_id, project_id, failed_us,
+            last_slot_us, last_trigger_id)
+        VALUES (f.work_slot, f.job, f.work_trigger, run.project_id, run.finished_us, f.slot, f.trigger)
+        ON CONFLICT (job_id, slot_us, trigger_id) DO UPDATE
+        SET last_slot_us = f.slot, last_trigger_id = f.trigger, dismissed_us = NULL
+        WHERE p_renews AND w.last_trigger_id <> f.trigger;
+        added := added + FOUND::int;
+    END LOOP;
+    RETURN added;
+END
+$$;
+
 CREATE FUNCTION decide_3(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor bigint[], p_next bigint[], p_quarantine text[], p_ranged bigint[], c_job bigint[], c_slot bigint[], c_due bigint[], c_cause text[], c_most bigint[], m_job bigint[], m_slot bigint[], m_until bigint[], m_count bigint[], m_state text[], m_cause text[], m_reason text[], OUT stale bigint[], OUT blocked bigint[], OUT met bigint[], OUT won_jobs bigint[], OUT won_slots bigint[], OUT tokens bigint[]) RETURNS record
     LANGUAGE plpgsql
     AS $$
@@ -765,6 +809,17 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION recover_4(p_now bigint, p_verdicts jsonb, p_failures jsonb) RETURNS bigint
+    LANGUAGE plpgsql
+    AS $$
+DECLARE
+    recovered bigint := recover_3(p_now, p_verdicts);
+BEGIN
+    PERFORM add_failures_4(p_failures, true);
+    RETURN recovered;
+END
+$$;
+
 CREATE FUNCTION settle_3(p_now bigint, p_finishes jsonb) RETURNS TABLE(outcome text, run runs)
     LANGUAGE plpgsql
     AS $$
@@ -866,6 +921,15 @@ BEGIN
         outcome := 'stored';
         RETURN NEXT;
     END LOOP;
+END
+$$;
+
+CREATE FUNCTION settle_4(p_now bigint, p_finishes jsonb, p_failures jsonb) RETURNS TABLE(outcome text, run runs)
+    LANGUAGE plpgsql
+    AS $$
+BEGIN
+    RETURN QUERY SELECT s.outcome, s.run FROM settle_3(p_now, p_finishes) s;
+    PERFORM add_failures_4(p_failures, true);
 END
 $$;
 
@@ -1089,6 +1153,23 @@ CREATE TABLE ended_runs_rest (
     input text
 );
 
+CREATE TABLE expired_work (
+    job_id bigint NOT NULL,
+    project_id bigint NOT NULL,
+    amount bigint NOT NULL
+);
+
+CREATE TABLE failed_work (
+    slot_us bigint NOT NULL,
+    job_id bigint NOT NULL,
+    trigger_id text NOT NULL COLLATE pg_catalog."C",
+    project_id bigint NOT NULL,
+    failed_us bigint NOT NULL,
+    last_slot_us bigint NOT NULL,
+    last_trigger_id text NOT NULL COLLATE pg_catalog."C",
+    dismissed_us bigint
+);
+
 CREATE SEQUENCE fence
     START WITH 1
     INCREMENT BY 1
@@ -1248,6 +1329,15 @@ CREATE TABLE partitions (
     to_us bigint NOT NULL
 );
 
+CREATE TABLE pending_reports (
+    alert_id bigint NOT NULL,
+    job_id bigint NOT NULL,
+    event text NOT NULL,
+    message_slot_us bigint NOT NULL,
+    alert_version bigint NOT NULL,
+    queued_us bigint NOT NULL
+);
+
 CREATE TABLE projects (
     id bigint NOT NULL,
     uuid text NOT NULL,
@@ -1272,6 +1362,14 @@ CREATE TABLE remembered (
     key text NOT NULL,
     value bytea NOT NULL,
     at_us bigint NOT NULL
+);
+
+CREATE TABLE run_links (
+    slot_us bigint NOT NULL,
+    job_id bigint NOT NULL,
+    trigger_id text NOT NULL COLLATE pg_catalog."C",
+    work_slot_us bigint NOT NULL,
+    work_trigger_id text NOT NULL COLLATE pg_catalog."C"
 );
 
 CREATE TABLE schema_version (
@@ -1350,6 +1448,12 @@ ALTER TABLE ONLY ended_runs
 ALTER TABLE ONLY ended_runs_rest
     ADD CONSTRAINT ended_runs_rest_pkey PRIMARY KEY (slot_us, job_id, trigger_id);
 
+ALTER TABLE ONLY expired_work
+    ADD CONSTRAINT expired_work_pkey PRIMARY KEY (job_id);
+
+ALTER TABLE ONLY failed_work
+    ADD CONSTRAINT failed_work_pkey PRIMARY KEY (job_id, slot_us, trigger_id);
+
 ALTER TABLE ONLY holds
     ADD CONSTRAINT holds_pkey PRIMARY KEY (id);
 
@@ -1383,6 +1487,9 @@ ALTER TABLE ONLY output_rest
 ALTER TABLE ONLY partitions
     ADD CONSTRAINT partitions_pkey PRIMARY KEY (name);
 
+ALTER TABLE ONLY pending_reports
+    ADD CONSTRAINT pending_reports_pkey PRIMARY KEY (alert_id, job_id);
+
 ALTER TABLE ONLY projects
     ADD CONSTRAINT projects_name_key UNIQUE (name);
 
@@ -1397,6 +1504,9 @@ ALTER TABLE ONLY releases
 
 ALTER TABLE ONLY remembered
     ADD CONSTRAINT remembered_pkey PRIMARY KEY (scope, key);
+
+ALTER TABLE ONLY run_links
+    ADD CONSTRAINT run_links_pkey PRIMARY KEY (slot_us, job_id, trigger_id);
 
 ALTER TABLE ONLY runs
     ADD CONSTRAINT runs_pkey PRIMARY KEY (slot_us, job_id, trigger_id);
@@ -1435,6 +1545,12 @@ CREATE INDEX ended_runs_skipped ON ONLY ended_runs USING btree (job_id, slot_us,
 
 CREATE INDEX ended_runs_rest_job_id_slot_us_trigger_id_idx1 ON ended_runs_rest USING btree (job_id, slot_us, trigger_id) WHERE (state = 'skipped'::text);
 
+CREATE INDEX failed_work_in_order ON failed_work USING btree (failed_us, slot_us, job_id, trigger_id);
+
+CREATE INDEX failed_work_of_job ON failed_work USING btree (job_id, failed_us, slot_us, trigger_id);
+
+CREATE INDEX failed_work_of_project ON failed_work USING btree (project_id, failed_us, slot_us, job_id, trigger_id);
+
 CREATE INDEX job_limits_of_job ON job_limits USING btree (job_id);
 
 CREATE INDEX jobs_bound ON jobs USING btree (id) WHERE (run_on <> ''::text);
@@ -1451,11 +1567,15 @@ CREATE INDEX output_rest_job_id_idx ON output_rest USING btree (job_id);
 
 CREATE INDEX partitions_over ON partitions USING btree (to_us);
 
+CREATE INDEX pending_reports_of_job ON pending_reports USING btree (job_id);
+
 CREATE INDEX releases_in_scope ON releases USING btree (scope, target_id, until_us);
 
 CREATE INDEX releases_until ON releases USING btree (until_us);
 
 CREATE INDEX remembered_at ON remembered USING btree (at_us);
+
+CREATE INDEX run_links_of_work ON run_links USING btree (job_id, work_slot_us, work_trigger_id);
 
 CREATE INDEX runs_active ON runs USING btree (job_id) WHERE (state = ANY (ARRAY['claimed'::text, 'running'::text]));
 
@@ -1491,6 +1611,12 @@ ALTER TABLE ONLY definitions
 ALTER TABLE ONLY earlier_actions
     ADD CONSTRAINT earlier_actions_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
 
+ALTER TABLE ONLY expired_work
+    ADD CONSTRAINT expired_work_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
+
+ALTER TABLE ONLY failed_work
+    ADD CONSTRAINT failed_work_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
+
 ALTER TABLE ONLY job_limits
     ADD CONSTRAINT job_limits_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
 
@@ -1502,6 +1628,15 @@ ALTER TABLE ONLY jobs
 
 ALTER TABLE ONLY limits
     ADD CONSTRAINT limits_project_id_fkey FOREIGN KEY (project_id) REFERENCES projects(id) ON DELETE CASCADE;
+
+ALTER TABLE ONLY pending_reports
+    ADD CONSTRAINT pending_reports_alert_id_fkey FOREIGN KEY (alert_id) REFERENCES jobs(id) ON DELETE CASCADE;
+
+ALTER TABLE ONLY pending_reports
+    ADD CONSTRAINT pending_reports_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
+
+ALTER TABLE ONLY run_links
+    ADD CONSTRAINT run_links_job_id_fkey FOREIGN KEY (job_id) REFERENCES jobs(id) ON DELETE CASCADE;
 
 ALTER TABLE ONLY secrets
     ADD CONSTRAINT secrets_project_id_fkey FOREIGN KEY (project_id) REFERENCES projects(id) ON DELETE CASCADE;

@@ -14,6 +14,7 @@ from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.ledger.decision import Decision
 from everbell.domain.records import Node
 from everbell.domain.run import Run
+from everbell.domain.runs.work import FailedCount
 from everbell.ports.store import Decided, HeartbeatReply, NewRun
 from everbell.stores.postgres import (
     audit,
@@ -33,12 +34,13 @@ from everbell.stores.postgres import (
     rewind,
     secrets,
     turns,
+    work,
 )
 from everbell.stores.postgres.connection import Target, Tls, context
 from everbell.stores.postgres.days import Days
 from everbell.stores.postgres.errors import translate
 from everbell.stores.postgres.migration_session import read_mark
-from everbell.stores.postgres.operations import Connected, calls, reads, writes
+from everbell.stores.postgres.operations import Connected, calls, reads, reads_new_table, writes
 from everbell.stores.postgres.presence import LivenessCheck, Presence
 from everbell.stores.postgres.schema import prepare
 from everbell.stores.postgres.session import Pool, Session
@@ -228,6 +230,26 @@ class PostgresStore(Connected):
     named_jobs = reads(needs.named_jobs)
     needing_jobs = reads(needs.needing_jobs)
     slot_runs = reads(needs.slot_runs)
+
+    # --- work, and pending reports ---
+
+    read_links = reads_new_table(work.read_links, list)
+    add_links = writes(work.add_links)
+    stand_ins = reads_new_table(work.stand_ins, list)
+    unlinked_runs = reads_new_table(work.unlinked_runs, list)
+    add_failures = writes(work.add_failures)
+    list_failed = reads_new_table(work.list_failed, list)
+    count_failed = reads_new_table(work.count_failed, FailedCount)
+    list_expired = reads_new_table(work.list_expired, list)
+    retry_failed = writes(work.retry_failed)
+    dismiss_failed = writes(work.dismiss_failed)
+    dismiss_expired = writes(work.dismiss_expired)
+    settled_work = reads(work.settled_work)
+    forget_work = writes(work.forget_work)
+    add_report = writes(health.add_report)
+    pending_reports = reads(health.pending_reports)
+    move_reports = writes(health.move_reports)
+    end_reports = writes(health.end_reports)
 
     # --- cluster ---
 

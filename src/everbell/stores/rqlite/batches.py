@@ -23,6 +23,8 @@ from everbell.stores.rqlite.client import Client, Result, statement
 from everbell.stores.rqlite.replay import GUARD, SENT_BEFORE
 from everbell.stores.sqlite import cluster, ledger, limits, marks
 from everbell.stores.sqlite.claims import BLOCKED, DONE, MATCHES_LABELS, OVERLAPS, STALE, TAKEABLE
+from everbell.stores.sqlite.work import listing_statement
+from everbell.stores.work import failures_json, failures_of
 
 _NAME = re.compile(r":([a-z_]+)")
 _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
@@ -307,6 +309,7 @@ _RETRY = (
     " finished_us = NULL, code = NULL, error = '', output_bytes = 0, truncated = 0"
     f" {_ENDED} AND e.next_due IS NOT NULL AND {_FENCE.format('runs')}"
 )
+_LIST_FAILURES = listing_statement(":failures", renews=True)
 _END = (
     "UPDATE runs SET state = e.state, started_us = e.started, finished_us = e.finished,"
     " code = e.code, error = e.error, reason = e.reason, output_bytes = e.bytes,"
@@ -356,7 +359,11 @@ async def finish(client: Client, finishes: Sequence[Finish], now_us: int) -> lis
     if any(it.next_due_us is not None for it in finishes):
         texts += [_KEEP_ATTEMPT, _RETRY, _USE_TOKENS]
     values = {"ends": _json(ends), "then": _json(then), "now": now_us, "count": len(finishes)}
-    [answer] = await store(client, [*texts, _END], values, _ANSWER)
+    texts.append(_END)
+    if failures := failures_of(finishes):
+        texts.append(_LIST_FAILURES)
+        values["failures"] = failures_json(failures)
+    [answer] = await store(client, texts, values, _ANSWER)
     [(token, refusals, _)] = answer.rows()
     refused = _refused(refusals)
     return [

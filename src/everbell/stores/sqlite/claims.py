@@ -16,6 +16,7 @@ from everbell.ports.store import BoundRun, Decided, NewRun, Share
 from everbell.stores import bound, rows
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.connection import insert_rows
+from everbell.stores.sqlite.work import add_links
 
 _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 _COUNT_ACTIVE = f"(SELECT count(*) FROM runs WHERE runs.job_id = jobs.id AND {_ACTIVE})"
@@ -312,6 +313,8 @@ def enqueue(sql: apsw.Cursor, run: NewRun, now_us: int) -> Run:  # noqa: ARG001
         message = f"no job {run.key.job_id}"
         raise NotFoundError(message, hint="it was deleted; `everbell job list` shows the others")
     _queue(sql, run)
+    if run.work is not None:
+        add_links(sql, {run.key: run.work})
     row = sql.execute(
         f"SELECT {rows.RUN} FROM runs WHERE slot_us = ? AND job_id = ? AND trigger_id = ?", key
     ).fetchone()

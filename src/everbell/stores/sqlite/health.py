@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import apsw
 
+from everbell.ports.health import PendingReport
 from everbell.stores import health
+from everbell.stores.dialect import SQLITE
+
+_REPORTS = health.ReportStatements(SQLITE)
 
 
 def suspects(
@@ -35,3 +40,34 @@ def revise(
     """See HealthStore.revise."""
     sql.execute(*health.revision(scope, key, now_us, old=old, new=new, mark="?"))
     return bool(sql.connection.changes())
+
+
+def add_report(sql: apsw.Cursor, report: PendingReport) -> None:
+    """See HealthStore.add_report."""
+    sql.execute(_REPORTS.add, (health.reports_json([report]),))
+
+
+def pending_reports(
+    sql: apsw.Cursor, alert_id: int, limit: int, after: int = 0
+) -> list[PendingReport]:
+    """See HealthStore.pending_reports."""
+    return list(map(health.report, sql.execute(_REPORTS.pending, (alert_id, after, limit))))
+
+
+def move_reports(
+    sql: apsw.Cursor,
+    reports: Sequence[PendingReport],
+    slot_us: int,
+    alert_version: int,
+    now_us: int,
+) -> list[int]:
+    """See HealthStore.move_reports."""
+    given = (health.reports_json(reports), slot_us, alert_version, now_us)
+    job_ids = [row[0] for row in sql.execute(_REPORTS.unchanged, given[:1])]
+    sql.execute(_REPORTS.move, given)
+    return job_ids
+
+
+def end_reports(sql: apsw.Cursor, reports: Sequence[PendingReport]) -> None:
+    """See HealthStore.end_reports."""
+    sql.execute(_REPORTS.end, (health.reports_json(reports),))

@@ -11,7 +11,7 @@ from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores import rows
-from everbell.stores.sqlite import claims
+from everbell.stores.sqlite import claims, work
 
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
 _ACTIVE = f"runs INDEXED BY runs_active WHERE state IN {rows.ACTIVE_STATES}"
@@ -152,6 +152,7 @@ def purge(sql: apsw.Cursor, before_us: int, limit: int) -> int:
         (before_us, limit),
     )
     claims.forget_releases(sql, before_us)
+    sql.execute(work.SQL.purge_links, (before_us, limit))
     return len(found)
 
 

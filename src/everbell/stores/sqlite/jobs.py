@@ -25,6 +25,7 @@ from everbell.domain.records import EarlierAction, Hold, ReleaseChoice
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.sqlite import limits, marks, secrets
+from everbell.stores.sqlite.work import add_links
 
 _SELECT = f"SELECT {rows.JOB} FROM jobs LEFT JOIN definitions ON job_id = id"
 # In the order of the list: sorting complete rows would copy every definition.
@@ -197,6 +198,7 @@ def change_job(
             marks.store(sql.execute, (job.id, job.project_id, version), mark, now_us)
         if undecided.instead is not None:
             marks.queue(sql.execute, (job.id, job.project_id, version), undecided.instead)
+            add_links(sql, undecided.links(job.id))
     older = bool(sql.execute(rows.HAS_OLDER_NODE).get)
     text = encode(job.definition, for_older=older)
     if text != stored and job.definition == placeholder(name):

@@ -16,6 +16,7 @@ from everbell.stores import rows
 from everbell.stores.rows import ended, key_of
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.claims import TAKEABLE, Tokens, follow
+from everbell.stores.sqlite.work import list_failures
 
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
 _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
@@ -64,7 +65,9 @@ def finish(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Fi
 
 def finish_singly(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
     """Store ends of any kind, one by one."""
-    return [_finish(sql, it, now_us) for it in finishes]
+    answers = [_finish(sql, it, now_us) for it in finishes]
+    list_failures(sql, finishes)
+    return answers
 
 
 def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished] | None:
@@ -112,6 +115,7 @@ def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished]
         if it.failures == "count" or (failing and it.failures == "reset"):
             failing = True
             _count(sql, it, it.run.key.job_id)
+    list_failures(sql, finishes)
     return [Finished(outcome="stored", run=run) for run in runs]
 
 
@@ -342,6 +346,7 @@ def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
             f" reason = ?, node = '', claimed_us = NULL, started_us = NULL WHERE {_KEY}",
             (reason, *key_of(run)),
         )
+    list_failures(sql, verdicts)
     return count
 
 

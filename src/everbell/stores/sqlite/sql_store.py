@@ -21,6 +21,7 @@ from everbell.stores.sqlite import (
     projects,
     rewind,
     secrets,
+    work,
 )
 from everbell.stores.sqlite.operations import Connected, reads, writes
 
@@ -110,6 +111,26 @@ class SqlStore(Connected):
     named_jobs = reads(needs.named_jobs)
     needing_jobs = reads(needs.needing_jobs)
     slot_runs = reads(needs.slot_runs)
+
+    # --- work, and pending reports ---
+
+    read_links = reads(work.read_links)
+    add_links = writes(work.add_links)
+    stand_ins = reads(work.stand_ins)
+    unlinked_runs = reads(work.unlinked_runs)
+    add_failures = writes(work.add_failures)
+    list_failed = reads(work.list_failed)
+    count_failed = reads(work.count_failed)
+    list_expired = reads(work.list_expired)
+    retry_failed = writes(work.retry_failed)
+    dismiss_failed = writes(work.dismiss_failed)
+    dismiss_expired = writes(work.dismiss_expired)
+    settled_work = reads(work.settled_work)
+    forget_work = writes(work.forget_work)
+    add_report = writes(health.add_report)
+    pending_reports = reads(health.pending_reports)
+    move_reports = writes(health.move_reports)
+    end_reports = writes(health.end_reports)
 
     # --- cluster ---
 

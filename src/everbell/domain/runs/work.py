@@ -1,0 +1,105 @@
+"""Work: what a slot or a request asks for. Pure.
+
+The first run names the work. Retries, backfills and the run of ``run-instead`` stand in for that
+run, and ``deciding_run`` says what they have achieved together.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from everbell.domain.job import Definition, Record
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import FINAL, Listing, Run, RunKey, State
+from everbell.domain.runs.keys import comes_from_later, is_of_slot, is_replacement, replacement_id
+
+_RUN_ID = "([0-9]{1,18}-[0-9]{1,18}(?:-[0-9a-z-]{1,64})?)"
+_RETRY_NOTE = re.compile(f"retry of {_RUN_ID}$")
+_MOVED_NOTE = re.compile(f"{_RUN_ID} runs instead")
+
+
+class FailedWork(Record, frozen=True):
+    """Work that has failed and isn't done. ``key`` is its first run, and ``run`` failed last.
+
+    ``failed_us``: the time of the first failure. ``is_retrying``: a run of it hasn't ended yet.
+    """
+
+    key: RunKey
+    failed_us: int
+    run: Run
+    is_retrying: bool
+    input_bytes: int
+
+
+class FailedCount(Record, frozen=True):
+    """How much work is undone. ``failed`` waits for a retry, and ``retrying`` has got one.
+
+    The runs of ``expired`` work have left the history, so it can only be dismissed.
+    """
+
+    failed: int = 0
+    retrying: int = 0
+    expired: int = 0
+
+    @property
+    def total(self) -> int:
+        """All work that isn't done."""
+        return self.failed + self.retrying + self.expired
+
+
+def is_done(run: Run) -> bool:
+    """Return whether a run did its work, or started and found that there was nothing to do."""
+    return run.state == "succeeded" or (run.state == "skipped" and run.started_us is not None)
+
+
+def deciding_run(runs: Sequence[Run]) -> Run:
+    """Return the run that stands for some work: a successful, an unfinished, or the last one."""
+    return max(
+        runs,
+        key=lambda run: (
+            run.state == "succeeded",
+            run.state not in FINAL,
+            run.skip_note is None,
+            run.finished_us or 0,
+            run.key,
+        ),
+    )
+
+
+def listing_of(run: Run, definition: Definition | None, state: State) -> Listing:
+    """Return whether a run that ends in this state is failed work. None = the job is unreadable.
+
+    That is work which no other run of the job makes good. The next slot of a recurring job does
+    the same work again, and so does the next manual run without input.
+    """
+    if state not in FAILED or run.parent:
+        return "no"
+    if definition is not None:
+        kind = kind_of(definition.action)
+        if kind.runs_elsewhere or kind.sends_messages:
+            return "no"
+    if is_of_slot(run.key) or is_replacement(run.key):
+        if definition is not None and definition.is_one_time:
+            return "yes"
+        return "with_input" if run.key.trigger_id else "no"
+    return "yes" if comes_from_later(run.key) else "with_input"
+
+
+# Releases up to 1.2 store no links between runs. Only the notes of their runs name each other.
+
+
+def retried_in_note(retry: Run) -> RunKey | None:
+    """Return the run that a retry repeats; None = another reason has replaced its note."""
+    match = _RETRY_NOTE.match(retry.reason_parts.note)
+    return RunKey.parse(match[1]) if match else None
+
+
+def replacement_in_note(skipped: Run) -> RunKey | None:
+    """Return the run that replaces a skipped slot; None = there is none."""
+    if not (match := _MOVED_NOTE.match(skipped.skip_note or "")):
+        return None
+    slot, named = skipped.key, RunKey.parse(match[1])
+    is_own = (named.job_id, named.trigger_id) == (slot.job_id, replacement_id(slot.slot_us))
+    return named if is_own else None

@@ -1,0 +1,241 @@
+"""The statements of ``WorkStore``, which are the same on all databases.
+
+In all of them, ``g`` is a given row, ``w`` failed work, ``l`` a link, and ``r`` a run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from msgspec.structs import astuple
+
+from everbell.domain.run import Listing, NewRun, Run, RunKey
+from everbell.domain.runs.keys import BACKFILL, RETRY, work_in_key
+from everbell.domain.runs.work import FailedWork
+from everbell.ports.store import Finish, Verdict
+from everbell.ports.work import STAND_INS_MAX, Place, WorkFilter
+from everbell.stores import rows
+from everbell.stores.dialect import Dialect
+
+KEY = "slot job what:text"
+LINK = f"{KEY} work_slot work_what:text"
+IS_DONE = "(r.state = 'succeeded' OR r.state = 'skipped' AND r.started_us IS NOT NULL)"
+_IS_UNFINISHED = f"r.state || '' IN {rows.UNFINISHED_STATES}"
+_RUN = ", ".join(f"r.{name}" for name in rows.RUN.split(", "))
+_WORK = "w.slot_us, w.job_id, w.trigger_id"
+_LAST = "w.last_slot_us, w.job_id, w.last_trigger_id"
+_GIVEN = "g.slot, g.job, g.what"
+_PLACE = f"w.failed_us, {_WORK}"
+
+
+def has_key(name: str, key: str = _GIVEN) -> str:
+    """Return the condition that a row has a key, which is three expressions."""
+    return f"({name}.slot_us, {name}.job_id, {name}.trigger_id) = ({key})"
+
+
+class Statements:
+    """The statements in one dialect. Their parameters are a JSON list, then any numbers."""
+
+    def __init__(self, dialect: Dialect) -> None:
+        self._dialect = dialect
+        mark, ledger, lookup = dialect.mark, dialect.ledger, dialect.lookup
+        keys = self._keys = dialect.given(KEY)
+        self._linked_run = lookup(ledger, "r", has_key("r", "l.slot_us, l.job_id, l.trigger_id"))
+        self._last_run = lookup(ledger, "r", has_key("r", _LAST))
+        self._is_retrying = self.has_stand_in(_IS_UNFINISHED)
+        self._is_listed = f"w.dismissed_us IS NULL AND NOT {self.has_stand_in(IS_DONE)}"
+        self._given_work = given_work = keys + lookup("failed_work", "w", has_key("w"))
+
+        self.read_links = (
+            f"SELECT {_GIVEN}, l.work_slot_us, g.job, l.work_trigger_id"
+            f" FROM {keys}{lookup('run_links', 'l', has_key('l'))}"
+        )
+        # Only stored runs get a link, so this also links what `retry` has queued.
+        self.add_links = (
+            f"INSERT INTO run_links ({rows.KEY}, work_slot_us, work_trigger_id)"
+            f" SELECT {_GIVEN}, g.work_slot, g.work_what"
+            f" FROM {dialect.given(LINK)}{lookup(ledger, 'r', has_key('r'))}"
+            " WHERE true ON CONFLICT DO NOTHING"
+        )
+        self.purge_links = (
+            f"DELETE FROM run_links WHERE ({rows.KEY}) IN (SELECT {rows.KEY} FROM run_links l"
+            f" WHERE slot_us < {mark}1 AND {self._is_gone('l.slot_us, l.job_id, l.trigger_id')}"
+            f" ORDER BY {rows.KEY} LIMIT {mark}2)"
+        )
+        self.stand_ins = (
+            f"SELECT {_GIVEN}, {_RUN} FROM {keys}{lookup('run_links', 'l', _links_to(_GIVEN))}"
+            f"{self._linked_run} ORDER BY {IS_DONE} DESC, {_IS_UNFINISHED} DESC,"
+            f" r.finished_us DESC LIMIT {STAND_INS_MAX}"
+        )
+        self.retry = (
+            f"INSERT INTO runs ({rows.KEY}, project_id, version, state, cause, reason, due_us,"
+            f" input) SELECT {_GIVEN}, w.project_id, g.version, 'queued', g.cause, g.reason, g.due,"
+            f" r.input FROM {dialect.given(f'{LINK} version cause:text reason:text due')}"
+            f"{lookup('failed_work', 'w', has_key('w', 'g.work_slot, g.job, g.work_what'))}"
+            f"{self._last_run} WHERE {self._is_listed} AND NOT {self._is_retrying}"
+            " AND g.version = (SELECT version FROM jobs WHERE id = g.job) ON CONFLICT DO NOTHING"
+        )
+        self.dismiss = (
+            f"UPDATE failed_work SET dismissed_us = {mark}2 WHERE dismissed_us IS NULL"
+            f" AND ({rows.KEY}) IN (SELECT {_GIVEN} FROM {keys})"
+        )
+        is_settled = (
+            f"({self.has_stand_in(IS_DONE)} OR {self._is_gone(_LAST)} AND NOT {self._is_retrying})"
+        )
+        self.settled = f"SELECT {_WORK} FROM failed_work w WHERE {is_settled} LIMIT {mark}1"
+        self.expire = (
+            "INSERT INTO expired_work (job_id, project_id, amount)"
+            f" SELECT w.job_id, w.project_id, count(*) FROM {given_work}"
+            f" WHERE {is_settled} AND {self._is_listed} GROUP BY 1, 2"
+            " ON CONFLICT (job_id) DO UPDATE SET amount = expired_work.amount + excluded.amount"
+        )
+        self.forget = (
+            f"DELETE FROM failed_work WHERE ({rows.KEY}) IN"
+            f" (SELECT {_WORK} FROM {given_work} WHERE {is_settled})"
+        )
+
+    def has_stand_in(self, condition: str, work: str = _WORK) -> str:
+        """Return the condition that a run which is linked to some work meets another one."""
+        runs = f"run_links l{self._linked_run} WHERE {_links_to(work)} AND {condition}"
+        return f"((SELECT 1 FROM {runs} LIMIT 1) IS NOT NULL)"
+
+    def _is_gone(self, key: str) -> str:
+        return f"(SELECT 1 FROM {self._dialect.ledger} r WHERE {has_key('r', key)} LIMIT 1) IS NULL"
+
+    def unlinked(self, beside: Iterable[RunKey] | None, limit: int) -> tuple[str, list[Any]]:
+        """Return the query of ``unlinked_runs``, with its parameters."""
+        slots, values = "last_slot_us AS slot, job_id AS job FROM failed_work", []
+        if beside is not None:
+            slots, values = f"slot, job FROM {self._keys}", [keys_json(beside)]
+        # The range leaves out the runs for a time, of which thousands can share a slot.
+        of_slot = f"r.slot_us = s.slot AND r.job_id = s.job AND r.trigger_id >= '{BACKFILL}'"
+        query = (
+            f"SELECT {_RUN} FROM (SELECT DISTINCT {slots}) s"
+            f"{self._dialect.lookup(self._dialect.ledger, 'r', of_slot)}"
+            f" WHERE (r.cause = 'backfill' OR substr(r.trigger_id, 1, 1) = '{RETRY}') AND (SELECT 1"
+            f" FROM run_links l WHERE {has_key('l', 'r.slot_us, r.job_id, r.trigger_id')}) IS NULL"
+            f" ORDER BY 1, 2, 3 LIMIT {limit:d}"
+        )
+        return query, values
+
+    def list_failed(
+        self, where: WorkFilter, limit: int, after: Place | None
+    ) -> tuple[str, list[Any]]:
+        """Return the query of ``list_failed``, with its parameters."""
+        source, condition, values = self._matching(where, after)
+        query = (
+            f"SELECT {_PLACE}, {self._is_retrying}, coalesce(octet_length(r.input), 0), {_RUN}"
+            f" FROM {source}{self._last_run} WHERE {condition} ORDER BY {_PLACE} LIMIT {limit:d}"
+        )
+        return query, values
+
+    def count_failed(self, where: WorkFilter) -> tuple[str, list[Any]]:
+        """Return a query for all listed work, the part being retried, and the expired work."""
+        source, condition, values = self._matching(where, None)
+        query = (
+            f"SELECT count(*), count(*) FILTER (WHERE {self._is_retrying}), ({sum_expired(where)})"
+            f" FROM {source} WHERE {condition}"
+        )
+        return query, values
+
+    def _matching(self, where: WorkFilter, after: Place | None) -> tuple[str, str, list[Any]]:
+        """Return where to read the listed work of a filter, its condition, and the parameters."""
+        source, terms, values = "failed_work w", [_owned(where), self._is_listed], list[Any]()
+        if where.keys is not None:
+            source, values = self._given_work, [keys_json(where.keys)]
+
+        def parameter(value: int | str) -> str:
+            values.append(value)
+            return f"{self._dialect.mark}{len(values)}"
+
+        if after is not None:
+            place = ", ".join(map(parameter, (after.failed_us, *astuple(after.key))))
+            terms.append(f"({_PLACE}) > ({place})")
+        if where.from_us is not None and (after is None or after.failed_us < where.from_us):
+            terms.append(f"w.failed_us >= {parameter(where.from_us)}")
+        if where.to_us is not None:
+            terms.append(f"w.failed_us <= {parameter(where.to_us)}")
+        return source, " AND ".join(terms), values
+
+
+def _links_to(work: str) -> str:
+    return f"(l.work_slot_us, l.job_id, l.work_trigger_id) = ({work})"
+
+
+def _owned(where: WorkFilter) -> str:
+    """Return the condition for the job and the projects of a filter."""
+    terms = ["true"] if where.job_id is None else [f"w.job_id = {where.job_id:d}"]
+    if where.project_ids is not None:
+        ids = ", ".join(f"{project_id:d}" for project_id in where.project_ids or (0,))
+        # The index of the job is the narrower one.
+        terms.append(f"w.project_id{'' if where.job_id is None else ' + 0'} IN ({ids})")
+    return " AND ".join(terms)
+
+
+def expired(where: WorkFilter) -> str:
+    """Return the expired work of a filter, for use after FROM."""
+    return f"expired_work AS w WHERE {_owned(where) if where.has_expired else 'false'}"
+
+
+def sum_expired(where: WorkFilter) -> str:
+    """Return a query for the amount of expired work."""
+    return f"SELECT CAST(coalesce(sum(amount), 0) AS bigint) FROM {expired(where)}"
+
+
+def list_expired(where: WorkFilter, limit: int) -> str:
+    """Return the query of ``list_expired``."""
+    return f"SELECT job_id, amount FROM {expired(where)} ORDER BY job_id LIMIT {limit:d}"
+
+
+def keys_json(keys: Iterable[RunKey]) -> str:
+    """Return distinct keys as the columns of KEY."""
+    return rows.json_list(map(astuple, sorted(set(keys))))
+
+
+def _link(key: RunKey, work: RunKey | None) -> tuple[int | str, ...]:
+    work = work or key
+    return (*astuple(key), work.slot_us, work.trigger_id)
+
+
+def links_json(links: Mapping[RunKey, RunKey]) -> str:
+    """Return links as the columns of LINK."""
+    return rows.json_list(_link(*link) for link in links.items())
+
+
+def retries_json(retries: Iterable[NewRun]) -> str:
+    """Return the parameter of ``Statements.retry``, whose first columns are those of LINK."""
+    return rows.json_list(
+        (*_link(new.key, new.work), new.version, new.trigger, new.reason, new.due_us)
+        for new in retries
+    )
+
+
+def failures_of(ends: Iterable[Finish | Verdict]) -> list[tuple[RunKey, Listing]]:
+    """Return the runs whose ends may list them."""
+    return [(end.run.key, end.listing) for end in ends if end.listing != "no"]
+
+
+def failures_json(failures: Iterable[tuple[RunKey, Listing]]) -> str:
+    """Return failed runs as the columns of LINK, and whether each is only listed with input."""
+    return rows.json_list(
+        (*_link(key, work_in_key(key)), listing == "with_input")
+        for key, listing in failures
+        if listing != "no"
+    )
+
+
+def stand_in(row: Any) -> tuple[RunKey, Run]:
+    """Build a work's key and a run from a row of ``Statements.stand_ins``."""
+    return rows.key(row), rows.run(row[3:])
+
+
+def failed_work(row: Any) -> FailedWork:
+    """Build failed work from a row of ``Statements.list_failed``."""
+    return FailedWork(
+        failed_us=row[0],
+        key=rows.key(row[1:]),
+        is_retrying=bool(row[4]),
+        input_bytes=row[5],
+        run=rows.run(row[6:]),
+    )

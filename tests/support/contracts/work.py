@@ -1,0 +1,154 @@
+"""Links between runs, failed work, and pending reports."""
+
+from __future__ import annotations
+
+import asyncio
+
+from msgspec.structs import replace
+
+from everbell.domain.ledger.decision import ReplacementRun, UndecidedSlots
+from everbell.domain.run import RunKey
+from everbell.domain.runs.work import FailedCount
+from everbell.ports.health import PendingReport
+from everbell.ports.store import Verdict
+from everbell.ports.work import Place, WorkFilter
+from support.contracts.making import NOW, SEC, add_job, end, mark, new_run
+
+ALL = WorkFilter()
+INPUT = '{"data":"é"}'
+
+
+async def ended(store, key, state="failed", listing="yes", **values):
+    [run] = await store.take_queued("n1", NOW + SEC, 1, [key])
+    finish = end(run, state=state, listing=listing, **values)
+    assert (await store.finish([finish], NOW))[0].outcome == "stored"
+    return finish
+
+
+async def failed(store, job, name, given=INPUT, work=None, **values):
+    run = await store.enqueue(replace(new_run(job, name), input=given, work=work), NOW)
+    await ended(store, run.key, **values)
+    return run.key
+
+
+def retry(job, name, work):
+    return replace(new_run(job, name, trigger="retry"), work=work)
+
+
+async def listed(store, where=ALL, limit=10, after=None):
+    return [work.key.trigger_id for work in await store.list_failed(where, limit, after)]
+
+
+class WorkContract:
+    async def test_every_way_to_fail_lists_the_work_and_filters_find_it(self, store):
+        job, other = await add_job(store), await add_job(store, "other")
+        first = await failed(store, job, "a", listing="with_input")
+        await failed(store, job, "b", "", state="timed_out", started_us=None, finished_us=NOW + 5)
+        await failed(store, job, "plain", "", listing="with_input")
+        await failed(store, job, "unwanted", listing="no")
+        await failed(store, job, "good", state="succeeded")
+        await store.enqueue(new_run(other, "c"), NOW)
+        [run] = await store.take_queued("n1", NOW, 1)
+        await store.finish([end(replace(run, attempt=7), state="failed", listing="yes")], NOW)
+        assert await listed(store) == ["a", "b"]
+        await store.recover([Verdict(run=run, state="lost", reason="", listing="yes")], NOW + 9)
+        assert await listed(store) == ["a", "b", "c"]
+        assert await listed(store, ALL, 1, Place(NOW + 2, first)) == ["b"]
+        for where, names in (
+            (WorkFilter(job_id=other.id, project_ids=(job.project_id,)), ["c"]),
+            (WorkFilter(project_ids=()), []),
+            (WorkFilter(from_us=NOW + 5, to_us=NOW + 5), ["b"]),
+            (WorkFilter(keys=(first, first), to_us=NOW + 9), ["a"]),
+        ):
+            assert await listed(store, where) == names
+            assert await store.count_failed(where) == FailedCount(failed=len(names))
+        await store.delete_job(job.id)
+        assert await store.count_failed(ALL) == FailedCount(failed=1)
+
+    async def test_work_is_retried_once_until_it_is_done(self, store):
+        job = await add_job(store)
+        work = await failed(store, job, "a")
+        assert await store.retry_failed([replace(retry(job, "r0m", work), version=9)]) == 0
+        calls = [store.retry_failed([retry(job, f"r{number}m", work)]) for number in range(4)]
+        assert sum(await asyncio.gather(*calls)) == 1
+        [(_, run)] = await store.stand_ins([work])
+        assert await store.read_links([run.key, work]) == [(run.key, work)]
+        assert await store.read_input(run.key) == INPUT
+        assert await store.count_failed(ALL) == FailedCount(retrying=1)
+
+        await ended(store, run.key, finished_us=NOW + 50)
+        [again] = await store.list_failed(ALL, 10)
+        assert (again.key, again.run.key, again.failed_us) == (work, run.key, NOW + 2)
+        assert (again.is_retrying, again.input_bytes) == (False, len(INPUT.encode()))
+        cancelled, last = retry(job, "r5m", work), retry(job, "r6m", work)
+        assert await store.retry_failed([cancelled]) == 1
+        await store.request_cancel(cancelled.key, NOW)
+        assert await store.retry_failed([last]) == 1
+        await ended(store, last.key, "succeeded", "no")
+        assert await store.retry_failed([retry(job, "r7m", work)]) == 0
+        assert await store.settled_work(10) == [work]
+        await store.forget_work([work])
+
+        await failed(store, job, "r8m", work=work)
+        await failed(store, job, "r9m", work=await failed(store, job, "b", state="succeeded"))
+        assert await store.count_failed(ALL) == FailedCount()
+        assert await store.settled_work(10) == []
+
+    async def test_dismissed_work_only_returns_when_it_fails_again(self, store):
+        job = await add_job(store)
+        work = (await store.enqueue(new_run(job, "a"), NOW)).key
+        finish = await ended(store, work)
+        assert [await store.dismiss_failed([work], NOW) for _ in range(2)] == [1, 0]
+        await store.finish([finish], NOW)
+        assert await store.retry_failed([retry(job, "r1m", work)]) == 0
+        earlier = await failed(store, job, "b", listing="no")
+        assert await store.add_failures([(work, "yes"), (earlier, "with_input")]) == 1
+        assert await listed(store) == ["b"]
+        await failed(store, job, "r2m", "", work, listing="with_input")
+        assert await listed(store) == ["a", "b"]
+
+    async def test_work_that_leaves_the_history_is_counted_until_it_is_dismissed(self, store):
+        job = await add_job(store)
+        keys = [await failed(store, job, name) for name in "abcd"]
+        second_try = await failed(store, job, "r1m", work=keys[0])
+        await store.dismiss_failed([keys[2]], NOW)
+        await store.retry_failed([retry(job, "r2m", keys[3])])
+        await store.purge(NOW + SEC, 100)
+        assert await store.read_links([second_try]) == []
+        assert sorted(await store.settled_work(10)) == keys[:3]
+        await asyncio.gather(store.forget_work(keys[:1]), store.forget_work(keys))
+        assert await store.count_failed(ALL) == FailedCount(retrying=1, expired=2)
+        assert await store.list_expired(WorkFilter(job_id=job.id), 10) == [(job.id, 2)]
+        for where in (WorkFilter(project_ids=(99,)), WorkFilter(from_us=0)):
+            assert await store.dismiss_expired(where) == 0
+        assert [await store.dismiss_expired(ALL) for _ in range(2)] == [2, 0]
+
+    async def test_a_replacement_is_linked_and_an_earlier_retry_can_be(self, store):
+        job = await add_job(store)
+        instead = ReplacementRun(at_us=NOW - SEC, trigger_id=f"i{NOW}", reason="")
+        moved = UndecidedSlots(cursor_us=NOW, marks=(mark(NOW, "skipped"),), instead=instead)
+        job = await store.change_job(job, job.version, NOW, moved)
+        [(_, run)] = await store.stand_ins([RunKey(NOW, job.id)])
+        assert run.key.slot_us == NOW - SEC
+
+        work = await failed(store, job, "a")
+        earlier = await failed(store, job, "r1m", state="succeeded")
+        for beside, keys in ((None, [earlier]), ([work], [earlier]), ([run.key], [])):
+            assert [run.key for run in await store.unlinked_runs(beside, 10)] == keys
+        await store.add_links({earlier: work, RunKey(NOW, 99, "r2m"): work})
+        assert await store.unlinked_runs(None, 10) == []
+        assert await listed(store) == []
+
+    async def test_a_report_only_moves_or_ends_if_it_is_unchanged(self, store):
+        alert, job = await add_job(store, "alert"), await add_job(store)
+        old = PendingReport(alert.id, job.id, "missed", NOW, 1, NOW)
+        new = replace(old, event="failure")
+        for report in (old, new, replace(old, job_id=99)):
+            await store.add_report(report)
+        await store.end_reports([old])
+        assert await store.pending_reports(alert.id, 10) == [new]
+        assert await store.pending_reports(alert.id, 10, job.id) == []
+        moves = [store.move_reports([new], NOW + 1, 2, NOW + 3) for _ in range(2)]
+        assert sorted(await asyncio.gather(*moves)) == [[], [job.id]]
+        await store.end_reports([PendingReport(alert.id, job.id, "failure", NOW + 1, 2, NOW + 3)])
+        assert await store.pending_reports(alert.id, 10) == []

@@ -1,0 +1,168 @@
+"""Links, failed work and pending reports, in memory."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import FINAL
+from everbell.domain.runs.keys import is_retry, work_in_key
+from everbell.domain.runs.work import FailedCount, FailedWork, is_done
+from everbell.ports.work import WorkFilter
+from support.memory_store.audit import noted
+from support.memory_store.data import FailedRow
+from support.memory_store.needs import MemoryNeeds
+
+
+def _stand_ins(data, work):
+    return [run for key, first in data.links.items() if first == work and (run := data.run(key))]
+
+
+def _is_done(data, work):
+    return any(is_done(run) for run in (data.run(work), *_stand_ins(data, work)) if run)
+
+
+def _is_retrying(data, work):
+    return any(run.state not in FINAL for run in _stand_ins(data, work))
+
+
+def _is_owned(data, job_id, where):
+    is_seen = where.project_ids is None or data.jobs[job_id].project_id in where.project_ids
+    return is_seen and where.job_id in {None, job_id}
+
+
+def _listed(data, where):
+    """Return the places of the failed work that matches."""
+    return sorted(
+        (row.failed_us, key)
+        for key, row in data.failed.items()
+        if _is_owned(data, key.job_id, where) and (where.keys is None or key in where.keys)
+        if where.from_us is None or row.failed_us >= where.from_us
+        if where.to_us is None or row.failed_us <= where.to_us
+        if not row.is_dismissed and not _is_done(data, key)
+    )
+
+
+def list_failure(data, key, listing, *, renews):
+    """List the work of a run; return whether that changed anything."""
+    run, work = data.run(key), data.links.get(key) or work_in_key(key) or key
+    if listing == "no" or run is None or run.state not in FAILED or _is_done(data, work):
+        return False
+    if work in data.failed:
+        if renews:
+            data.failed[work] = FailedRow(data.failed[work].failed_us, key)
+        return renews
+    if listing == "yes" or key in data.inputs:
+        data.failed[work] = FailedRow(run.finished_us, key)
+    return work in data.failed
+
+
+class MemoryWork(MemoryNeeds):
+    """Implements WorkStore, and the reports of HealthStore."""
+
+    async def read_links(self, keys):
+        return [(key, self._data.links[key]) for key in sorted({*keys} & self._data.links.keys())]
+
+    async def add_links(self, links):
+        for key in filter(self._data.run, links):
+            self._data.links.setdefault(key, links[key])
+
+    async def stand_ins(self, works):
+        return [(work, run) for work in sorted({*works}) for run in _stand_ins(self._data, work)]
+
+    async def unlinked_runs(self, beside, limit):
+        data = self._data
+        keys = [row.last for row in data.failed.values()] if beside is None else beside
+        slots = {(key.job_id, key.slot_us) for key in keys}
+        runs = [
+            run
+            for job_id in {key.job_id for key in keys}
+            for key, run in data.runs.get(job_id, {}).items()
+            if (job_id, key.slot_us) in slots and key not in data.links
+            if is_retry(key) or run.trigger == "backfill"
+        ]
+        return sorted(runs, key=lambda run: run.key)[:limit]
+
+    @noted
+    async def add_failures(self, failures):
+        return sum(list_failure(self._data, *failure, renews=False) for failure in failures)
+
+    async def list_failed(self, where, limit, after=None):
+        data = self._data
+        return [
+            FailedWork(
+                key=key,
+                failed_us=failed_us,
+                run=run,
+                is_retrying=_is_retrying(data, key),
+                input_bytes=len(data.inputs.get(run.key, "").encode()),
+            )
+            for failed_us, key in _listed(data, where)
+            if after is None or (failed_us, key) > after
+            if (run := data.run(data.failed[key].last))
+        ][:limit]
+
+    async def count_failed(self, where):
+        retrying = [_is_retrying(self._data, key) for _, key in _listed(self._data, where)]
+        expired = sum(amount for _, amount in await self.list_expired(where, None))
+        return FailedCount(failed=retrying.count(False), retrying=sum(retrying), expired=expired)
+
+    async def list_expired(self, where, limit):
+        amounts = sorted(self._data.expired.items()) if where.has_expired else ()
+        return [pair for pair in amounts if _is_owned(self._data, pair[0], where)][:limit]
+
+    @noted
+    async def retry_failed(self, retries):
+        data, queued = self._data, 0
+        for new in retries:
+            for work in await self.list_failed(WorkFilter(keys=(new.work,)), 1):
+                if not work.is_retrying and data.jobs[new.key.job_id].version == new.version:
+                    data.enqueue(replace(new, input=data.inputs.get(work.run.key, "")))
+                    queued += 1
+        return queued
+
+    @noted
+    async def dismiss_failed(self, keys, now_us):
+        failed = self._data.failed
+        listed = {key for key in keys if key in failed and not failed[key].is_dismissed}
+        failed.update({key: failed[key]._replace(is_dismissed=True) for key in listed})
+        return len(listed)
+
+    @noted
+    async def dismiss_expired(self, where):
+        return sum(self._data.expired.pop(job) for job, _ in await self.list_expired(where, None))
+
+    async def settled_work(self, limit):
+        data = self._data
+        return [
+            key
+            for key, row in data.failed.items()
+            if _is_done(data, key) or not (data.run(row.last) or _is_retrying(data, key))
+        ][:limit]
+
+    async def forget_work(self, keys):
+        data = self._data
+        for key in {*keys} & {*await self.settled_work(None)}:
+            if not (data.failed.pop(key).is_dismissed or _is_done(data, key)):
+                data.expired[key.job_id] = data.expired.get(key.job_id, 0) + 1
+
+    async def add_report(self, report):
+        if {report.alert_id, report.job_id} <= self._data.jobs.keys():
+            self._data.reports[report.alert_id, report.job_id] = report
+
+    async def pending_reports(self, alert_id, limit, after=0):
+        reports = sorted(self._data.reports.items())
+        return [report for (alert, job), report in reports if alert == alert_id and job > after][
+            :limit
+        ]
+
+    async def move_reports(self, reports, slot_us, alert_version, now_us):
+        unchanged = [report for report in reports if report in self._data.reports.values()]
+        changes = {"message_slot_us": slot_us, "alert_version": alert_version, "queued_us": now_us}
+        for report in unchanged:
+            await self.add_report(replace(report, **changes))
+        return sorted(report.job_id for report in unchanged)
+
+    async def end_reports(self, reports):
+        data = self._data
+        data.reports = {ids: kept for ids, kept in data.reports.items() if kept not in reports}
