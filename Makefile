@@ -39,7 +39,7 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-dates test-deep test-image test-setup lint format bench bench-count bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis screenshots sim sim-soak cluster-soak fuzz mutants schema docs site release lock clean
+.PHONY: help setup run check test test-dates test-deep test-image test-programs test-setup lint format bench bench-count bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis bench-outage screenshots sim sim-soak cluster-soak fuzz mutants schema docs site release lock clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -62,7 +62,11 @@ $(PUBLISH_STAMP): requirements/publish.lock
 run: $(RUN_STAMP) ## install what a node needs, and start one in ./.everbell-run with a first job
 	@PATH="$(abspath $(RUN_VENV))/bin:$$PATH" sh scripts/run.sh
 
-test-setup: setup
+# The programs come first, so that a user without root learns of them before the long download.
+test-programs:
+	@sh scripts/setup-programs.sh
+
+test-setup: test-programs setup
 	@sh scripts/setup-tests.sh
 	@sh scripts/setup-docker.sh
 
@@ -121,6 +125,9 @@ bench-region: setup ## 10,000,000 stored jobs and 1,000 callbacks each second: t
 
 bench-redis: test-setup ## three nodes on PostgreSQL, with and without Redis: ten minutes
 	$(BIN)/python bench/redis_bench.py $(ARGS)
+
+bench-outage: test-setup ## 100,000 callbacks to a service that is down (ARGS=--postgres, or --one-time)
+	$(BIN)/python bench/outage.py $(ARGS)
 
 bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: five minutes)
 	$(BIN)/python bench/attacks.py $(ARGS)

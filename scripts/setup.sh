@@ -21,7 +21,8 @@ fi
     echo "hint: make setup PYTHON=python3.11" >&2
     exit 2
 }
-[ -x "$VENV/bin/python" ] || "$PYTHON" -m venv "$VENV" || {
+# A failed or interrupted `venv` leaves its Python behind, but no working pip.
+"$VENV/bin/python" -m pip --version >/dev/null 2>&1 || "$PYTHON" -m venv --clear "$VENV" || {
     echo "error: $PYTHON cannot create a virtual environment" >&2
     echo "hint: on Debian and Ubuntu: apt-get install python3-venv" >&2
     exit 2

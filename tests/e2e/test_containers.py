@@ -13,8 +13,8 @@ from everbell.executors.container.executor import ContainerExecutor
 from everbell.telemetry.clock import SystemClock
 from support.agents import AgentProcess, as_admin
 from support.container_engine import ContainerEngine, compose_labels
-from support.executor_contract import ExecutorContract, ListSink, assignment
-from support.haproxy import haproxy
+from support.executor_contract import ExecutorContract, ListSink, assignment, settled
+from support.haproxy import cut_streams, haproxy
 from support.nodes import STEADY_NODE, NodeProcess, until
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("containers")]
@@ -197,25 +197,32 @@ async def test_a_labels_job_runs_only_in_a_container_that_asks_for_it(engine):
 # --- behind a proxy ------------------------------------------------------------------------------
 
 
-async def behind(address, action, *, is_searched=False, **fields):
+async def behind(address, action, *, is_searched=False, sink=None, **fields):
     executor = ContainerExecutor(Settings(containers=Containers(socket=address)), SystemClock())
-    work, sink = (
-        replace(assignment(action, attempt=1, **fields), is_searched=is_searched),
-        ListSink(),
-    )
+    work = replace(assignment(action, attempt=1, timeout_s=600, **fields), is_searched=is_searched)
+    sink = sink or ListSink()
     return await executor.run(work, asyncio.Event(), sink), sink
 
 
 async def test_after_a_proxy_has_cut_the_stream_nothing_is_invented_or_repeated(engine, tmp_path):
-    engine.add("quiet", "sh", "-c", "sleep 3; echo ERROR")
-    with haproxy(engine.socket, tmp_path, "mode tcp", idle="1500ms") as address:
-        *doubtful, (plain, sink) = await asyncio.gather(
-            behind(address, shell("sleep 3; echo done")),
-            behind(address, shell("sleep 3"), is_searched=True),
-            behind(address, shell("sleep 3; cat >/dev/null"), data=1),
-            behind(address, ContainerAction(container="quiet"), is_searched=True),
-            behind(address, shell("sleep 3")),
+    # A cut just before the exit looks like the end, so each program continues for a while.
+    wait = "echo up; until [ -e /cut ]; do sleep .2; done; sleep 3"
+    engine.add("quiet", "sh", "-c", f"{wait}; echo ERROR")
+    sinks = [ListSink() for _ in range(5)]
+    with haproxy(engine.socket, tmp_path, "mode tcp") as address:
+        running = asyncio.gather(
+            behind(address, shell(f"{wait}; echo done"), sink=sinks[0]),
+            behind(address, shell(wait), is_searched=True, sink=sinks[1]),
+            behind(address, shell(f"{wait}; cat >/dev/null"), data=1, sink=sinks[2]),
+            behind(address, ContainerAction(container="quiet"), is_searched=True, sink=sinks[3]),
+            behind(address, shell(wait), sink=sinks[4]),
         )
+        await settled(lambda: all("up" in sink.text() for sink in sinks), 300)
+        await behind(engine.socket, shell("true", "quiet"))  # its start is answered before this
+        cut_streams(address)
+        for container in ("box", "quiet"):
+            await behind(engine.socket, shell("touch /cut", container))
+        *doubtful, (plain, sink) = await running
     if engine.kind == "podman":  # it keeps the real exit code
         assert doubtful.pop(0)[0].code == 0
     for outcome, _ in doubtful:

@@ -15,16 +15,17 @@ UNPACKED = Path(__file__).resolve().parents[2] / ".venv/haproxy"
 
 
 @contextlib.contextmanager
-def haproxy(engine_socket: str, folder: Path, *rules: str, idle: str = "60s") -> Iterator[str]:
-    """Yield the address of a proxy that cuts a stream after it was ``idle`` for that long."""
+def haproxy(engine_socket: str, folder: Path, *rules: str) -> Iterator[str]:
+    """Yield the address of a proxy with these rules."""
     assert UNPACKED.is_dir(), "run `make test-setup` as root"
     port = free_port()
     lines = [
+        "global",
+        f"stats socket 127.0.0.2:{port} level admin",
         "listen engine",
         f"bind 127.0.0.1:{port}",
         f"server engine {engine_socket}",
-        *(f"timeout {it} 60s" for it in ("connect", "client", "server")),
-        f"timeout tunnel {idle}",
+        *(f"timeout {it} 900s" for it in ("connect", "client", "server")),
         *rules,
     ]
     (folder / "haproxy.cfg").write_text("\n  ".join(lines) + "\n")
@@ -36,3 +37,10 @@ def haproxy(engine_socket: str, folder: Path, *rules: str, idle: str = "60s") ->
             yield f"tcp://127.0.0.1:{port}"
         finally:
             process.kill()
+
+
+def cut_streams(address: str) -> None:
+    """Make a proxy close all its connections, as it does with idle ones."""
+    with socket.create_connection(("127.0.0.2", int(address.rpartition(":")[2]))) as control:
+        control.sendall(b"shutdown sessions server engine/engine\n")
+        assert not control.recv(1000).strip()

@@ -69,12 +69,12 @@ def living(name):
 
 
 def sleeper(name):
-    return f"bash -c 'exec -a {name} sleep 60'"
+    return f"bash -c 'exec -a {name} sleep 900'"
 
 
 def escapes(name, system="linux"):
     """Return a script whose processes leave its group, session, parent and environment."""
-    lines = [f"timeout 60 {sleeper(name)} &", f"setsid {sleeper(name)} &"]
+    lines = [f"timeout 900 {sleeper(name)} &", f"setsid {sleeper(name)} &"]
     if system != "macos":
         lines.append(f"(trap '' TERM; env -i setsid {sleeper(name)} &)")
         lines.append(f"(ulimit -Sx unlimited; {sleeper(name)} &)")
@@ -159,7 +159,7 @@ from everbell.executors.process.commands import CommandExecutor
 from everbell.executors.launcher import connection
 from support.executor_contract import ListSink, assignment
 connection.PROGRAM = sys.argv[2]
-work = assignment(ScriptAction(text=sys.argv[1], interpreter="bash"), timeout_s=60)
+work = assignment(ScriptAction(text=sys.argv[1], interpreter="bash"), timeout_s=900)
 asyncio.run(CommandExecutor(Execution()).run(work, asyncio.Event(), ListSink()))
 """
 
@@ -170,7 +170,7 @@ async def test_all_processes_die_with_a_killed_node(name, system, tmp_path):
     env = os.environ | {"PYTHONPATH": path, "TMPDIR": str(tmp_path)}
     with subprocess.Popen([sys.executable, "-c", NODE, text, connection.PROGRAM], env=env) as node:
         try:
-            await settled(lambda: len(living(name)) == count)
+            await settled(lambda: len(living(name)) == count, 300)  # Python has to start first
         finally:
             node.kill()
     await settled(lambda: not living(name))

@@ -175,10 +175,10 @@ async def test_a_command_reaches_nothing_of_another_project(request):
     home.chmod(0o755)
     os.chown(home, 1_900_000_002, 1_900_000_002)
     mark = f"mark-{os.getpid()}-{time.monotonic_ns()}"
-    text = f"umask; echo {mark} > notes; echo $$; exec sleep 50"
+    text = f"umask; echo {mark} > notes; echo $$; exec sleep 900"
     victim = ScriptAction(text=text, env={"TOKEN": mark}, cwd=str(home))
     sink, cancel = ListSink(), asyncio.Event()
-    work = assignment(victim, timeout_s=30, project_id=2)
+    work = assignment(victim, timeout_s=900, project_id=2)
     running = asyncio.create_task(command.run(work, cancel, sink))
     await settled(lambda: sink.text().count("\n") == 2)
     pid = sink.text().split()[1]

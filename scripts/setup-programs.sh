@@ -1,0 +1,43 @@
+#!/bin/sh
+# Installs the programs that the tests run. Without root, it prints one command for all of them.
+set -eu
+
+has() { # command: PostgreSQL's programs are not on the PATH of Debian
+    command -v "$1" >/dev/null 2>&1 || [ -x "/usr/sbin/$1" ] ||
+        ls /usr/lib/postgresql/*/bin/"$1" >/dev/null 2>&1
+}
+
+missing="" packages=""
+need() { # command packages: some nodejs packages include npm and conflict with Debian's
+    has "$1" || missing="$missing $1" packages="$packages $2"
+}
+need node nodejs
+need npm npm
+need initdb postgresql
+need pgbouncer pgbouncer
+need redis-server redis-server
+need openssl openssl
+need go golang-go
+need cc "gcc libc6-dev"
+need systemd-analyze systemd
+need systemd-nspawn "systemd-container dbus"
+need start-stop-daemon dpkg
+need nginx nginx-light
+need caddy caddy
+need tinyproxy tinyproxy-bin
+need promtool prometheus
+need msmtp msmtp
+need rsync rsync
+need curl curl
+need chromium-headless-shell chromium-headless-shell
+
+[ -n "$missing" ] || exit 0
+if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null 2>&1; then
+    echo "error: the tests need programs that are not on the PATH:$missing" >&2
+    echo "hint: on Debian and Ubuntu: sudo apt-get install$packages" >&2
+    echo "hint: \`make check\` runs the fast tests, which need none of them" >&2
+    exit 2
+fi
+echo "installing$packages (the tests run real programs)"
+apt-get update -qq
+DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $packages >/dev/null
