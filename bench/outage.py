@@ -136,7 +136,7 @@ def new_site(*, postgres: bool) -> Iterator[Installation]:
         settings = {}
         if postgres:
             server = stack.enter_context(contextlib.closing(PostgresServer(durable=True)))
-            settings["database_url"] = server.new_database()
+            settings["database_url"] = server.url(server.new_database())
         yield stack.enter_context(installation(**settings))
 
 

@@ -14,7 +14,7 @@ from everbell.telemetry.clock import SystemClock
 from support.agents import AgentProcess, as_admin
 from support.container_engine import ContainerEngine, compose_labels
 from support.executor_contract import ExecutorContract, ListSink, assignment, settled
-from support.haproxy import cut_streams, haproxy
+from support.haproxy import haproxy
 from support.nodes import STEADY_NODE, NodeProcess, until
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("containers")]
@@ -219,7 +219,7 @@ async def test_after_a_proxy_has_cut_the_stream_nothing_is_invented_or_repeated(
         )
         await settled(lambda: all("up" in sink.text() for sink in sinks), 300)
         await behind(engine.socket, shell("true", "quiet"))  # its start is answered before this
-        cut_streams(address)
+    with haproxy(engine.socket, tmp_path, "mode tcp", port=int(address.rpartition(":")[2])):
         for container in ("box", "quiet"):
             await behind(engine.socket, shell("touch /cut", container))
         *doubtful, (plain, sink) = await running

@@ -15,13 +15,11 @@ UNPACKED = Path(__file__).resolve().parents[2] / ".venv/haproxy"
 
 
 @contextlib.contextmanager
-def haproxy(engine_socket: str, folder: Path, *rules: str) -> Iterator[str]:
-    """Yield the address of a proxy with these rules."""
+def haproxy(engine_socket: str, folder: Path, *rules: str, port: int = 0) -> Iterator[str]:
+    """Yield the address of a proxy with these rules. Its end cuts all streams."""
     assert UNPACKED.is_dir(), "run `make test-setup` as root"
-    port = free_port()
+    port = port or free_port()
     lines = [
-        "global",
-        f"stats socket 127.0.0.2:{port} level admin",
         "listen engine",
         f"bind 127.0.0.1:{port}",
         f"server engine {engine_socket}",
@@ -37,10 +35,3 @@ def haproxy(engine_socket: str, folder: Path, *rules: str) -> Iterator[str]:
             yield f"tcp://127.0.0.1:{port}"
         finally:
             process.kill()
-
-
-def cut_streams(address: str) -> None:
-    """Make a proxy close all its connections, as it does with idle ones."""
-    with socket.create_connection(("127.0.0.2", int(address.rpartition(":")[2]))) as control:
-        control.sendall(b"shutdown sessions server engine/engine\n")
-        assert not control.recv(1000).strip()
