@@ -23,7 +23,7 @@ from everbell.domain.job import Job
 from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
-from everbell.domain.secrets.secrets import derive_webhook_secret
+from everbell.domain.secrets.signing import signing_secrets
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
 from everbell.engine.finisher import Finisher
@@ -96,6 +96,8 @@ class AttemptRunner:
             return None
         # Up to here, stopping the job stops the run. Don't wait between this and the executor.
         attempt.started_us = self._clock.now_us()
+        salts = self._catalog.salts.get(project.id)
+        secret, old = signing_secrets(self._secret_key, project.uuid, salts, attempt.started_us)
         work = AttemptRequest(
             run=attempt.run,
             job_uuid=job.uuid,
@@ -108,7 +110,8 @@ class AttemptRunner:
             leftovers=prepared.leftovers,
             ends_with_account=ends_with_account(job.definition),
             owner=job.definition.owner,
-            webhook_secret=derive_webhook_secret(self._secret_key, project.uuid),
+            webhook_secret=secret,
+            old_webhook_secret=old,
             secrets=prepared.secrets,
             parent=prepared.parent,
             work_id=prepared.work_id,

@@ -15,6 +15,7 @@ from everbell.domain.records import Project
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
 from everbell.domain.secrets.references import has_references
+from everbell.domain.secrets.signing import SigningSalt
 from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)
@@ -36,6 +37,7 @@ class Catalog:
     """Reads jobs when they are first due, and keeps them until their version changes.
 
     ``unusable``: the entries with a problem, by job id. ``as_it_runs`` adjusts each job.
+    ``salts``: those of the projects that have replaced their signing secret, by project id.
     """
 
     def __init__(self, store: Store, as_it_runs: Callable[[Job], Job]) -> None:
@@ -45,10 +47,17 @@ class Catalog:
         self._projects: dict[int, Project] = {}
         self.unusable: dict[int, Entry] = {}
         self.has_several_projects = False
+        self.salts: dict[int, SigningSalt] = {}
+        self._salts_sum = 0
 
     async def start(self) -> None:
         """Read whether there are jobs of several projects. Raises StoreError."""
         self.has_several_projects = await self._store.has_several_projects()
+
+    async def read_salts(self) -> None:
+        """Read which secrets sign callbacks, if that has changed. Raises StoreError."""
+        if (salts := await self._store.signing_salts(self._salts_sum)) is not None:
+            self.salts, self._salts_sum = salts, sum(row.salt for row in salts.values())
 
     def get(self, job_id: int, version: int) -> Entry | None:
         """Return the entry if it has this version."""

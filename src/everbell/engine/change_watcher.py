@@ -82,6 +82,8 @@ class ChangeWatcher(Service):
             except BaseException:
                 self._must_verify = True
                 raise
+        if counter != self.counter:
+            await self._run_loop.catalog.read_salts()
         self.counter = counter
         if self._is_distrusted:
             return 0.0  # the refused run wasn't among those that were verified

@@ -19,6 +19,7 @@ from everbell.engine.agents.silent import SilentAgents
 from everbell.engine.change_watcher import ChangeWatcher
 from everbell.engine.clock_correction import ClockCorrection
 from everbell.engine.dependencies import NodeDependencies, look_ahead_us
+from everbell.engine.earlier_answers import EarlierAnswers
 from everbell.engine.heartbeat import Heartbeat, Identity
 from everbell.engine.holds import HoldEnds
 from everbell.engine.housekeeping import Recovery, Reporter, Retention
@@ -129,6 +130,7 @@ class NodeEngine:
         self.holds = HoldEnds(clock, store, self.on_released, lambda: self.watcher.counter)
         days = (settings.engine.history_days, settings.api.audit_days)
         self.retention = Retention(clock, store, *days)
+        self._earlier_answers = EarlierAnswers(clock, dependencies)
         self.rest = self._new_rest()
         for wakeups in transports.wakeups:
             wakeups.listen(self._on_notified)
@@ -154,7 +156,7 @@ class NodeEngine:
     def services(self) -> tuple[Service, ...]:
         """Return the services in the order in which they start."""
         services: tuple[Service, ...] = (self.heartbeat, self.notifier, self.placement)
-        services += (self.dispatcher.hints, self.run_loop.earlier_jobs)
+        services += (self.dispatcher.hints, self.run_loop.earlier_jobs, self._earlier_answers)
         if self.run_loop.is_scheduler or self.run_loop.is_worker:
             services += (
                 self.finisher,

@@ -21,6 +21,7 @@ class AttemptRequest(Record, frozen=True):
     """Everything that an executor needs for one attempt.
 
     ``webhook_secret`` signs callbacks (raw bytes). ``timeout_s`` bounds the whole attempt.
+    ``old_webhook_secret``: a replaced secret that signs them too; empty = none.
     ``traceparent``: the trace that the target continues; empty = no trace.
     ``secrets``: the values of the secrets in the action or the data.
     ``parent``: the previous run in a chain. ``leftovers``, ``owner``: as in the job.
@@ -51,6 +52,7 @@ class AttemptRequest(Record, frozen=True):
     holds: Callable[[], bool] = lambda: True  # for runs that can't be taken over
     kill: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     work_id: str = ""
+    old_webhook_secret: bytes = b""
 
 
 class OutputSink(Protocol):

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Protocol
 
 from everbell.domain.records import EarlierAction, Secret
+from everbell.domain.secrets.signing import SigningSalt
 
 
 class SecretStore(Protocol):
@@ -50,4 +51,15 @@ class SecretStore(Protocol):
 
     async def reseal_action(self, action: EarlierAction) -> None:
         """Replace the ciphertext of an earlier action, unless it has been erased."""
+        ...
+
+    async def replace_salt(self, project_id: int, salt: int, old_until_us: int) -> None:
+        """Store a project's new salt; its current one, or 0, becomes the old one.
+
+        This counts as a change for ``change_counter``. Raises NotFoundError (project).
+        """
+        ...
+
+    async def signing_salts(self, known_sum: int = 0) -> dict[int, SigningSalt] | None:
+        """Return the salts by project id; None if the sum of the current ones is ``known_sum``."""
         ...

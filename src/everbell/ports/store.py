@@ -34,14 +34,17 @@ from everbell.domain.records import (
 )
 from everbell.domain.remembered import Topic
 from everbell.domain.run import Attempt, Listing, NewRun, Run, RunKey, State
+from everbell.ports.answers import AnswerStore
 from everbell.ports.audit import AuditStore
 from everbell.ports.cluster import ClusterStore, HeartbeatReply, ShardAssignment, Share
 from everbell.ports.health import HealthStore
+from everbell.ports.job_filter import JobFilter, JobOrder, Page
 from everbell.ports.limits import LimitStore
 from everbell.ports.needs import NeedsStore
 from everbell.ports.output import OutputChunk, OutputStore
 from everbell.ports.run_filter import RunFilter as RunFilter  # noqa: PLC0414
 from everbell.ports.secrets import SecretStore
+from everbell.ports.unfinished import UnfinishedStore
 from everbell.ports.work import WorkStore
 
 __all__ = [  # noqa: RUF022  (grouped by port)
@@ -53,6 +56,7 @@ __all__ = [  # noqa: RUF022  (grouped by port)
     "NewJob",
     "Page",
     "JobFilter",
+    "JobOrder",
     "RunFilter",
     "DefinitionStore",
     "Decided",
@@ -91,66 +95,6 @@ class NewJob(Record, frozen=True):
 
 PAGE_BYTES = 2_097_152
 """Maximum length of the stored definitions in one page that requests read."""
-
-
-class Page(Record, frozen=True):
-    """A part of a list.
-
-    A page of jobs ends early if its stored definitions would be longer than ``max_bytes`` in total.
-    It has at least one job, whatever its size. ``most_counted``: the count of jobs stops at this
-    number, so that reading all pages doesn't count the rest for each.
-    """
-
-    limit: int = 50
-    offset: int = 0
-    max_bytes: int | None = None
-    most_counted: int | None = None
-
-
-JobOrder = Literal["id", "name", "next", "attention"]
-
-
-class JobFilter(Record, frozen=True):
-    """``project_ids`` None = all projects, empty = none. ``search``: part of a name, ignoring case.
-
-    ``after``: only jobs with a greater id. ``bound``: only jobs that are bound to machines.
-    ``parked``: parked or quarantined. ``failing``: only jobs that count failures, and those with
-    the ids ``also_failing``; ``core.health.health.with_problems`` finds these.
-    ``tag``: only jobs that have it. ``without_tag``: only jobs that don't have it.
-    ``notifies``: only jobs that send messages to people; ``without_alerts``: only the others.
-    ``running``: with a run in that state. ``held``: under a hold. ``last_state``: that of the run
-    with the newest slot. ``kind``: of the action. ``limit``: the name of a shared limit.
-    ``with_followers``: with ``then``; jobs whose data has such a key may match too.
-    ``with_exclusions``: the same for ``exclude``.
-    ``order``: ``next`` = by cursor, those without one last; ``attention`` = parked jobs, then those
-    with the most failures in a row, then by name.
-    """
-
-    project_ids: tuple[int, ...] | None = None
-    search: str = ""
-    name: str | None = None
-    enabled: bool | None = None
-    parked: bool | None = None
-    failing: bool = False
-    also_failing: tuple[int, ...] = ()
-    tag: str | None = None
-    without_tag: str | None = None
-    after: int = 0
-    bound: bool = False
-    copy_of: int = 0
-    notifies: bool = False
-    without_alerts: bool = False
-    without_copies: bool = False
-    with_followers: bool = False
-    with_exclusions: bool = False
-    running: bool = False
-    held: bool = False
-    last_state: State | None = None
-    kind: str | None = None
-    run_on: str | None = None
-    owner: str | None = None
-    limit: str | None = None
-    order: JobOrder = "id"
 
 
 class DefinitionStore(SecretStore, LimitStore, Protocol):
@@ -574,6 +518,8 @@ class Store(
     OutputStore,
     ClusterStore,
     AuditStore,
+    AnswerStore,
+    UnfinishedStore,
     Protocol,
 ):
     """All interfaces of one database."""

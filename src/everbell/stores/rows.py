@@ -20,6 +20,7 @@ from everbell.domain.ledger.marks import LATE_US, RunCount
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
 from everbell.domain.runs.keys import INSTEAD, LATER, RETRY
+from everbell.ports.job_filter import NO_SLOT, SortKey
 from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
 
 MAX_ID = 2**63 - 1
@@ -88,6 +89,12 @@ TRIM_EARLIER = (
 """Erases all but the last earlier actions of a job. One empty row says where the unknown ends."""
 OTHER_KEY = (
     "SELECT DISTINCT job_id FROM earlier_actions WHERE key_id NOT IN ('', {key}) ORDER BY job_id"
+)
+SALTS = "SELECT project_id, salt, old_salt, old_until_us FROM signing_salts"
+SALTS_SUM = "SELECT CAST(coalesce(sum(salt), 0) AS bigint) FROM signing_salts"
+REPLACE_SALT = (
+    "INSERT INTO signing_salts AS kept VALUES ({0}1, {0}2, 0, {0}3) ON CONFLICT (project_id)"
+    " DO UPDATE SET salt = {0}2, old_salt = kept.salt, old_until_us = {0}3"
 )
 RESEAL = (
     "UPDATE earlier_actions SET key_id = {0}3, sealed = {0}4"
@@ -160,6 +167,19 @@ JOB_ORDER: dict[JobOrder, str] = {
     "attention": "(parked = '' AND quarantined = ''), failures DESC, folded_name{binary}, id",
 }
 """``binary``: the collation that sorts by code point."""
+_SORT_KEY: dict[JobOrder, str] = JOB_ORDER | {
+    "next": f"coalesce(next_slot_us, {NO_SLOT}), id",
+    "attention": "CAST(parked = '' AND quarantined = '' AS integer), -failures,"
+    " folded_name{binary}, id",
+}
+FIRST_SLOTS = "SELECT job_id, min(slot_us) FROM {} GROUP BY job_id ORDER BY 2, 1 LIMIT {:d}"
+
+
+def after_term(order: JobOrder, key: SortKey, mark: str, binary: str = "") -> tuple[str, list[str]]:
+    """Return the condition for jobs after a sort key, and any value for the parameter ``mark``."""
+    parts = ", ".join(mark if isinstance(part, str) else f"{part:d}" for part in key)
+    term = f"({_SORT_KEY[order].format(binary=binary)}) > ({parts})"
+    return term, [part for part in key if isinstance(part, str)]
 
 
 def named(columns: str, row: Sequence[Any]) -> dict[str, Any]:

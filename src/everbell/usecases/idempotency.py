@@ -11,8 +11,10 @@ import hashlib
 
 import msgspec
 
-from everbell.domain.errors import FieldProblem, UserError, ValidationError
+from everbell.core.secrets.answers import sealed
+from everbell.domain.errors import ConflictError, FieldProblem, UserError, ValidationError
 from everbell.domain.remembered import answer_topic, request_topic
+from everbell.domain.secrets.answers import open_answer, plain_answer
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ids import short_id, uuid7
 
@@ -81,15 +83,35 @@ async def plan(
 
 
 async def answered(services: Services, found: Plan) -> bytes | None:
-    """Return the recorded response to a replayed request, if there is one."""
+    """Return the recorded response to a replayed request, if there is one.
+
+    Raises ConflictError if it can't be decrypted: without it, a deleted job would be created again.
+    """
     if not found.replayed:
         return None
-    now_us = services.clock.now_us()
-    return await services.store.remember(answer_topic(found.scope), found.key, b"", now_us) or None
+    wanted = plain_answer(answer_topic(found.scope), found.key, found.slot_us, b"")
+    # The plain answer of an earlier release first, because it may be encrypted at any moment.
+    for _, _, body in await services.store.recall([wanted.topic], key=found.key):
+        if body:
+            return body
+    stored = await services.store.get_answer(wanted.credential_id, wanted.route, wanted.key)
+    if stored is None:
+        return None
+    text = await services.offload.run(open_answer, services.keys_of_values, stored)
+    if text is None:
+        raise ConflictError(
+            "this request was already done, but this node can't decrypt its response",
+            hint="copy .everbell from where `everbell secret rekey` ran",
+        )
+    return text.encode() or None
 
 
 async def record(services: Services, done: Plan, answer: bytes) -> None:
-    """Store the response for retries of the request."""
+    """Store the response for retries of the request, encrypted."""
     if done.key:
-        now_us = services.clock.now_us()
-        await services.store.remember(answer_topic(done.scope), done.key, answer, now_us)
+        plain = plain_answer(answer_topic(done.scope), done.key, done.slot_us, answer)
+        # In a thread: the first call imports the cipher.
+        [stored] = await services.offload.run(
+            sealed, services.keys_of_values, services.entropy, [plain]
+        )
+        await services.store.keep_answer(stored)

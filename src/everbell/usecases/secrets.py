@@ -6,6 +6,7 @@ import difflib
 import re
 from collections.abc import AsyncIterator, Sequence
 
+from everbell.core.secrets.answers import reseal_batch
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -15,6 +16,7 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Action, Definition, Job, Rights
 from everbell.domain.records import Project, Secret
+from everbell.domain.secrets.answers import PLAIN
 from everbell.domain.secrets.references import names_in, recipients, refusal
 from everbell.domain.secrets.secrets import NONCE_BYTES, key_id, seal, unseal
 from everbell.ports.clock import Entropy
@@ -216,9 +218,12 @@ async def change_key(store: Store, keys: Sequence[bytes], entropy: Entropy) -> i
     """Encrypt all secrets with the first key; return how many changed. The other keys decrypt them.
 
     Raises RefusedError for a secret that no key decrypts. Secrets before it are already changed.
-    The earlier actions of jobs are encrypted again too, and aren't counted.
+    The earlier actions of jobs and the answers to requests are encrypted too, and aren't counted.
     """
     await earlier_actions.change_key(store, keys, entropy)
+    for old_id in sorted({PLAIN, *map(key_id, keys)} - {key_id(keys[0])}):
+        while await reseal_batch(store, keys, entropy, old_id):
+            pass
     count = 0
     for secret in await store.list_secrets(None):
         if secret.key_id != key_id(keys[0]):

@@ -137,7 +137,8 @@ async def test_what_is_far_off_shares_a_partition_until_its_day_is_near(
         job.id,
     )
     await store._days.ensure_partitions([soon])
-    assert today + AHEAD + 5 in await days(con)
+    assert today + AHEAD + 5 not in await days(con)
+    await store._days.ahead(AHEAD + 5)
     assert [row[0] for row in await con.fetch(rest)] == [later]
     assert (await store.get_run(RunKey(soon, job.id, "m2"))).state == "succeeded"
     # Rows without a partition for their day are purged one by one.

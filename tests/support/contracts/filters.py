@@ -1,10 +1,14 @@
 """Filters, orders and counts for lists and charts."""
 
+from typing import get_args
+
 import pytest
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry, AuditFilter
 from everbell.domain.job import HttpAction, NotifyAction
+from everbell.domain.run import RunKey
+from everbell.ports.job_filter import JobOrder, sort_key
 from everbell.ports.store import JobFilter, Page, RunFilter
 from support.contracts.making import (
     NOW,
@@ -39,6 +43,35 @@ class FiltersContract:
         assert await names(store, limit="db") == "a"
         assert await names(store, run_on="host=web1") == "c"
         assert await names(store, without_alerts=True, without_copies=True) == "ab"
+
+    async def test_each_list_continues_after_any_of_its_items(self, store):
+        for name, cursor in (("b", NOW), ("B", None), ("é'", NOW), ("a", None), ("Z", NOW - SEC)):
+            job = await add_job(store, name, cursor=cursor)
+            state = {"failures": job.id % 3, "parked": "failed" if name == "Z" else ""}
+            await store.change_job(replace(job, **state), 1, NOW)
+        for order in get_args(JobOrder):
+            where = JobFilter(project_ids=(1,), order=order)
+            jobs, _ = await store.list_jobs(where, Page())
+            for passed, job in enumerate(jobs, 1):
+                rest = await store.list_jobs(where, Page(2, after=sort_key(job, order)))
+                assert rest == (jobs[passed:][:2], 5 - passed)
+        second = await store.add_project(project("second"))
+        assert await store.list_projects(None, Page(after=(1,))) == ([second], 1)
+        keys = [await store.add_credential(credential(name)) for name in "ab"]
+        assert await store.list_credentials(Page(after=(1,))) == (keys[1:], 1)
+
+    async def test_unfinished_runs_are_summed_up(self, store):
+        a, b = await add_job(store, "a"), await add_job(store, "b")
+        await store.mark_running([(await claimed(store, a), NOW)], NOW)
+        for job, at_us in ((b, NOW), (b, NOW + 1), (b, NOW + 2), (a, NOW + 3)):
+            run = replace(new_run(job, due=at_us), key=RunKey(at_us, job.id, "at-0a"))
+            await store.enqueue(run, NOW)
+        future = RunFilter(future=True, now_us=NOW)
+        assert list((await store.future_starts(future, 2)).items()) == [(2, NOW + 1), (1, NOW + 3)]
+        assert await store.future_starts(replace(future, job_ids=(1,)), 1) == {1: NOW + 3}
+        for state in ("running", "queued"):
+            where = RunFilter(states=(state,), future=False, now_us=NOW)
+            assert await store.count_unfinished_runs(where) == 1
 
     async def test_jobs_with_exclusions_are_found(self, store):
         await add_job(store, "a", description='"exclude":["')

@@ -7,6 +7,8 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError, NotFoundError, StoreConflict
 from everbell.domain.records import KEPT_ACTIONS, EarlierAction, Secret
+from everbell.domain.secrets.answers import PLAIN, RequestAnswer
+from everbell.domain.secrets.signing import SigningSalt
 from everbell.ports.store import Store
 from support.contracts.making import NOW, add_jobs, new_job, project
 
@@ -35,6 +37,38 @@ class SecretsContract:
         assert await store.set_secret(secret(), MOST) == secret(sealed=b"")
         assert await store.read_secrets(1, ["key", "other"]) == [secret()]
         assert await store.list_secrets(None) == [secret(sealed=b"")]
+
+    async def test_a_new_salt_keeps_the_one_before_it(self, store: Store) -> None:
+        await store.add_project(project())
+        assert await store.signing_salts() is None
+        for old, new in ((0, 1 << 40), (1 << 40, 7)):
+            counter = await store.change_counter()
+            await store.replace_salt(1, new, NOW)
+            assert await store.change_counter() != counter
+            assert await store.signing_salts(old) == {1: SigningSalt(1, new, old, NOW)}
+            assert await store.signing_salts(new) is None
+        await store.delete_project(1)
+        assert await store.signing_salts(7) == {}
+        with pytest.raises(NotFoundError):
+            await store.replace_salt(1, 8, NOW)
+
+    async def test_an_answer_is_moved_resealed_and_purged(self, store: Store) -> None:
+        plain = RequestAnswer(12, "POST /jobs", "a key", NOW, PLAIN, b"{}")
+        for scope in (plain.topic, "12 POST /jobs", "deleted job the answer"):
+            await store.remember(scope, plain.key, plain.sealed, NOW)
+        old = plain
+        for key_id in ("k1", "k2"):
+            assert await store.answers_with_key(old.key_id) == [old]
+            new = replace(old, key_id=key_id, sealed=b"\0\xff" + key_id.encode())
+            await store.reseal_answers([new])
+            assert await store.answers_with_key(old.key_id) == []
+            old = new
+        await store.keep_answer(replace(new, sealed=b"second"))
+        await store.purge(NOW, 10)
+        assert await store.get_answer(12, "POST /jobs", "a key") == new
+        assert await store.get_answer(13, "POST /jobs", "a key") is None
+        await store.purge(NOW + 1, 10)
+        assert await store.get_answer(12, "POST /jobs", "a key") is None
 
     async def test_a_new_value_replaces_the_old_one(self, store: Store) -> None:
         await store.add_project(project())

@@ -51,6 +51,8 @@ class Data:
         self.expired: dict[int, int] = {}
         self.reports: dict[tuple[int, int], PendingReport] = {}
         self.nodes: dict[str, Node] = {}
+        self.answers = {}
+        self.signing = {}
         self.drains: dict[str, str] = {}
         self.assignment = ShardAssignment()
         self.loads: dict[int, float] = {}

@@ -26,6 +26,7 @@ from everbell.domain.errors import (
 from everbell.domain.job import Job, JobVersion, NotifyAction
 from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
+from everbell.ports.job_filter import sort_key
 from everbell.ports.store import JobFilter, NewJob, Page
 from support.memory_store.audit import noted
 from support.memory_store.data import Data, by_id, stored
@@ -67,6 +68,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
     ) -> tuple[list[Project], int]:
         """See DefinitionStore."""
         found = [it for it in self._data.projects.values() if ids is None or it.id in ids]
+        found = [record for record in found if record.id > page.after_id]
         return found[page.offset :][: page.limit], len(found)
 
     @noted
@@ -134,6 +136,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
     async def list_credentials(self, page: Page, kind="key") -> tuple[list[Credential], int]:
         """See DefinitionStore."""
         found = [it for it in self._data.credentials.values() if it.kind == kind]
+        found = [record for record in found if record.id > page.after_id]
         return found[page.offset :][: page.limit], len(found)
 
     async def purge_credentials(self, before_us: int) -> int:
@@ -239,7 +242,8 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         found = [job for job in self._data.jobs.values() if _matches(job, where)]
         holds = await self.list_holds()
         found = [job for job in found if self._is_in_state(job, where, holds)]
-        found.sort(key=_ORDER[where.order])
+        found = [job for job in found if sort_key(job, where.order) > page.after]
+        found.sort(key=lambda job: sort_key(job, where.order))
         part = found[page.offset :][: page.limit]
         kept = fitting(part, lambda job: len(encode(job.definition).encode()), page.max_bytes)
         return kept, len(found[: page.most_counted])
@@ -394,18 +398,6 @@ def _drop_holds(data: Data, scope: str, target_id: int) -> None:
     for hold in list(data.holds.values()):
         if (hold.scope, hold.target_id) == (scope, target_id):
             del data.holds[hold.id]
-
-
-_ORDER = {
-    "id": lambda job: job.id,
-    "name": lambda job: job.name.casefold(),
-    "next": lambda job: (job.next_slot_us is None, job.next_slot_us or 0),
-    "attention": lambda job: (
-        not (job.parked or job.quarantined),
-        -job.failures,
-        job.name.casefold(),
-    ),
-}
 
 
 def _matches(job: Job, where: JobFilter) -> bool:

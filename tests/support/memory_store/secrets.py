@@ -8,6 +8,8 @@ from msgspec.structs import replace
 
 from everbell.domain.errors import no_such, too_many_secrets
 from everbell.domain.records import KEPT_ACTIONS, EarlierAction, Secret
+from everbell.domain.secrets.answers import PLAIN, plain_answer
+from everbell.domain.secrets.signing import SigningSalt
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 
@@ -75,3 +77,51 @@ class MemorySecrets:
         """See SecretStore."""
         found = self._data.earlier.get(action.job_id, [])
         found[:] = [action if it.key_id and it.version == action.version else it for it in found]
+
+    @noted
+    async def replace_salt(self, project_id, salt, old_until_us):
+        """See SecretStore."""
+        if project_id not in self._data.projects:
+            raise no_such("project", project_id)
+        old = self._data.signing.get(project_id)
+        new = SigningSalt(project_id, salt, old.salt if old else 0, old_until_us)
+        self._data.signing[project_id] = new
+        self._data.own_changes += 1
+
+    async def signing_salts(self, known_sum=0):
+        """See SecretStore."""
+        salts = {key: row for key, row in self._data.signing.items() if key in self._data.projects}
+        return None if sum(row.salt for row in salts.values()) == known_sum else salts
+
+    async def keep_answer(self, answer):
+        """See AnswerStore."""
+        key = (answer.credential_id, answer.route, answer.key)
+        kept = self._data.answers.get(key)
+        if kept is None or kept.at_us < answer.at_us or kept.key_id != answer.key_id:
+            self._data.answers[key] = answer
+
+    async def get_answer(self, credential_id, route, key):
+        """See AnswerStore."""
+        return self._data.answers.get((credential_id, route, key))
+
+    async def answers_with_key(self, key_id):
+        """See AnswerStore."""
+        if key_id != PLAIN:
+            return [answer for answer in self._data.answers.values() if answer.key_id == key_id]
+        return [
+            plain_answer(scope, key, at_us, value)
+            for (scope, key), (value, at_us) in self._data.remembered.items()
+            if scope[0].isdigit() and scope.endswith(" answer")
+        ]
+
+    async def reseal_answers(self, answers):
+        """See AnswerStore."""
+        for answer in answers:
+            await self.keep_answer(answer)
+            self._data.remembered.pop((answer.topic, answer.key), None)
+
+    def _purge_answers(self, before_us, limit):
+        answers = self._data.answers
+        for at_us, key in sorted((answer.at_us, key) for key, answer in answers.items())[:limit]:
+            if at_us < before_us:
+                del answers[key]

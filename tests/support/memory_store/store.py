@@ -86,6 +86,15 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
         """See RunStore."""
         return len(await self.list_runs(where, 1 << 60))
 
+    count_unfinished_runs = count_future_runs
+
+    async def future_starts(self, where: RunFilter, limit: int) -> dict[int, int]:
+        """See UnfinishedStore."""
+        starts = {}
+        for run in await self.list_runs(where, 1 << 60):
+            starts.setdefault(run.key.job_id, run.key.slot_us)
+        return dict(list(starts.items())[:limit])
+
     def _is_message(self, run: Run) -> bool:
         return isinstance(self._data.jobs[run.key.job_id].definition.action, NotifyAction)
 
@@ -197,6 +206,7 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
         for at_us, which in answers[:limit]:
             if at_us < before_us:
                 del data.remembered[which]
+        self._purge_answers(before_us, limit)
         data.forget_releases(before_us)
         return len(old)
 

@@ -135,6 +135,8 @@ PARTS = (
     _part("limits", "project_id, name"),
     _part("job_limits", "project_id, name, job_id"),
     _part("secrets", "project_id, name"),
+    _part("signing_salts", "project_id"),
+    _part("request_answers", "credential_id, route, key"),
     _part("runs", _RUN_KEY, f"NOT {_ENDED}"),
     Part("ended_runs", "runs", _RUN_KEY, {}, _ENDED),
     _part("attempts", f"{_RUN_KEY}, attempt"),

@@ -40,6 +40,7 @@ class Shared(Struct, frozen=True):
     target: URL
     is_success: Callable[[int], bool]
     secret: bytes
+    old_secret: bytes = b""
 
 
 class BatchedRun:
@@ -225,7 +226,9 @@ class Batcher:
         body = b"[" + b",".join(member.element for member in chunk.members) + b"]"
         name = chunk_id(shared.secret, (member.run for member in chunk.members))
         now_s = self._clock.now_us() // US
-        headers = callback.chunk_headers(name, shared.action.headers, shared.secret, body, now_s)
+        headers = callback.chunk_headers(
+            name, shared.action.headers, shared.secret, body, now_s, old=shared.old_secret
+        )
         return Signed(headers, body)
 
 
@@ -243,6 +246,7 @@ def _key(work: AttemptRequest, shared: Shared) -> Key:
         action.format,
         work.project_uuid,
         work.webhook_secret,
+        work.old_webhook_secret,
         # All runs store the response, and each hides only its own secrets in it.
         work.secrets,
     )

@@ -56,6 +56,11 @@ def sign(secret: bytes, message_id: str, timestamp: int, body: bytes) -> str:
     return "v1," + base64.b64encode(keyed.digest()).decode()
 
 
+def _signatures(secret: bytes, old: bytes, message_id: str, timestamp: int, body: bytes) -> str:
+    current = sign(secret, message_id, timestamp, body)
+    return f"{current} {sign(old, message_id, timestamp, body)}" if old else current
+
+
 @lru_cache(maxsize=256)
 def _keyed(secret: bytes) -> hmac.HMAC:
     # Cached, because setting up the key takes longer than signing a callback.
@@ -79,7 +84,9 @@ def headers_of(
     return _typed(headers, TEXT if is_text else JSON) | {
         "webhook-id": name,
         "webhook-timestamp": str(now_s),
-        "webhook-signature": sign(work.webhook_secret, name, now_s, body),
+        "webhook-signature": _signatures(
+            work.webhook_secret, work.old_webhook_secret, name, now_s, body
+        ),
         "idempotency-key": name,
         "everbell-work-id": work.work_id or name,
         "everbell-slot": iso(run.key.slot_us),
@@ -89,7 +96,7 @@ def headers_of(
 
 
 def chunk_headers(
-    name: str, headers: dict[str, str], secret: bytes, body: bytes, now_s: int
+    name: str, headers: dict[str, str], secret: bytes, body: bytes, now_s: int, *, old: bytes = b""
 ) -> dict[str, str]:
     """Return all headers of one chunk of a batch; ``name`` is the chunk's ID.
 
@@ -98,7 +105,7 @@ def chunk_headers(
     return _typed(headers, JSON) | {
         "webhook-id": name,
         "webhook-timestamp": str(now_s),
-        "webhook-signature": sign(secret, name, now_s, body),
+        "webhook-signature": _signatures(secret, old, name, now_s, body),
         "idempotency-key": name,
         "x-payload-chunk-id": name,
     }

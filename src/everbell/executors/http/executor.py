@@ -77,7 +77,9 @@ class HttpExecutor:
             return Outcome(state="cancelled", error=NOT_SENT)
         deadline = Deadline(cancel, work.timeout_s, self._later)
         if action.batch:
-            shared = Shared(action, target, is_success, work.webhook_secret)
+            shared = Shared(
+                action, target, is_success, work.webhook_secret, work.old_webhook_secret
+            )
             return await self._batcher.run(work, shared, deadline, sink)
         claim = LeaseCheck(work.holds)
         request = Request(

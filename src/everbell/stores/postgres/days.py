@@ -16,7 +16,7 @@ from everbell.stores.postgres.session import NeedsFullPath, Session
 DAY_US = 86_400_000_000
 AHEAD = 7
 NEAR = 400
-"""Days from today that can get a separate partition; more distant days share one."""
+"""Days before today that can get a separate partition; more distant days share one."""
 TRIES = 10
 SWEEP = 5000
 SWEEPS = 10
@@ -56,9 +56,12 @@ class Days:
         await self._make(range(self._today, self._today + days + 1))
 
     async def ensure_partitions(self, slots: Iterable[int]) -> None:
-        """Create partitions for slots in the near future. If that fails, the shared one is used."""
+        """Create partitions for slots around today. If that fails, the shared one is used.
+
+        A later day gets its partitions when it is near, because each one slows down all queries.
+        """
         wanted = {slot // DAY_US for slot in slots} - self._known
-        near = sorted(day for day in wanted if abs(day - self._today) <= NEAR)
+        near = sorted(day for day in wanted if -NEAR <= day - self._today <= AHEAD)
         with contextlib.suppress(StoreError):
             await self._make(near)
 

@@ -8,7 +8,7 @@ from typing import Any
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
-from everbell.stores import rows
+from everbell.stores import answers, rows
 from everbell.stores.postgres import arrays, claims, work
 from everbell.stores.postgres.days import Days
 from everbell.stores.postgres.session import Session, Sql
@@ -107,6 +107,19 @@ async def list_runs(
     return [rows.run(row) for row in found]
 
 
+async def count_unfinished_runs(sql: Sql, where: RunFilter) -> int:
+    """See UnfinishedStore.count_unfinished_runs."""
+    condition, values = _condition(where)
+    return int(await sql.value(f"SELECT count(*) FROM runs WHERE {condition} LIMIT $1", 1, *values))
+
+
+async def future_starts(sql: Sql, where: RunFilter, limit: int) -> dict[int, int]:
+    """See UnfinishedStore.future_starts."""
+    condition, values = _condition(where)
+    query = rows.FIRST_SLOTS.format(f"runs WHERE due_us > $1 AND {condition}", limit)
+    return dict(await sql.rows(query, where.now_us, *values))
+
+
 async def count_future_runs(sql: Sql, where: RunFilter) -> int:
     """See RunStore.count_future_runs."""
     condition, values = _condition(where)
@@ -143,6 +156,7 @@ async def purge(session: Session, days: Days, before_us: int, limit: int) -> int
             before_us,
             limit,
         )
+        await sql.change(answers.PURGE.format("$"), before_us, limit)
         await claims.forget_releases(sql, before_us)
         await sql.change(work.SQL.purge_links, before_us, limit)
         return count

@@ -220,6 +220,12 @@ async def list_jobs(sql: Sql, where: JobFilter, page: Page) -> tuple[list[Job], 
     """See DefinitionStore.list_jobs."""
     values: list[Any] = []
     of_jobs, of_definitions = _terms(where, values)
+    if page.after:
+        term, names = rows.after_term(
+            where.order, page.after, f"${len(values) + 1}", ' COLLATE "C"'
+        )
+        of_jobs.append(term)
+        values += names
     condition = narrowed = " AND ".join(["true", *of_jobs, *of_definitions])
     if of_definitions and where.order != "id" and not (where.failing or where.running):
         # Otherwise the plan looks up the definition of every job.

@@ -65,14 +65,15 @@ async def list_projects(
     sql: Sql, ids: tuple[int, ...] | None, page: Page
 ) -> tuple[list[Project], int]:
     """See DefinitionStore.list_projects."""
-    where = "FROM projects WHERE $1::bigint[] IS NULL OR id = ANY ($1::bigint[])"
+    where = "FROM projects WHERE ($1::bigint[] IS NULL OR id = ANY ($1::bigint[])) AND id > $2"
     found = await sql.rows(
-        f"SELECT {rows.PROJECT} {where} ORDER BY id LIMIT $2 OFFSET $3",
+        f"SELECT {rows.PROJECT} {where} ORDER BY id LIMIT $3 OFFSET $4",
         ids,
+        page.after_id,
         page.limit,
         page.offset,
     )
-    total = await sql.value(f"SELECT count(*) {where}", ids)
+    total = await sql.value(f"SELECT count(*) {where}", ids, page.after_id)
     return [Project(**dict(row)) for row in found], total
 
 
@@ -167,13 +168,10 @@ async def get_credential(sql: Sql, key: int | str) -> Credential:
 
 async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[list[Credential], int]:
     """See DefinitionStore.list_credentials."""
-    found = await sql.rows(
-        f"SELECT {rows.CREDENTIAL} FROM credentials WHERE kind = $3 ORDER BY id LIMIT $1 OFFSET $2",
-        page.limit,
-        page.offset,
-        kind,
-    )
-    total = await sql.value("SELECT count(*) FROM credentials WHERE kind = $1", kind)
+    where, values = "FROM credentials WHERE kind = $1 AND id > $2", (kind, page.after_id)
+    query = f"SELECT {rows.CREDENTIAL} {where} ORDER BY id LIMIT $3 OFFSET $4"
+    found = await sql.rows(query, *values, page.limit, page.offset)
+    total = await sql.value(f"SELECT count(*) {where}", *values)
     return [rows.credential(row) for row in found], total
 
 

@@ -1364,6 +1364,15 @@ CREATE TABLE remembered (
     at_us bigint NOT NULL
 );
 
+CREATE TABLE request_answers (
+    credential_id bigint NOT NULL,
+    route text NOT NULL,
+    key text NOT NULL,
+    at_us bigint NOT NULL,
+    key_id text NOT NULL,
+    sealed bytea NOT NULL
+);
+
 CREATE TABLE run_links (
     slot_us bigint NOT NULL,
     job_id bigint NOT NULL,
@@ -1390,6 +1399,13 @@ CREATE TABLE shard_loads (
     shard integer NOT NULL,
     weight double precision NOT NULL,
     at_us bigint NOT NULL
+);
+
+CREATE TABLE signing_salts (
+    project_id bigint NOT NULL,
+    salt bigint NOT NULL,
+    old_salt bigint NOT NULL,
+    old_until_us bigint NOT NULL
 );
 
 CREATE TABLE spare_leases (
@@ -1505,6 +1521,9 @@ ALTER TABLE ONLY releases
 ALTER TABLE ONLY remembered
     ADD CONSTRAINT remembered_pkey PRIMARY KEY (scope, key);
 
+ALTER TABLE ONLY request_answers
+    ADD CONSTRAINT request_answers_pkey PRIMARY KEY (credential_id, route, key);
+
 ALTER TABLE ONLY run_links
     ADD CONSTRAINT run_links_pkey PRIMARY KEY (slot_us, job_id, trigger_id);
 
@@ -1519,6 +1538,9 @@ ALTER TABLE ONLY secrets
 
 ALTER TABLE ONLY shard_loads
     ADD CONSTRAINT shard_loads_pkey PRIMARY KEY (shard);
+
+ALTER TABLE ONLY signing_salts
+    ADD CONSTRAINT signing_salts_pkey PRIMARY KEY (project_id);
 
 ALTER TABLE ONLY spare_leases
     ADD CONSTRAINT spare_leases_pkey PRIMARY KEY (node);
@@ -1574,6 +1596,10 @@ CREATE INDEX releases_in_scope ON releases USING btree (scope, target_id, until_
 CREATE INDEX releases_until ON releases USING btree (until_us);
 
 CREATE INDEX remembered_at ON remembered USING btree (at_us);
+
+CREATE INDEX request_answers_by_key ON request_answers USING btree (key_id);
+
+CREATE INDEX request_answers_by_time ON request_answers USING btree (at_us);
 
 CREATE INDEX run_links_of_work ON run_links USING btree (job_id, work_slot_us, work_trigger_id);
 
@@ -1640,6 +1666,9 @@ ALTER TABLE ONLY run_links
 
 ALTER TABLE ONLY secrets
     ADD CONSTRAINT secrets_project_id_fkey FOREIGN KEY (project_id) REFERENCES projects(id) ON DELETE CASCADE;
+
+ALTER TABLE ONLY signing_salts
+    ADD CONSTRAINT signing_salts_project_id_fkey FOREIGN KEY (project_id) REFERENCES projects(id) ON DELETE CASCADE;
 
 REVOKE ALL ON FUNCTION drop_day_2(p_before bigint, OUT dropped text, OUT gone bigint) FROM PUBLIC;
 

@@ -8,8 +8,10 @@ from msgspec.structs import astuple
 
 from everbell.domain.errors import NotFoundError, no_such, too_many_secrets
 from everbell.domain.records import KEPT_ACTIONS, EarlierAction, Secret
+from everbell.domain.secrets.signing import SigningSalt
 from everbell.stores import rows
 from everbell.stores.postgres import locks
+from everbell.stores.postgres.projects import get_project
 from everbell.stores.postgres.session import Sql
 
 
@@ -93,3 +95,18 @@ async def jobs_with_earlier_actions(sql: Sql, except_key_id: str) -> list[int]:
 async def reseal_action(sql: Sql, action: EarlierAction) -> None:
     """See SecretStore.reseal_action."""
     await sql.change(rows.RESEAL.format("$"), *astuple(action))
+
+
+async def replace_salt(sql: Sql, project_id: int, salt: int, old_until_us: int) -> None:
+    """See SecretStore.replace_salt."""
+    await locks.lock_definitions(sql)
+    await get_project(sql, project_id)
+    sql.affects_claims = True
+    await sql.change(rows.REPLACE_SALT.format("$"), project_id, salt, old_until_us)
+
+
+async def signing_salts(sql: Sql, known_sum: int = 0) -> dict[int, SigningSalt] | None:
+    """See SecretStore.signing_salts."""
+    if await sql.value(rows.SALTS_SUM) == known_sum:
+        return None
+    return {row[0]: SigningSalt(*row) for row in await sql.rows(rows.SALTS)}

@@ -17,6 +17,7 @@ from everbell.domain.run import Run
 from everbell.domain.runs.work import FailedCount
 from everbell.ports.store import Decided, HeartbeatReply, NewRun
 from everbell.stores.postgres import (
+    answers,
     audit,
     claims,
     cluster,
@@ -163,6 +164,12 @@ class PostgresStore(Connected):
     erase_actions = writes(secrets.erase_actions)
     jobs_with_earlier_actions = reads(secrets.jobs_with_earlier_actions)
     reseal_action = writes(secrets.reseal_action)
+    replace_salt = writes(secrets.replace_salt)
+    signing_salts = reads(secrets.signing_salts, quick=True)
+    keep_answer = writes(answers.keep_answer)
+    get_answer = reads(answers.get_answer)
+    answers_with_key = reads(answers.answers_with_key)
+    reseal_answers = writes(answers.reseal_answers)
     remember = writes(projects.remember)
     revise = writes(health.revise)
     recall = reads(projects.recall)
@@ -198,6 +205,8 @@ class PostgresStore(Connected):
     list_runs = reads(history.list_runs)
     count_runs = reads(history.count_runs)
     count_future_runs = reads(history.count_future_runs)
+    count_unfinished_runs = reads(history.count_unfinished_runs)
+    future_starts = reads(history.future_starts)
     last_runs = reads(history.last_runs)
     suspects = reads(health.suspects)
     last_release_us = reads(health.last_release_us)

@@ -10,7 +10,7 @@ import apsw
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
-from everbell.stores import rows
+from everbell.stores import answers, rows
 from everbell.stores.sqlite import claims, work
 
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
@@ -104,6 +104,23 @@ def list_runs(
     return [rows.run(row) for row in found]
 
 
+def count_unfinished_runs(sql: apsw.Cursor, where: RunFilter) -> int:
+    """See UnfinishedStore.count_unfinished_runs."""
+    condition, values = _condition(where)
+    return sum(
+        sql.execute(f"SELECT count(*) FROM {source} AND {condition}", (*first, *values)).get
+        for source, first in _sources(where)
+    )
+
+
+def future_starts(sql: apsw.Cursor, where: RunFilter, limit: int) -> dict[int, int]:
+    """See UnfinishedStore.future_starts."""
+    condition, values = _condition(where)
+    query = rows.FIRST_SLOTS.format(f"runs INDEXED BY runs_waiting WHERE {condition}", limit)
+    starts: list[Any] = sql.execute(query, values).fetchall()
+    return dict(starts)
+
+
 def count_future_runs(sql: apsw.Cursor, where: RunFilter) -> int:
     """See RunStore.count_future_runs."""
     condition, values = _condition(where)
@@ -151,6 +168,7 @@ def purge(sql: apsw.Cursor, before_us: int, limit: int) -> int:
         " (SELECT scope, key FROM remembered WHERE at_us < ? ORDER BY at_us LIMIT ?)",
         (before_us, limit),
     )
+    sql.execute(answers.PURGE.format("?"), (before_us, limit))
     claims.forget_releases(sql, before_us)
     sql.execute(work.SQL.purge_links, (before_us, limit))
     return len(found)

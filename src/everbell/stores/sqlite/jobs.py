@@ -155,6 +155,10 @@ def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job]
         if value is not None:
             terms.append(term)
             values.append(value)
+    if page.after:
+        term, names = rows.after_term(where.order, page.after, "?")
+        terms.append(term)
+        values += names
     condition = " AND ".join(terms + rows.indexed_terms(where))
     size = "(SELECT octet_length(definition) FROM definitions WHERE job_id = id)"
     order = rows.JOB_ORDER[where.order].format(binary="")

@@ -75,8 +75,10 @@ def list_projects(
     sql: apsw.Cursor, ids: tuple[int, ...] | None, page: Page
 ) -> tuple[list[Project], int]:
     """See DefinitionStore.list_projects."""
-    where = "" if ids is None else f" WHERE id IN ({rows.question_marks(len(ids))})"
-    values = ids or ()
+    where = " WHERE id > ?" + (
+        "" if ids is None else f" AND id IN ({rows.question_marks(len(ids))})"
+    )
+    values = (page.after_id, *(ids or ()))
     found = sql.execute(
         f"SELECT {rows.PROJECT} FROM projects{where} ORDER BY id LIMIT ? OFFSET ?",
         (*values, page.limit, page.offset),
@@ -171,11 +173,12 @@ def list_credentials(
     sql: apsw.Cursor, page: Page, kind: str = "key"
 ) -> tuple[list[Credential], int]:
     """See DefinitionStore.list_credentials."""
+    where = "FROM credentials WHERE kind = ? AND id > ?"
     found = sql.execute(
-        f"SELECT {rows.CREDENTIAL} FROM credentials WHERE kind = ? ORDER BY id LIMIT ? OFFSET ?",
-        (kind, page.limit, page.offset),
+        f"SELECT {rows.CREDENTIAL} {where} ORDER BY id LIMIT ? OFFSET ?",
+        (kind, page.after_id, page.limit, page.offset),
     ).fetchall()
-    total = sql.execute("SELECT count(*) FROM credentials WHERE kind = ?", (kind,)).get
+    total = sql.execute(f"SELECT count(*) {where}", (kind, page.after_id)).get
     return [rows.credential(row) for row in found], total
 
 

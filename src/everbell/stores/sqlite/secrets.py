@@ -10,7 +10,9 @@ from msgspec.structs import astuple
 
 from everbell.domain.errors import NotFoundError, no_such, too_many_secrets
 from everbell.domain.records import KEPT_ACTIONS, EarlierAction, Secret
+from everbell.domain.secrets.signing import SigningSalt
 from everbell.stores import rows
+from everbell.stores.sqlite.projects import get_project
 
 
 def set_secret(sql: apsw.Cursor, secret: Secret, most: int) -> Secret:
@@ -97,3 +99,16 @@ def jobs_with_earlier_actions(sql: apsw.Cursor, except_key_id: str) -> list[int]
 def reseal_action(sql: apsw.Cursor, action: EarlierAction) -> None:
     """See SecretStore.reseal_action."""
     sql.execute(rows.RESEAL.format("?"), astuple(action))
+
+
+def replace_salt(sql: apsw.Cursor, project_id: int, salt: int, old_until_us: int) -> None:
+    """See SecretStore.replace_salt."""
+    get_project(sql, project_id)
+    sql.execute(rows.REPLACE_SALT.format("?"), (project_id, salt, old_until_us))
+
+
+def signing_salts(sql: apsw.Cursor, known_sum: int = 0) -> dict[int, SigningSalt] | None:
+    """See SecretStore.signing_salts."""
+    if sql.execute(rows.SALTS_SUM).get == known_sum:
+        return None
+    return {row[0]: SigningSalt(*row) for row in sql.execute(rows.SALTS)}

@@ -24,7 +24,15 @@ TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table'"
 _LAST = "SELECT name, seq FROM sqlite_sequence"
 _COLUMNS = "SELECT name, iif(type = 'BLOB', 'bytea', 'text') FROM pragma_table_info(?)"
 _LARGE_ROW_TABLES = frozenset(
-    {"definitions", "job_versions", "earlier_actions", "output", "remembered", "audit"}
+    {
+        "definitions",
+        "job_versions",
+        "earlier_actions",
+        "output",
+        "remembered",
+        "request_answers",
+        "audit",
+    }
 )
 
 

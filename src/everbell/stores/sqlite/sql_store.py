@@ -8,6 +8,7 @@ from typing import Self
 from everbell.domain.audit import AuditEntry
 from everbell.domain.cluster.replication import Replication
 from everbell.stores.sqlite import (
+    answers,
     audit,
     claims,
     cluster,
@@ -64,6 +65,12 @@ class SqlStore(Connected):
     erase_actions = writes(secrets.erase_actions, erases=True)
     jobs_with_earlier_actions = reads(secrets.jobs_with_earlier_actions)
     reseal_action = writes(secrets.reseal_action, erases=True)
+    replace_salt = writes(secrets.replace_salt, affects_claims=True)
+    signing_salts = reads(secrets.signing_salts)
+    keep_answer = writes(answers.keep_answer)
+    get_answer = reads(answers.get_answer)
+    answers_with_key = reads(answers.answers_with_key)
+    reseal_answers = writes(answers.reseal_answers, erases=True)
     remember = writes(projects.remember)
     revise = writes(health.revise)
     recall = reads(projects.recall)
@@ -94,6 +101,8 @@ class SqlStore(Connected):
     attempts = reads(history.attempts)
     count_runs = reads(history.count_runs)
     count_future_runs = reads(history.count_future_runs)
+    count_unfinished_runs = reads(history.count_unfinished_runs)
+    future_starts = reads(history.future_starts)
     last_runs = reads(history.last_runs)
     suspects = reads(health.suspects)
     last_release_us = reads(health.last_release_us)

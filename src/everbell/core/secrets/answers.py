@@ -1,0 +1,26 @@
+"""Encrypts stored answers that are plain, or that an earlier key has encrypted."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.domain.secrets.answers import RequestAnswer, seal_answer
+from everbell.domain.secrets.secrets import NONCE_BYTES
+from everbell.ports.answers import AnswerStore
+from everbell.ports.clock import Entropy
+
+
+def sealed(
+    keys: Sequence[bytes], entropy: Entropy, answers: Sequence[RequestAnswer]
+) -> list[RequestAnswer]:
+    """Return answers encrypted with the first key."""
+    return [seal_answer(keys, answer, entropy.token_bytes(NONCE_BYTES)) for answer in answers]
+
+
+async def reseal_batch(
+    store: AnswerStore, keys: Sequence[bytes], entropy: Entropy, old_id: str
+) -> int:
+    """Encrypt some answers of the key ``old_id`` with the first key; return how many."""
+    if answers := await store.answers_with_key(old_id):
+        await store.reseal_answers(sealed(keys, entropy, answers))
+    return len(answers)

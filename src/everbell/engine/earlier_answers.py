@@ -1,0 +1,35 @@
+"""Encrypts the answers to requests that releases before 1.3 stored as plain text."""
+
+from __future__ import annotations
+
+from everbell.core.secrets.answers import reseal_batch
+from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.secrets.answers import PLAIN
+from everbell.engine.dependencies import NodeDependencies
+from everbell.engine.service import Service
+from everbell.ports.clock import Clock
+
+FORMAT = 4
+"""The first format whose nodes read encrypted answers."""
+BATCH_PAUSE_S, POLL_S = 0.1, 10.0
+AGAIN_S = 86_400.0
+"""An old backup may be restored into a cluster whose nodes keep running."""
+
+
+class EarlierAnswers(Service):
+    """Waits until the last older node has stopped, because such a node needs the plain answers."""
+
+    name = "answers"
+
+    def __init__(self, clock: Clock, dependencies: NodeDependencies) -> None:
+        super().__init__(clock)
+        self._store = dependencies.store
+        self._keys = (*dependencies.encryption_keys, dependencies.secret_key)
+        self._entropy = dependencies.entropy
+
+    async def step(self) -> float:
+        """Encrypt one batch."""
+        if older_nodes(await self._store.list_nodes(), self.clock.now_us(), FORMAT):
+            return POLL_S
+        count = await reseal_batch(self._store, self._keys, self._entropy, PLAIN)
+        return BATCH_PAUSE_S if count else AGAIN_S
