@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parents[1] / "src" / "everbell" / "client"
-MODULES = ("core", "jobs", "runs", "admin", "overview", "client")
+MODULES = ("core", "jobs", "runs", "failed_work", "admin", "overview", "client")
 NOTE = "# Generated from everbell/client/aio by scripts/gen_client.py; change that instead.\n"
 WORDS = (
     (r"\basync with AsyncClient\(", "with Client("),

@@ -22,6 +22,7 @@ server doesn't send get a default.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
@@ -56,6 +57,18 @@ SENT = {"JobIn", "JobPatch"}
 ATTRIBUTES = {"from": "start", "to": "end"}
 """``from`` can't be the name of an attribute."""
 MORE = {
+    "FailedChange": '''
+        def added_to(self, earlier: FailedChange | None) -> FailedChange:
+            """Return this page with the numbers of the earlier pages added."""
+            if earlier is None:
+                return self
+            return msgspec.structs.replace(
+                self,
+                count=self.count + earlier.count,
+                retrying=self.retrying + earlier.retrying,
+                left_out=dict(Counter(self.left_out) + Counter(earlier.left_out)),
+            )
+    ''',
     "Project": '''
         etag: str = ""
         """Its version, to be given as ``if_match``; empty in lists."""

@@ -182,6 +182,20 @@ export interface Runs {
   retry (run: RunRef, body?: { downstream?: boolean }): Promise<schemas.RunOut>
 }
 
+export type FailedQuery = InProject & { job?: JobRef, from?: Instant, to?: Instant }
+export interface FailedProgress { onProgress?: (soFar: schemas.FailedChangeOut) => void }
+
+/** Changes continue to the last page, and return the sum of all pages. */
+export interface FailedWork {
+  list (query?: FailedQuery & { limit?: number, cursor?: string }): Pages<schemas.FailedWorkOut>
+  count (query?: FailedQuery): Promise<schemas.FailedCountOut>
+  /** Work that is done or under way isn't sent again. */
+  retry (body?: schemas.FailedRetryIn, options?: FailedProgress): Promise<schemas.FailedChangeOut>
+  dismiss (body?: schemas.FailedDismissIn, options?: FailedProgress): Promise<schemas.FailedChangeOut>
+  /** Lists work that failed before version 1.3. */
+  scan (body?: schemas.FailedScanIn, options?: FailedProgress): Promise<schemas.FailedChangeOut>
+}
+
 export interface Holds {
   create (body: schemas.HoldIn): Promise<schemas.HoldOut>
   /** All holds; or those that pause a `job`, or else all jobs of a `project`. */
@@ -261,6 +275,7 @@ export class Everbell {
   readonly sessions: Sessions
   readonly jobs: Jobs
   readonly runs: Runs
+  readonly failed: FailedWork
   readonly holds: Holds
   readonly limits: Limits
   readonly secrets: Secrets

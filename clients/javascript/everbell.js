@@ -69,6 +69,11 @@ export const OPERATIONS = {
   runs_output: ['GET', '/runs/{id}/output'],
   runs_cancel: ['POST', '/runs/{id}/cancel', 'again'],
   runs_retry: ['POST', '/runs/{id}/retry'],
+  failed_list: ['GET', '/failed-work'],
+  failed_count: ['GET', '/failed-work/count'],
+  failed_retry: ['POST', '/failed-work/retry', 'again'],
+  failed_dismiss: ['POST', '/failed-work/dismiss', 'again'],
+  failed_scan: ['POST', '/failed-work/scan', 'again'],
   simulate: ['GET', '/simulate'],
   verify: ['GET', '/verify'],
   holds_create: ['POST', '/holds'],
@@ -574,6 +579,27 @@ class Jobs extends Group {
   }
 }
 
+class FailedWork extends Group {
+  list (query) { return this._list('failed_list', query) }
+  count (query) { return this._data('failed_count', { query }) }
+  retry (body, options) { return this.#change('failed_retry', body, options) }
+  dismiss (body, options) { return this.#change('failed_dismiss', body, options) }
+  scan (body, options) { return this.#change('failed_scan', body, options) }
+
+  /** Repeat a request until its last page, and return the sum of all pages. */
+  async #change (name, body = {}, { onProgress } = {}) {
+    let total = { count: 0, retrying: 0, left_out: {}, next: body.cursor }
+    do {
+      const page = await this._data(name, { body: { ...body, cursor: total.next } })
+      const leftOut = { ...total.left_out }
+      for (const why in page.left_out) leftOut[why] = (leftOut[why] ?? 0) + page.left_out[why]
+      total = { ...page, count: total.count + page.count, retrying: total.retrying + page.retrying, left_out: leftOut }
+      onProgress?.(total)
+    } while (total.next)
+    return total
+  }
+}
+
 class Runs extends Group {
   list (query) { return this._list('runs_list', query) }
   get (id, query) { return this._data('runs_get', { id, query }) }
@@ -716,6 +742,7 @@ export class Everbell {
     this.sessions = new Sessions(core)
     this.jobs = new Jobs(core)
     this.runs = new Runs(core)
+    this.failed = new FailedWork(core)
     this.holds = new Holds(core)
     this.limits = new Limits(core)
     this.secrets = new Secrets(core)

@@ -405,7 +405,7 @@ export interface JobOut {
   failures: number
 }
 
-/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. */
+/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. `work` is in a single run, and in lists if `include` names it. */
 export interface RunOut {
   id: string
   job_id: number
@@ -423,6 +423,7 @@ export interface RunOut {
   attempts?: Array<AttemptOut>
   needs?: Array<NeedOut>
   downstream?: DownstreamOut
+  work?: WorkOut
   matching_line?: string | null
   project_id: number
   state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
@@ -487,6 +488,13 @@ export interface DownstreamRunOut {
   /** ISO 8601, UTC, ends with Z */
   slot: string
   timezone: string
+  state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
+}
+
+/** What a run shares with those that retry or replace it. `id` is that of the first run. `run` is the one whose `state` counts: a successful, an unfinished, or else the last one. */
+export interface WorkOut {
+  id: string
+  run: string
   state: "cancelled" | "claimed" | "failed" | "lost" | "missed" | "queued" | "running" | "skipped" | "succeeded" | "timed_out"
 }
 
@@ -653,6 +661,73 @@ export interface LineOut {
 /** With `downstream`, the runs that gave up waiting for this one are retried too. Slots that have succeeded, or have an unfinished run, are then left as they are. */
 export interface RunRetryIn {
   downstream?: boolean
+}
+
+/** Work that has failed and isn't done. `id` is that of its first run; `run` failed last. `failed_at` is the time of the first failure. After `expires_at`, the run and its input are deleted, and the work can't be retried any more. */
+export interface FailedWorkOut {
+  id: string
+  state: "failed" | "retrying"
+  /** ISO 8601, UTC, ends with Z */
+  failed_at: string
+  /** ISO 8601, UTC, ends with Z */
+  expires_at: string
+  run: RunOut
+}
+
+/** How much work isn't done: `failed` waits for a retry, and `retrying` has got one. `expired` work has left the history; `expired_jobs` names up to 100 of its jobs. */
+export interface FailedCountOut {
+  failed?: number
+  retrying?: number
+  expired?: number
+  expired_jobs?: Array<ExpiredWorkOut>
+}
+
+/** How much work of a job was still undone when its runs left the history. */
+export interface ExpiredWorkOut {
+  job_id: number
+  job: string
+  count: number
+}
+
+/** The failed work to retry; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds runs of `at_most_once` jobs that had started, runs of `stopped` (disabled or parked) jobs, and `old_input` from before the job needed more rights. */
+export interface FailedRetryIn {
+  project?: number | string | null
+  job?: number | string | null
+  from?: string | null
+  to?: string | null
+  cursor?: string | null
+  ids?: Array<string> | null
+  dry_run?: boolean
+  include?: Array<"at_most_once" | "old_input" | "stopped">
+}
+
+/** `count`: how much work was retried, dismissed or added; after a dry run, how much would be. If `next` is set, repeat the request with it as `cursor`. With `first_cursor`, a request covers the same time as its dry run. `retrying`: work that already has a retry. `left_out`: work that wasn't retried, by the value of `include` that it needs, or `cannot_run`. */
+export interface FailedChangeOut {
+  count: number
+  retrying: number
+  left_out: Record<string, number>
+  first_cursor: string
+  next: string | null
+}
+
+/** The failed work to dismiss; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. */
+export interface FailedDismissIn {
+  project?: number | string | null
+  job?: number | string | null
+  from?: string | null
+  to?: string | null
+  cursor?: string | null
+  ids?: Array<string> | null
+  dry_run?: boolean
+}
+
+/** The runs to search, by their planned time. `cursor` is `next` of the last response. */
+export interface FailedScanIn {
+  project?: number | string | null
+  job?: number | string | null
+  from?: string | null
+  to?: string | null
+  cursor?: string | null
 }
 
 /** A limit: `active` runs currently share it, `jobs` use it. */
@@ -1075,6 +1150,7 @@ export interface StatusOut {
   timezone?: string
   attention?: Array<StallOut>
   future_runs?: number
+  failed_work?: FailedCountOut
 }
 
 /** The result of a check: its subject, what was found, and how to fix it. */

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import get_args
+from typing import Any, get_args
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ from everbell.domain.run import Run, RunKey, State, Trigger
 from everbell.ports.store import RunFilter
 from everbell.serving.problems import ParameterError
 from everbell.shapes.overview import LineOut, LinesOut
-from everbell.shapes.records import PageOut, RunOut, RunRetryIn
+from everbell.shapes.records import PageOut, RunOut, RunRetryIn, WorkOut
 from everbell.shapes.times import iso
 from everbell.usecases import views
 from everbell.usecases.cluster import nodes
@@ -29,6 +29,7 @@ from everbell.usecases.runs import future_runs, output_lines, runs
 
 MAX_OFFSET = 1 << 60
 MAX_LINES, LINES_BYTES = 1000, 500_000
+_INCLUDED = ("node_name", "work")
 _EVENT_ID = re.compile(r"(?:([0-9]{1,7})-)?([0-9]{1,18})\Z")
 
 
@@ -50,7 +51,7 @@ _RUN_QUERY = (
         {"type": "boolean"},
     ),
     Param("grep", "Only runs that printed this plain text. A page may be empty.", NAMED),
-    Param("include", "Fields to add, separated by commas.", some_of(("node_name",))),
+    Param("include", "Fields to add, separated by commas.", some_of(_INCLUDED)),
     LIMIT,
     Param(
         "cursor",
@@ -94,7 +95,10 @@ async def list_runs(call: Call) -> Response:
     shown = await views.runs(call.services, found[:limit])
     if text:
         shown = [replace(one, matching_line=lines[one.id]) for one in shown]
-    if call.words("include", ("node_name",)):
+    included = call.words("include", _INCLUDED)
+    if "work" in included:
+        shown = await _with_work(call, found[:limit], shown)
+    if "node_name" in included:
         shown = await _with_node_names(call, shown)
     total = await future_runs.count(call.services, call.actor, where) if where.future else UNSET
     return answer(shown, page=PageOut(limit=limit, next=more, total=total))
@@ -110,6 +114,7 @@ async def get_run(call: Call) -> Response:
     why = shown.why if job is None else await why_run(call.services, run, job)
     needs = [] if job is None else await slot_graph.run_needs(call.services, call.actor, job, run)
     shown = replace(shown, needs=tuple(map(views.need, needs)))
+    [shown] = await _with_work(call, [run], [shown])
     if call.flag("downstream") and job is not None:
         found = await slot_graph.run_downstream(call.services, call.actor, job, run)
         behind = [it for it, _ in found.runs]
@@ -117,6 +122,14 @@ async def get_run(call: Call) -> Response:
             shown, downstream=await views.downstream(call.services, behind, more=found.has_more)
         )
     return answer((await _with_node_names(call, [replace(shown, input=received, why=why)]))[0])
+
+
+async def _with_work(call: Call, stored: list[Run], shown: list[RunOut]) -> list[RunOut]:
+    works = {
+        key.id: WorkOut(id=work.key.id, run=work.deciding.id, state=work.deciding.state)
+        for key, work in (await runs.works_of(call.services, call.actor, stored)).items()
+    }
+    return [replace(run, work=works[run.id]) for run in shown]
 
 
 async def _with_node_names(call: Call, shown: list[RunOut]) -> list[RunOut]:
@@ -217,7 +230,7 @@ def _last_event(call: Call) -> tuple[int, int] | None:
 async def cancel_run(call: Call) -> Response:
     """Cancel a run. A queued run ends at once; others stay active until a node ends them."""
     run = await runs.cancel(call.services, call.actor, call.key)
-    return answer(views.run(run, await _job(call, run)))
+    return answer(views.run(run, await _job(call, run)), **_notes(call))
 
 
 @Endpoint(
@@ -239,7 +252,11 @@ async def retry_run(call: Call) -> Response:
     else:
         run = await runs.retry(services, call.actor, call.key)
     shown = replace(views.run(run, await _job(call, run)), downstream=behind or UNSET)
-    return answer(shown, 201, {"location": f"/api/v1/runs/{run.id}"})
+    return answer(shown, 201, {"location": f"/api/v1/runs/{run.id}"}, **_notes(call))
+
+
+def _notes(call: Call) -> dict[str, Any]:
+    return {"notes": call.warnings} if call.warnings else {}
 
 
 async def _job(call: Call, run: Run) -> Job | None:

@@ -21,6 +21,7 @@ from everbell.cli.output import (
     print_json,
     print_record,
 )
+from everbell.cli.runs.failed import summary_lines
 from everbell.client.errors import NotFound
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ConfigError
@@ -169,7 +170,7 @@ def status() -> None:
     if state().form == "json":
         print_json({"data": data})
         return
-    nodes, holds, running, waiting, long, stalled, failing, parked, attention, future = (
+    nodes, holds, running, waiting, long, stalled, failing, parked, attention, future, undone = (
         data.values()
     )
     _show_nodes([one for one in nodes if "agent" not in one["roles"]])
@@ -208,6 +209,9 @@ def status() -> None:
     shown = {one["job_id"] for one in stalled}
     failed = [one for one in failing if one not in parked and one.get("id") not in shown]
     _show_section("failing", [_failure_text(one, causes.get(one.get("id"))) for one in failed])
+    if lines := summary_lines(undone, SHOWN):
+        total = undone["failed"] + undone["retrying"] + undone["expired"]
+        _show_section("undone", [*lines, "`everbell failed list` shows them"], total)
     lines = [
         f"{one['id']}  {one['scope']} {one['target_id'] or ''}  {one['reason']}" for one in holds
     ]
@@ -234,7 +238,10 @@ def _read_status(api: Api) -> dict[str, Any]:
     except NotFound:
         data = _read_older_status(api)
     sections = {name: data.get(name) or [] for name in SECTIONS}
-    return sections | {"future_runs": data.get("future_runs", 0)}
+    return sections | {
+        "future_runs": data.get("future_runs", 0),
+        "failed_work": data.get("failed_work", {}),
+    }
 
 
 def _read_older_status(api: Api) -> dict[str, Any]:

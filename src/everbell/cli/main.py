@@ -70,6 +70,7 @@ COMMANDS = {
     "status": ("everbell.cli.cluster:status", "Show nodes, active runs, failing jobs and holds."),
     "job": ("everbell.cli.jobs.job:job", "Create, edit, run and list jobs."),
     "run": ("everbell.cli.runs.run:run", "List runs, read their output, cancel and retry them."),
+    "failed": ("everbell.cli.runs.failed:failed", "List, retry and dismiss work that has failed."),
     "ping": ("everbell.cli.urls.ping:ping", "Report a job that runs elsewhere."),
     "why": ("everbell.cli.ledger:why", "Explain why a job ran, or didn't."),
     "schedule": (
@@ -123,7 +124,7 @@ COMMANDS = {
 LAYOUT = Layout(
     {
         "Common commands": "demo init start open status job run alert import",
-        "Schedules and missed runs": "why schedule hold backfill verify simulate",
+        "Schedules and missed runs": "why schedule hold failed backfill verify simulate",
         "Managing jobs": "apply export project limit secret ping",
         "Server": "service stop config doctor",
         "Database": "backup restore compact migrate",

@@ -50,7 +50,11 @@ if TYPE_CHECKING:
         DownstreamRun,
         Dst,
         Expect,
+        ExpiredWork,
         ExternalAction,
+        FailedChange,
+        FailedCount,
+        FailedWork,
         Health,
         Hold,
         HoldEffect,
@@ -91,6 +95,7 @@ if TYPE_CHECKING:
         Verification,
         Version,
         Why,
+        Work,
     )
     from everbell.client.sync.client import Client
     from everbell.client.wire import End
@@ -127,7 +132,11 @@ __all__ = [
     "Dst",
     "End",
     "Expect",
+    "ExpiredWork",
     "ExternalAction",
+    "FailedChange",
+    "FailedCount",
+    "FailedWork",
     "FieldError",
     "Forbidden",
     "Health",
@@ -183,6 +192,7 @@ __all__ = [
     "VersionMismatch",
     "WaitTimeout",
     "Why",
+    "Work",
 ]
 
 

@@ -8,6 +8,7 @@ server doesn't send get a default.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
@@ -453,7 +454,7 @@ class Run(Record, frozen=True, kw_only=True):
     is in its state: its error, what it waits for, or why it didn't run. ``node_name`` is in
     lists only if ``include`` names it. ``needs`` is only in a single run, with the present
     state of the jobs that it needs; ``downstream`` only on request. ``matching_line`` is what
-    ``grep`` found.
+    ``grep`` found. ``work`` is in a single run, and in lists if ``include`` names it.
     """
 
     id: str
@@ -471,6 +472,7 @@ class Run(Record, frozen=True, kw_only=True):
     attempts: tuple[Attempt, ...] = ()
     needs: tuple[Need, ...] = ()
     downstream: Downstream | None = None
+    work: Work | None = None
     matching_line: str | None = None
     project_id: int = 0
     state: str = ""
@@ -548,6 +550,18 @@ class DownstreamRun(Record, frozen=True, kw_only=True):
     job: str = ""
     slot: datetime
     timezone: str = ""
+    state: str = ""
+
+
+class Work(Record, frozen=True, kw_only=True):
+    """What a run shares with those that retry or replace it. ``id`` is that of the first run.
+
+    ``run`` is the one whose ``state`` counts: a successful, an unfinished, or else the last
+    one.
+    """
+
+    id: str
+    run: str = ""
     state: str = ""
 
 
@@ -697,6 +711,69 @@ class Line(Record, frozen=True, kw_only=True):
     at: datetime
     text: str = ""
     cut: int = 0
+
+
+class FailedWork(Record, frozen=True, kw_only=True):
+    """Work that has failed and isn't done. ``id`` is that of its first run; ``run`` failed
+    last.
+
+    ``failed_at`` is the time of the first failure. After ``expires_at``, the run and its input
+    are deleted, and the work can't be retried any more.
+    """
+
+    id: str
+    state: str = ""
+    failed_at: datetime
+    expires_at: datetime
+    run: Run
+
+
+class FailedCount(Record, frozen=True, kw_only=True):
+    """How much work isn't done: ``failed`` waits for a retry, and ``retrying`` has got one.
+
+    ``expired`` work has left the history; ``expired_jobs`` names up to 100 of its jobs.
+    """
+
+    failed: int = 0
+    retrying: int = 0
+    expired: int = 0
+    expired_jobs: tuple[ExpiredWork, ...] = ()
+
+
+class ExpiredWork(Record, frozen=True, kw_only=True):
+    """How much work of a job was still undone when its runs left the history."""
+
+    job_id: int = 0
+    job: str = ""
+    count: int = 0
+
+
+class FailedChange(Record, frozen=True, kw_only=True):
+    """``count``: how much work was retried, dismissed or added; after a dry run, how much would
+    be.
+
+    If ``next`` is set, repeat the request with it as ``cursor``. With ``first_cursor``, a
+    request covers the same time as its dry run. ``retrying``: work that already has a retry.
+    ``left_out``: work that wasn't retried, by the value of ``include`` that it needs, or
+    ``cannot_run``.
+    """
+
+    count: int = 0
+    retrying: int = 0
+    left_out: dict[str, int] = {}
+    first_cursor: str = ""
+    next: str | None = None
+
+    def added_to(self, earlier: FailedChange | None) -> FailedChange:
+        """Return this page with the numbers of the earlier pages added."""
+        if earlier is None:
+            return self
+        return msgspec.structs.replace(
+            self,
+            count=self.count + earlier.count,
+            retrying=self.retrying + earlier.retrying,
+            left_out=dict(Counter(self.left_out) + Counter(earlier.left_out)),
+        )
 
 
 class Limit(Record, frozen=True, kw_only=True):
@@ -1104,6 +1181,7 @@ class Status(Record, frozen=True, kw_only=True):
     timezone: str = "UTC"
     attention: tuple[Stall, ...] = ()
     future_runs: int = 0
+    failed_work: FailedCount | None = None
 
 
 class Diagnosis(Record, frozen=True, kw_only=True):

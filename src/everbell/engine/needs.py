@@ -17,7 +17,7 @@ from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.planner import QUEUE_MAX
 from everbell.domain.pipelines.needs import NEEDS, is_waiting, must_wait, obstacle
 from everbell.domain.run import RunKey
-from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.keys import is_of_slot, work_in_key
 from everbell.engine.catalog import Catalog
 from everbell.engine.service import Service
 from everbell.engine.waits import follow_changes
@@ -83,7 +83,8 @@ class WaitingRuns(Service):
         job_id = key.job_id
         # A check in progress may have read the run before its end.
         if self._is_checking or job_id in self._blocked or job_id in self._blocked_before:
-            self._ended[job_id] = min(key.slot_us, self._ended.get(job_id, key.slot_us))
+            slot_us = (work_in_key(key) or key).slot_us
+            self._ended[job_id] = min(slot_us, self._ended.get(job_id, slot_us))
             self.wake()
         self.poll_soon()
 

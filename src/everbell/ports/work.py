@@ -19,7 +19,7 @@ class WorkFilter(Record, frozen=True):
     """
 
     project_ids: tuple[int, ...] | None = None
-    job_id: int | None = None
+    job_ids: tuple[int, ...] | None = None
     from_us: int | None = None
     to_us: int | None = None
     keys: tuple[RunKey, ...] | None = None

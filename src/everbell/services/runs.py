@@ -1,7 +1,7 @@
 """Starts, retries, cancels and lists runs."""
 
+from everbell.core.runs import UNLINKED_MAX as TRIES_READ
 from everbell.usecases.runs.runs import (
-    TRIES_READ,
     Repaired,
     attempts,
     cancel,

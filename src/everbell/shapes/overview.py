@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
+import msgspec
 from msgspec import Meta
 
 from everbell.domain.ledger.marks import Mark
 from everbell.domain.records import ReleaseChoice
+from everbell.shapes.failed_work import FailedCountOut
 from everbell.shapes.forms import In, Out, Time, TimeIn
 from everbell.shapes.job import JobOut
 from everbell.shapes.ledger import FieldOut
@@ -36,6 +38,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     timezone: str = "UTC"
     attention: tuple[StallOut, ...] = ()
     future_runs: int = 0
+    failed_work: FailedCountOut = msgspec.field(default_factory=FailedCountOut)
 
 
 class DiagnosisOut(Out, frozen=True, kw_only=True):

@@ -116,6 +116,17 @@ class RunInputOut(msgspec.Struct, frozen=True, kw_only=True):
     env: tuple[str, ...] = ()
 
 
+class WorkOut(Out, frozen=True, kw_only=True):
+    """What a run shares with those that retry or replace it. ``id`` is that of the first run.
+
+    ``run`` is the one whose ``state`` counts: a successful, an unfinished, or else the last one.
+    """
+
+    id: str
+    run: str
+    state: State
+
+
 class NeedOut(Out, frozen=True, kw_only=True):
     """A job that a run needs, with the ``slot`` that counts and the ``run`` that decides it.
 
@@ -165,6 +176,7 @@ class RunOut(Out, frozen=True, kw_only=True):
     its state: its error, what it waits for, or why it didn't run. ``node_name`` is in lists
     only if ``include`` names it. ``needs`` is only in a single run, with the present state of the
     jobs that it needs; ``downstream`` only on request. ``matching_line`` is what ``grep`` found.
+    ``work`` is in a single run, and in lists if ``include`` names it.
     """
 
     id: str
@@ -182,6 +194,7 @@ class RunOut(Out, frozen=True, kw_only=True):
     attempts: tuple[AttemptOut, ...] | msgspec.UnsetType = msgspec.UNSET
     needs: tuple[NeedOut, ...] | msgspec.UnsetType = msgspec.UNSET
     downstream: DownstreamOut | msgspec.UnsetType = msgspec.UNSET
+    work: WorkOut | msgspec.UnsetType = msgspec.UNSET
     matching_line: str | msgspec.UnsetType | None = msgspec.UNSET
 
 

@@ -165,12 +165,14 @@ def _links_to(work: str) -> str:
 
 def _owned(where: WorkFilter) -> str:
     """Return the condition for the job and the projects of a filter."""
-    terms = ["true"] if where.job_id is None else [f"w.job_id = {where.job_id:d}"]
-    if where.project_ids is not None:
-        ids = ", ".join(f"{project_id:d}" for project_id in where.project_ids or (0,))
-        # The index of the job is the narrower one.
-        terms.append(f"w.project_id{'' if where.job_id is None else ' + 0'} IN ({ids})")
-    return " AND ".join(terms)
+    # With jobs, `+ 0` makes the database use their index, which is the narrower one.
+    project = "w.project_id + 0" if where.job_ids else "w.project_id"
+    terms = [
+        f"{column} IN ({', '.join(f'{number:d}' for number in ids or (0,))})"
+        for column, ids in (("w.job_id", where.job_ids), (project, where.project_ids))
+        if ids is not None
+    ]
+    return " AND ".join(terms) or "true"
 
 
 def expired(where: WorkFilter) -> str:

@@ -27,7 +27,7 @@ from everbell.usecases.ledger import explain_run, timeline
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.rights import control
-from everbell.usecases.runs import future_runs, output_lines
+from everbell.usecases.runs import failed_work, future_runs, output_lines
 from everbell.usecases.schedule import preview
 from everbell.usecases.urls import refusals
 from everbell.web import attention, settings_words, strips
@@ -84,6 +84,7 @@ async def show_job(visit: Visit) -> Response:
         visit,
         "job.html",
         graph_us=graph_us,
+        undone=(await failed_work.count(services, actor, failed_work.Selection(job=job.id))).text,
         graph=graph_us and draw(await slot_graph.graph_at(services, actor, job, graph_us)),
         job=job,
         shown=shown,

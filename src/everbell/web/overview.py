@@ -21,6 +21,7 @@ from everbell.usecases.ledger import timeline, totals
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.ledger.totals import PERIODS_S, Period, Steps, Totals
 from everbell.usecases.projects import projects
+from everbell.usecases.runs import failed_work
 from everbell.web import attention, strips
 from everbell.web.alerts import failing as failing_alerts
 from everbell.web.changes import described
@@ -71,7 +72,8 @@ async def show_overview(visit: Visit) -> Response:
     )
     if not total:
         return await page(visit, "empty.html", axis=axis)
-    visit.is_pending = None in sums or needy is None
+    undone = await failed_work.recent_count(services, actor)
+    visit.is_pending = None in sums or needy is None or undone is None
     lost = sums.check.unaccounted if sums.check else Counter[int]()
     unsent = await failing_alerts(visit) if alerts else []
     known = {it.job.id: it for it in needy.problems} if needy else {}
@@ -108,7 +110,8 @@ async def show_overview(visit: Visit) -> Response:
         peak=sums.outlook and sums.outlook.peak(axis.times.now_us),
         problems=problems,
         failing=max(failing, len(problems)),
-        is_examined=needy is not None,
+        is_examined=needy is not None and undone is not None,
+        undone=undone.text if undone else "",
         coming=list(zip(others, rows[len(problems) :], strict=True)),
         rest=await _rest(visit, axis, sums, rows, total),
         is_by_project=total > BY_PROJECT,

@@ -11,7 +11,7 @@ from starlette.responses import Response, StreamingResponse
 
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import US, Job
-from everbell.domain.run import FINAL, Attempt, Run
+from everbell.domain.run import FINAL, UNFINISHED, Attempt, Run
 from everbell.ports.store import RunFilter
 from everbell.usecases import holds, views
 from everbell.usecases.cluster import nodes
@@ -78,9 +78,13 @@ async def show_run(visit: Visit) -> Response:
     given, hold = views.run_input(received), holds.held_by(job, held)
     if run.due_us > services.clock.now_us():
         hold = None  # it waits for its time
+    work = (await runs.works_of(services, actor, [run]))[run.key]
     return await page(
         visit,
         "run.html",
+        work=work,
+        is_covered=work.deciding.key != run.key
+        and work.deciding.state in {"succeeded", *UNFINISHED},
         job=job,
         it=run_row(run, job, length=None),
         # A retry continues under a hold, unless that pauses retries.

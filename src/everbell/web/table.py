@@ -13,6 +13,7 @@ _MODULES = (
     "everbell.web.credentials",
     "everbell.web.crontab",
     "everbell.web.display",
+    "everbell.web.failed_work",
     "everbell.web.history",
     "everbell.web.holds",
     "everbell.web.job",

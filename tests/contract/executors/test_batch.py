@@ -59,7 +59,7 @@ async def test_one_request_for_all_that_start_together(server):
         "token": 42,
         "trigger": "schedule",
         "scheduled_at": "2025-11-21T08:00:00Z",
-        "work_id": "17-1763712000000000",
+        "work_id": f"0-{SLOT_US}",
     }
 
 

@@ -40,6 +40,9 @@ STEPS = [
     ("jobs_run", "POST", "/jobs/j/runs", {"reason": "r"}, "run.start"),
     ("runs_cancel", "POST", "/runs/{run}/cancel", None, "run.cancel"),
     ("runs_retry", "POST", "/runs/{run}/retry", None, "run.retry"),
+    ("failed_retry", "POST", "/failed-work/retry", {}, None),  # nothing has failed
+    ("failed_dismiss", "POST", "/failed-work/dismiss", {}, None),
+    ("failed_scan", "POST", "/failed-work/scan", {}, None),
     ("jobs_hold", "POST", "/jobs/j/hold", {"reason": "r"}, "hold.create"),
     ("holds_release", "POST", "/holds/1/release", {"missed": "skip"}, "hold.release.skip"),
     ("holds_create", "POST", "/holds", {"scope": "all"}, "hold.create"),

@@ -55,7 +55,7 @@ class WorkContract:
         assert await listed(store) == ["a", "b", "c"]
         assert await listed(store, ALL, 1, Place(NOW + 2, first)) == ["b"]
         for where, names in (
-            (WorkFilter(job_id=other.id, project_ids=(job.project_id,)), ["c"]),
+            (WorkFilter(job_ids=(other.id,), project_ids=(job.project_id,)), ["c"]),
             (WorkFilter(project_ids=()), []),
             (WorkFilter(from_us=NOW + 5, to_us=NOW + 5), ["b"]),
             (WorkFilter(keys=(first, first), to_us=NOW + 9), ["a"]),
@@ -118,7 +118,7 @@ class WorkContract:
         assert sorted(await store.settled_work(10)) == keys[:3]
         await asyncio.gather(store.forget_work(keys[:1]), store.forget_work(keys))
         assert await store.count_failed(ALL) == FailedCount(retrying=1, expired=2)
-        assert await store.list_expired(WorkFilter(job_id=job.id), 10) == [(job.id, 2)]
+        assert await store.list_expired(WorkFilter(job_ids=(job.id,)), 10) == [(job.id, 2)]
         for where in (WorkFilter(project_ids=(99,)), WorkFilter(from_us=0)):
             assert await store.dismiss_expired(where) == 0
         assert [await store.dismiss_expired(ALL) for _ in range(2)] == [2, 0]

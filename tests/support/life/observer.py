@@ -27,7 +27,7 @@ from support.life.fields import FIELDS
 _UNSET = dict.fromkeys(FIELDS)
 """A response leaves out new fields that are null."""
 _WRITES = {
-    "INSERT ON runs": "new.slot_us, new.job_id, new.trigger_id",
+    "INSERT ON runs": "new.slot_us, new.job_id, new.trigger_id, new.reason",
     "UPDATE ON runs": "new.slot_us, new.job_id, new.trigger_id",
     "UPDATE OF version, parked ON jobs": "'jobs'",
     "INSERT ON jobs": "'jobs'",
@@ -63,12 +63,14 @@ class Observer:
         """Record what has changed; return the runs among that. ``user`` has just sent a request."""
         written, rows = list(self.written), []
         self.written.clear()
+        # A run can end, and lose its first reason, before it is read.
+        reasons = {RunKey(*values[:3]): values[3] for values in written if len(values) == 4}
         if ("jobs",) in written:
             await self._read_jobs(user)
         if ("holds",) in written:
             await self._read_holds(choice)
-        for key in (RunKey(*it) for it in written if len(it) == 3):
-            rows += await self._read_run(key)
+        for key in (RunKey(*it) for it in dict.fromkeys(it[:3] for it in written if it[2:])):
+            rows += await self._read_run(key, reasons.get(key, ""))
         target, jobs = self.world.target, self.record.jobs
         for found, name in ((target.calls, "calls"), (target.messages, "messages")):
             for it in found:
@@ -113,7 +115,7 @@ class Observer:
             if it.end == NEVER:
                 _mark(it.drained, self.world.now(), is_on=it.name in drained)
 
-    async def _read_run(self, key):
+    async def _read_run(self, key, first_reason):
         try:
             run = await self.world.store.get_run(key)
         except NotFoundError:
@@ -121,6 +123,9 @@ class Observer:
         job, times = self.record.jobs[key.job_id], (run.due_us, run.started_us, run.finished_us)
         slots = (key.slot_us / US, (run.until_us or key.slot_us) / US)
         row = job.rows.setdefault(run.id, Row(run.id, *slots, run.trigger, []))
+        if not row.phases and key.trigger_id:
+            row.has_input = bool(await self.world.store.read_input(key))
+            row.retried = first_reason.partition("retry of ")[2]
         phase = Phase(
             self.world.now(), run.state, *(it and it / US for it in times), run.reason_parts.code
         )
@@ -135,7 +140,9 @@ class Observer:
         reader, now = self.reader, self.world.now()
         jobs = [it for it in self.record.jobs.values() if it.deleted == NEVER]
         ids = {it.body["name"]: it.id for it in jobs}
-        listed = (await reader.get("/status")).data["attention"]
+        status = (await reader.get("/status")).data
+        listed, counted = status["attention"], status["failed_work"]
+        undone = counted["failed"] + counted["retrying"] + counted["expired"]
         views = {"status": {it["job_id"]: (it["code"], seconds(it["since"])) for it in listed}}
         view, why = chance.choice(["list", "list", "doctor", "metrics", "overview", "why"]), {}
         if view == "list":
@@ -167,7 +174,7 @@ class Observer:
                 is_named = re.search("needs attention|is stalled", str(it["facts"])) is not None
                 if is_named or not (it["state"] in FAILED or it["blocked"]):  # or that says it
                     why[job.id] = is_named
-        self.record.looks.append(Look(now, views, why))
+        self.record.looks.append(Look(now, views, why, undone))
 
 
 def _mark(spans, now, *, is_on):

@@ -330,6 +330,45 @@ async def retry(step, route):
         step.life.record.retries |= {it.id: step.user for it in new}
 
 
+@operation("POST /jobs/{id}/runs", weight=2)
+async def fail_requests(step, route):
+    """Let runs with their own input fail, and deal with them after a while."""
+    job = step.runner()
+    for _ in range(step.pick(1, 2)):
+        body = {"data": step.marker()} | ({"at": iso(step.now + 1)} if step.maybe() else {})
+        step.world.target.fates[job.id].append((True, 0))
+        await step.send(route, job.id, body)
+    step.afterwards(
+        step.pick(5, step.duration()), lambda later: retry_failed(later, later.route(*_RETRIES))
+    )
+
+
+_RETRIES = ("POST /failed-work/retry", "POST /ui/failed/retry")
+
+
+@operation(*_RETRIES, weight=2)
+async def retry_failed(step, route):
+    """Retry all failed work, at times twice. Nobody vouches for its input."""
+    body = {"include": step.pick([], ["at_most_once", "stopped"])}
+    body |= {"job": step.job.id} if step.maybe(0.3) else {}
+    for _ in range(step.pick(1, 2)):
+        await step.send(route, "", body)
+        for _, row in step.changed:
+            row.is_resent |= len(row.phases) == 1 and row.seen >= step.now and "-r" in row.id
+
+
+@operation("POST /failed-work/dismiss", "POST /ui/failed/dismiss")
+async def dismiss_failed(step, route):
+    if await step.send(route, "", {"job": step.job.id}):
+        for job in step.family():
+            job.dismissals.append(step.world.now())
+
+
+@operation("POST /failed-work/scan", needs_job=False)
+async def scan_failed(step, route):
+    await step.send(route, "", {})
+
+
 @operation("POST /jobs/{id}/backfill", "POST /ui/jobs/{id}/backfill")
 async def backfill(step, route):
     body = {"from": iso(step.now - min(4 * step.duration(), 250_000)), "to": iso(step.now)}

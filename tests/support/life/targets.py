@@ -45,7 +45,7 @@ class Target:
             return Outcome(state="succeeded")
         run, is_check = work.run, CHECK_MARK in str(action)
         markers = frozenset(MARKER.findall(repr((action, work.data, work.parent))))
-        self.calls.append(Call(now, run.id, run.attempt, action, markers, is_check))
+        self.calls.append(Call(now, run.id, run.attempt, action, markers, is_check, work.work_id))
         printed = repr(([it for name, it in action.items() if name not in HIDDEN], work.data))
         sink.write("out", f"ok {printed} {work.parent}\n".encode())
         chance, fates = random.Random(f"{run.id}/{run.attempt}"), self.fates[run.key.job_id]

@@ -28,7 +28,7 @@ def _is_retrying(data, work):
 
 def _is_owned(data, job_id, where):
     is_seen = where.project_ids is None or data.jobs[job_id].project_id in where.project_ids
-    return is_seen and where.job_id in {None, job_id}
+    return is_seen and (where.job_ids is None or job_id in where.job_ids)
 
 
 def _listed(data, where):

@@ -19,7 +19,8 @@ NEEDS = {
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
         totals.totals versions.history crontabs.convert crontabs.preview deliveries.covering
         deliveries.last deliveries.recent limits.open_runs secrets.users holds.pausing
-        job_warnings.of_resolved
+        job_warnings.of_resolved runs.works_of failed_work.summary failed_work.count
+        failed_work.recent_count failed_work.list_all
         job_details.show status.overdue status.status agents.list_all nodes.replication
         runs.input_of long_runs.usual_durations slot_graph.run_needs slot_graph.run_graph
         slot_graph.run_downstream stalls.of_job referrers.of_job stalls.visible long_runs.visible
@@ -28,13 +29,13 @@ NEEDS = {
         deliveries.reported text_search.jobs_with text_search.runs_with future_runs.count
         future_runs.soonest versions.entries""",
     "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
-        stopping.stop_runs future_runs.run_at""",
+        stopping.stop_runs future_runs.run_at failed_work.retry""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
         batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
-        versions.without_change versions.undo""",
+        versions.without_change versions.undo failed_work.dismiss failed_work.scan""",
     "exec": "crontabs.prepare",
     "admin": """audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove

@@ -15,6 +15,7 @@ from everbell.cli.messages import (
     EXIT_RUN_FAILED,
     UsageError,
     for_terminal,
+    note,
     say,
 )
 from everbell.cli.output import Column, count, print_answer, print_record
@@ -44,6 +45,8 @@ DETAILS: list[Column] = [
     *COLUMNS,
     ("PARENT", "parent"),
     ("THEN", "then"),
+    ("STANDS IN FOR", "first_run"),
+    ("RESULT OF WORK", "deciding_run"),
     ("INPUT", "input"),
     ("ATTEMPT", "attempt"),
     ("EARLIER", "earlier"),
@@ -163,6 +166,10 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
             data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
         data["needs"] = [f"{it['job']} ({it['state']})" for it in data.get("needs", ())]
         data["then"] = [_named(one) for one in _followers(api, data)]
+        if (work := data.get("work")) and work["id"] != data["id"]:
+            data["first_run"] = work["id"]
+        if work and work["run"] != data["id"]:
+            data["deciding_run"] = f"{work['state']} (run {work['run']})"
         answer = {"data": data}
     print_record(answer, DETAILS)
 
@@ -292,6 +299,8 @@ def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
 
 
 def _show_run(answer: dict[str, Any], result: str) -> None:
+    for text in answer.get("notes") or ():
+        note(text)
     if state().form == "table":
         click.echo(f"run {answer['data']['id']} {result}")
     else:

@@ -17,6 +17,7 @@ from everbell.client.aio.admin import (
     AsyncSessions,
 )
 from everbell.client.aio.core import AsyncCore
+from everbell.client.aio.failed_work import AsyncFailedWorkList
 from everbell.client.aio.jobs import AsyncJobs, AsyncSchedules
 from everbell.client.aio.overview import AsyncOverview
 from everbell.client.aio.runs import AsyncHolds, AsyncLimits, AsyncRuns, AsyncSecrets
@@ -53,6 +54,7 @@ class AsyncClient:
         self.sessions = AsyncSessions(self._core)
         self.jobs = AsyncJobs(self._core)
         self.runs = AsyncRuns(self._core)
+        self.failed = AsyncFailedWorkList(self._core)
         self.holds = AsyncHolds(self._core)
         self.limits = AsyncLimits(self._core)
         self.secrets = AsyncSecrets(self._core)

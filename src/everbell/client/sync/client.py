@@ -18,6 +18,7 @@ from everbell.client.sync.admin import (
     Sessions,
 )
 from everbell.client.sync.core import Core
+from everbell.client.sync.failed_work import FailedWorkList
 from everbell.client.sync.jobs import Jobs, Schedules
 from everbell.client.sync.overview import Overview
 from everbell.client.sync.runs import Holds, Limits, Runs, Secrets
@@ -54,6 +55,7 @@ class Client:
         self.sessions = Sessions(self._core)
         self.jobs = Jobs(self._core)
         self.runs = Runs(self._core)
+        self.failed = FailedWorkList(self._core)
         self.holds = Holds(self._core)
         self.limits = Limits(self._core)
         self.secrets = Secrets(self._core)

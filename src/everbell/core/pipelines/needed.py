@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.runs import with_replacements
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.why import reason_text
 from everbell.domain.pipelines.needs import (
     Need,
-    deciding_run,
     has_given_up,
     has_waited,
     is_left_undone,
@@ -23,6 +23,7 @@ from everbell.domain.pipelines.needs import (
 )
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.work import deciding_run
 from everbell.ports.store import Store
 
 DETAIL_MAX = 300
@@ -119,7 +120,7 @@ async def _counting(store: Store, job: Job, runs: list[Run], at_us: int) -> Need
     while need.run and (later_us := replaced_until_us(need.run, job.definition) or 0) > at_us:
         at_us, [runs] = later_us, await store.slot_runs([(job.id, later_us)])
         if (slot_us := latest_slot(runs)) is not None and slot_us > (need.slot_us or 0):
-            need = _of_slot(job, runs, slot_us)
+            need = await _of_slot(store, job, runs, slot_us)
     return need
 
 
@@ -138,9 +139,11 @@ async def _of_copy(
     current = replace(original.definition, run_on=copy.definition.run_on)
     latest_us = _scheduled_us(replace(copy, definition=current), at_us)
     is_latest = original.enabled and slot_us is not None and slot_us >= (latest_us or 0)
-    if not is_latest or not is_left_undone(_own_runs(runs, slot_us)):
+    if not is_latest or not is_left_undone(
+        await with_replacements(store, _own_runs(runs, slot_us))
+    ):
         return None
-    need = _of_slot(copy, runs, slot_us)
+    need = await _of_slot(store, copy, runs, slot_us)
     return replace(need, detail=f"{need.detail} (its machine was removed)".lstrip())
 
 
@@ -166,7 +169,7 @@ async def _need(store: Store, job: Job, runs: list[Run], at_us: int) -> Need:
             return Need(job=job.name, state="no_schedule", job_id=job.id)
         else:
             slot_us = await _true_slot_us(store, job, runs, at_us)
-    return _of_slot(job, runs, slot_us)
+    return await _of_slot(store, job, runs, slot_us)
 
 
 def _own_runs(runs: list[Run], slot_us: int | None) -> list[Run]:
@@ -175,10 +178,10 @@ def _own_runs(runs: list[Run], slot_us: int | None) -> list[Run]:
     return own or [it for it in runs if slot_us is not None and (it.until_us or 0) >= slot_us]
 
 
-def _of_slot(job: Job, runs: list[Run], slot_us: int | None) -> Need:
+async def _of_slot(store: Store, job: Job, runs: list[Run], slot_us: int | None) -> Need:
     if not (own := _own_runs(runs, slot_us)):
         return Need(job=job.name, state="no_run", job_id=job.id, slot_us=slot_us)
-    run = deciding_run(own)
+    run = deciding_run(await with_replacements(store, own))
     state = state_of(run)
     detail = reason_text(run) if state in {"failed", "not_run"} else ""
     detail = "it gave up waiting" if has_given_up(run) else " ".join(detail[:DETAIL_MAX].split())

@@ -7,10 +7,12 @@ from shlex import quote
 from typing import NamedTuple
 
 from everbell.core.pipelines.needed import needing, needs_of, read_needs
+from everbell.core.runs import work_key
 from everbell.domain.job import Job
-from everbell.domain.pipelines.needs import Need, deciding_run, has_given_up, has_waited
+from everbell.domain.pipelines.needs import Need, has_given_up, has_waited
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.work import deciding_run
 from everbell.domain.times import iso
 from everbell.ports.store import RunFilter, Store
 
@@ -70,7 +72,8 @@ async def repair_after(store: Store, job: Job, run: Run) -> Repair:
 
     It is empty if the run holds up no pipeline. Raises StoreError.
     """
-    if not is_of_slot(run.key) or run.state not in FINAL or run.state == "succeeded":
+    is_over = run.state in FINAL and run.state != "succeeded"
+    if not is_over or not is_of_slot(await work_key(store, run)):
         return Repair()
     if has_given_up(run):
         return await repair_of(store, job, run, for_later=True)
@@ -179,7 +182,8 @@ class _Search:
             return bool(jobs) and await self.follow(jobs[0], run, has_quit=has_quit)
         if need.state in _BROKEN:
             self._causes.setdefault(need.job_id, need)
-        if need.state in _BROKEN and run is not None and run.key.slot_us == need.slot_us:
+        is_in_range = run is not None and run.until_us and run.key.slot_us != need.slot_us
+        if need.state in _BROKEN and run is not None and not is_in_range:
             downstream = has_quit or self._for_later
             self._commands[_retry(run, downstream=downstream)] = None
             return downstream

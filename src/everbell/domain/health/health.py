@@ -23,7 +23,8 @@ from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey
-from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.keys import is_later, is_of_slot
+from everbell.domain.runs.work import gave_way
 from everbell.domain.times import time_text
 
 OVERDUE_US = 600 * US
@@ -165,6 +166,7 @@ def to_remember(facts: Facts, now_us: int, *, is_reported: bool) -> HealthRecord
     dropped = [replace(it, reason="replaced") if it.key in replaced else it for it in dropped]
     success = None if job.definition.on_each else last_success(facts.results)
     runs = [*failed[:1], *failed[-1:], *uncounted, *dropped[:2], *dropped[-1:], success]
+    runs += _abandoned(facts, replaced, now_us) if dropped else ()
     kept = {it.key: replace(it, error=it.error[:REMEMBERED_ERROR]) for it in runs if it}
     is_gone = _is_gone(facts) or record.gone_us > now_us - SETTLED_US
     new = replace(
@@ -369,7 +371,22 @@ def _dropped(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Ru
     done_us = _done_us(facts, replaced, now_us)
     found = (it for it in facts.passed if not _is_intended(it, replaced) and _end_us(it) > done_us)
     # The run that was in the way has ended later, even if it has left the history since.
-    return sorted((it for it in found if facts.unfinished or it.reason != "overlap"), key=_end_us)
+    dropped = [it for it in found if facts.unfinished or it.reason != "overlap"]
+    return sorted([*_abandoned(facts, replaced, now_us)[:1], *dropped], key=_end_us)
+
+
+def _abandoned(facts: Facts, replaced: Collection[RunKey], now_us: int) -> list[Run]:
+    """Return the latest slot and the manual run that it gave way to, if a person cancelled that.
+
+    The person chose to do without the manual run, which says nothing about the slot.
+    """
+    cancelled = (run for run in facts.passed if run.state == "cancelled" and run.started_us)
+    manual = max(cancelled, key=_end_us, default=None)
+    if manual is None or is_of_slot(manual.key) or manual.key in replaced:
+        return []
+    others = replace(facts, passed=[run for run in facts.passed if run is not manual])
+    slot = max((run for run in others.passed if gave_way(run, manual)), key=_end_us, default=None)
+    return [slot, manual] if slot and _end_us(slot) > _done_us(others, replaced, now_us) else []
 
 
 def _explained(

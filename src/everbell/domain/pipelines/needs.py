@@ -1,8 +1,9 @@
 """Decides whether a run of a job with ``needs`` may start. Pure.
 
 For a slot, each needed job counts with its latest slot at or before it. Only runs that do the
-work of a slot (``is_of_slot``) wait, and only these count: manual and chained runs don't. If that
-slot was missed under the misfire policy ``latest``, the slot that ran in its place counts.
+work of a slot (``is_of_slot``) wait. These count, and so does the run of ``run-instead``;
+other manual runs and chained runs don't. If that slot was missed under the misfire policy
+``latest``, the slot that ran in its place counts.
 """
 
 from __future__ import annotations
@@ -13,8 +14,9 @@ from typing import Literal
 from everbell.domain.job import US, Definition, Needs, Record
 from everbell.domain.reasons import NEEDS as NEEDS  # noqa: PLC0414 - offered here too
 from everbell.domain.reasons import NEEDS_MET as NEEDS_MET  # noqa: PLC0414 - offered here too
-from everbell.domain.run import FINAL, PLANNED, Outcome, Run
+from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.work import deciding_run
 from everbell.domain.times import time_text
 
 WAIT_SHARE = 0.9
@@ -101,19 +103,6 @@ def has_given_up(run: Run) -> bool:
 def reason_after_wait(run: Run) -> str:
     """Return the reason to store for a run that got past its wait; "" = keep the stored one."""
     return (run.reason_parts.note or NEEDS_MET) if has_waited(run) else ""
-
-
-def deciding_run(runs: Sequence[Run]) -> Run:
-    """Return the run that stands for a slot: a successful, an unfinished, or the last one."""
-    return max(
-        runs,
-        key=lambda it: (
-            it.state == "succeeded",
-            it.state not in FINAL,
-            it.finished_us or 0,
-            it.key,
-        ),
-    )
 
 
 def state_of(run: Run) -> NeedState:

@@ -8,16 +8,29 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from typing import Literal
 
-from everbell.domain.job import Definition, Record
+from everbell.domain.fields import DAY_S
+from everbell.domain.job import US, Definition, Job, Record
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import FINAL, Listing, Run, RunKey, State
 from everbell.domain.runs.keys import comes_from_later, is_of_slot, is_replacement, replacement_id
 
 _RUN_ID = "([0-9]{1,18}-[0-9]{1,18}(?:-[0-9a-z-]{1,64})?)"
 _RETRY_NOTE = re.compile(f"retry of {_RUN_ID}$")
 _MOVED_NOTE = re.compile(f"{_RUN_ID} runs instead")
+
+Risk = Literal["at_most_once", "stopped", "old_input"]
+"""Why failed work is only retried on request."""
+Obstacle = Literal[Risk, "cannot_run"]
+OBSTACLES: dict[Obstacle, str] = {
+    "at_most_once": "the job runs at most once, and the run had started",
+    "stopped": "the job is disabled or parked",
+    "old_input": "the input may be from a user who lacks the rights that the job needs now",
+    "cannot_run": "the job is quarantined, runs on each machine, or runs nothing any more",
+}
 
 
 class FailedWork(Record, frozen=True):
@@ -48,6 +61,16 @@ class FailedCount(Record, frozen=True):
         """All work that isn't done."""
         return self.failed + self.retrying + self.expired
 
+    @property
+    def text(self) -> str:
+        """The count in words; "" = all work is done."""
+        if not self.total:
+            return ""
+        parts = {"being retried": self.retrying, "expired": self.expired}
+        details = ", ".join(f"{number:,} {what}" for what, number in parts.items() if number)
+        runs = "1 failed run is" if self.total == 1 else f"{self.total:,} failed runs are"
+        return f"{runs} still not done" + (f" ({details})" if details else "")
+
 
 def is_done(run: Run) -> bool:
     """Return whether a run did its work, or started and found that there was nothing to do."""
@@ -66,6 +89,33 @@ def deciding_run(runs: Sequence[Run]) -> Run:
             run.key,
         ),
     )
+
+
+def gave_way(slot: Run, other: Run) -> bool:
+    """Return whether a slot was skipped because another run was active at its time."""
+    if (slot.state, slot.reason) != ("skipped", "overlap") or other.started_us is None:
+        return False
+    return other.started_us <= slot.key.slot_us <= (other.finished_us or slot.key.slot_us)
+
+
+def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
+    """Return why a failed run shouldn't be retried without a look at it."""
+    definition, kind = job.definition, kind_of(job.definition.action)
+    runs_nothing = definition.on_each or kind.runs_elsewhere or kind.sends_messages
+    applies: dict[Obstacle, bool] = {
+        "cannot_run": bool(job.quarantined) or runs_nothing,
+        "old_input": has_old_input,
+        "at_most_once": definition.delivery == "at_most_once" and run.started_us is not None,
+        "stopped": not job.enabled or bool(job.parked),
+    }
+    return [obstacle for obstacle, is_true in applies.items() if is_true]
+
+
+def expiry_us(run: Run, history_days: float) -> int:
+    """Return the earliest time at which a failed run, with its input, leaves the history."""
+    slot_us, end_us = run.key.slot_us, run.finished_us or 0
+    kept_from_us = end_us if end_us - slot_us > DAY_S * US else slot_us
+    return min(kept_from_us + int(history_days * DAY_S * US), FOREVER_US)
 
 
 def listing_of(run: Run, definition: Definition | None, state: State) -> Listing:

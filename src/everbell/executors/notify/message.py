@@ -18,6 +18,7 @@ from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.job import US, Definition
 from everbell.domain.ledger.why import summarize
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import duration_text, iso, local_text
 from everbell.executors.notify.action_text import action_text
 
@@ -76,12 +77,13 @@ class Report(NamedTuple):
     """An event with its run, if that is still stored. ``output``: the end of the run's output.
 
     ``since_us``: the planned time of the first failure in a row. ``mailed``: a longer end of the
-    output, for mail; ``is_whole``: it is all of the stored output. ``has_input``: the run got its
-    own arguments or data, which a new run of the job would lack. ``no_machine``: why no machine can
+    output, for mail; ``is_whole``: it is all of the stored output. ``needs_retry``: a new run of
+    the job would lack the input or the time of the failed run. ``no_machine``: why no machine can
     start the job, or why else it is stalled. ``was_taken_over``: an earlier attempt stayed on an
     agent without contact. ``repair``: how the pipeline of the run continues. ``last_line``: of a
     failure's error output. ``comparison``: of a first failure with the last success.
-    ``usual_s``: how long the job takes, if the run was short.
+    ``usual_s``: how long the job takes, if the run was short. ``undone``: the failed work of a job
+    that works again.
     """
 
     event: AlertEvent
@@ -92,13 +94,14 @@ class Report(NamedTuple):
     machine: str = ""
     mailed: str = ""
     is_whole: bool = False
-    has_input: bool = False
+    needs_retry: bool = False
     no_machine: str = ""
     was_taken_over: bool = False
     repair: Repair = Repair()
     last_line: str = ""
     comparison: Comparison | None = None
     usual_s: float | None = None
+    undone: FailedCount = FailedCount()
 
     @property
     def kind(self) -> str:
@@ -249,7 +252,9 @@ def _remedy(report: Report, job: str) -> list[tuple[str, str]]:
         return [("Stop it", f"everbell run cancel {event.run}")]
     if report.repair.hint:  # a manual run neither waits for other jobs nor counts for them
         return []
-    if event.on == "failure" and report.has_input:
+    if report.undone.failed:
+        return [("Retry them", f"everbell failed retry --job {job}")]
+    if event.on == "failure" and report.needs_retry:
         return [("Retry", f"everbell run retry {event.run}")]
     if event.on in {"failure", "missed"} and not event.is_stall:
         return [("Run it now", f"everbell job run {job}")]
@@ -267,6 +272,7 @@ def _repairs(reports: Sequence[Report]) -> list[tuple[str, str]]:
 def _about(report: Report) -> list[tuple[str, str]]:
     """Return where a job ran, its description, and what it runs."""
     facts = [("Why", report.no_machine) if report.no_machine else ("Machine", report.machine)]
+    facts.append(("Failed work", report.undone.text))
     if report.was_taken_over:
         facts.append(("Earlier attempt", MAY_STILL_RUN))
     if report.definition is not None:
@@ -289,6 +295,8 @@ def _title(report: Report) -> str:
         return f"{event.job} was parked after {count} failures in a row"
     if event.on == "missed" and count > 1:
         return f"{event.job} missed {count} runs"
+    if report.undone.total:
+        return f"{event.job} works again, but {report.undone.text}"
     if report.kind == "late" and run is not None and run.started_us:
         return f"{event.job} started late"
     return f"{event.job} {_SINGULAR_VERBS[report.kind]}"
@@ -349,6 +357,8 @@ def _data(report: Report) -> dict[str, Any]:
         more["stalled"] = True
     if report.was_taken_over:
         more["may_still_run"] = True
+    if report.undone.total:
+        more["failed_work"] = report.undone.total
     if report.no_machine:
         more["why"] = report.no_machine
     if run is not None:

@@ -33,9 +33,11 @@ from everbell.domain.reasons import NO_CONTACT
 from everbell.domain.records import Node
 from everbell.domain.remembered import Topic
 from everbell.domain.run import UNFINISHED, Run, RunKey
+from everbell.domain.runs.work import listing_of
 from everbell.executors.notify.message import LISTED, Message, Report, one_event, several_events
 from everbell.ports.executor import AttemptRequest
 from everbell.ports.store import RunFilter, Store
+from everbell.ports.work import WorkFilter
 
 TAIL_BYTES, TAIL_LINES = 4096, 20
 MAILED_BYTES = 256 * 1024
@@ -163,6 +165,9 @@ class AlertReader:
         assert isinstance(alert, NotifyAction)
         if event.on in {"failure", "parked"}:
             report = report._replace(last_line=await last_line(store, report.run))
+        if event.on == "recovered":
+            undone = await store.count_failed(WorkFilter(job_ids=(event.job_id,)))
+            report = report._replace(undone=undone)
         if event.on == "short" and report.run is not None:
             report = report._replace(usual_s=usual_s(await of_successes(store, report.run)))
         if event.on != "failure" or event.failures > alert.after:
@@ -207,8 +212,9 @@ class AlertReader:
             since_us = failed[-1].key.slot_us if failed else None
         report = report._replace(output="\n".join(lines).strip("\n"), since_us=since_us)
         report = await self._explained(report)
-        if event.on == "failure" and await self._store.read_input(run.key):
-            report = report._replace(has_input=True)
+        is_listed = listing_of(run, definition, run.state) == "yes"
+        if event.on == "failure" and (is_listed or await self._store.read_input(run.key)):
+            report = report._replace(needs_retry=True)
         if definition and event.on in {"failure", "parked", "missed", "skipped"}:
             report = report._replace(repair=await repair_after(self._store, jobs[0], run))
         if not mailed_bytes:

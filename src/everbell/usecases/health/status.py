@@ -21,7 +21,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.ledger.explain_run import why_run
-from everbell.usecases.runs import future_runs
+from everbell.usecases.runs import failed_work, future_runs
 
 UNSTARTED_US = 300 * US
 """The field ``overdue`` has the jobs that should have started this long ago. It is no verdict."""
@@ -51,6 +51,7 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         running=tuple(await views.runs(services, running)),
         waiting=await _waiting(services, ids),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
+        failed_work=await failed_work.summary(services, actor, failed_work.Selection()),
         long_runs=await views.long_runs(services, await long_runs(store, now_us, project_ids=ids)),
         stalled=await views.stalls(services, attention.stalls),
         failing=await jobs(attention.where),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from everbell.core.runs import with_replacements
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -12,8 +13,9 @@ from everbell.domain.errors import (
 from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.job import US, Job, Record, compile_schedule
 from everbell.domain.reasons import Reason
-from everbell.domain.run import FINAL, PLANNED, Run, RunKey
-from everbell.domain.runs.keys import backfill_id, is_retry
+from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.runs.keys import backfill_id, is_of_slot
+from everbell.domain.runs.work import deciding_run, replacement_in_note
 from everbell.domain.schedule import Schedule
 from everbell.ports.observer import Change
 from everbell.ports.store import NewRun, RunFilter
@@ -106,10 +108,11 @@ def _sorted(
     empty: list[tuple[Slot, int]] = []
     for slot_us in slots:
         found = rows.get(slot_us, {})
-        states = {run.state for run in found.values()}
-        if "succeeded" in states:
+        deciding = deciding_run(list(found.values())) if found else None
+        # A slot whose replacement has left the history must not run a second time.
+        if deciding and (deciding.state == "succeeded" or replacement_in_note(deciding)):
             done += 1
-        elif any(state not in FINAL for state in states):
+        elif deciding and deciding.state not in FINAL:
             waiting += 1
         else:
             empty.append((Slot(slot_us=slot_us, before=_before(found)), _next_try(found)))
@@ -156,15 +159,15 @@ def _checked(job: Job, request: BackfillRequest) -> Schedule:
 async def _rows(
     services: Services, job: Job, request: BackfillRequest
 ) -> dict[int, dict[str, Run]]:
-    """Return the runs of each slot by trigger id: planned ones, backfills and retries."""
+    """Return the runs of each slot by trigger id: planned ones, and all that stand in for them."""
     where = RunFilter(job_id=job.id, from_us=request.from_us, to_us=request.to_us, future=None)
     found: dict[int, dict[str, Run]] = {}
     before: RunKey | None = None
     while True:
         page = await services.store.list_runs(where, PAGE_ROWS, before)
-        for run in page:
-            if run.trigger in {*PLANNED, NAME} or is_retry(run.key):
-                found.setdefault(run.key.slot_us, {})[run.key.trigger_id] = run
+        for run in (run for run in page if is_of_slot(run.key)):
+            for same in await with_replacements(services.store, [run]):
+                found.setdefault(run.key.slot_us, {})[same.key.trigger_id] = same
         if len(page) < PAGE_ROWS:
             return found
         before = page[-1].key
@@ -193,6 +196,7 @@ async def _queue(
         version=job.version,
         trigger="backfill",
         due_us=now_us,
+        work=RunKey(slot.slot_us, job.id),
         reason=Reason(note=reason or f"was {slot.before}").stored,
     )
     new = await with_wait(services.store, job, new)

@@ -9,6 +9,7 @@ from everbell.core.health import failures
 from everbell.core.health.failures import Comparison, compare, last_line, with_line
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
+from everbell.core.runs import read_work
 from everbell.domain.agents.agents import is_online
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import (
@@ -30,12 +31,13 @@ from everbell.domain.ledger.why import (
 )
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
 from everbell.domain.run import ACTIVE, Run
-from everbell.domain.runs.keys import is_later, is_retry
+from everbell.domain.runs.keys import is_later, is_replacement
 from everbell.domain.runs.run_rules import ignores_stop
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.days_off import moved_note, no_slot_note
 from everbell.domain.times import duration_text, time_text
 from everbell.ports.store import RunFilter, Store
+from everbell.ports.work import WorkFilter
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL, Actor, Services, require_on
 from everbell.usecases.machines.machines import without_machine
@@ -204,6 +206,8 @@ class _Explainer:
         if run is not None:
             facts += await self._run_facts(run)
         facts += [*earlier, *await stopped_links(self._store, [self._job])]
+        if undone := (await self._store.count_failed(WorkFilter(job_ids=(self._job.id,)))).text:
+            facts.append(f"{undone}; see `everbell failed list --job {self._job.id}`")
         if refusal := await last_refusal(self._services, self._job):
             facts.append(refusal)
         facts += [
@@ -383,8 +387,9 @@ class _Explainer:
             if run.state in ACTIVE and own and own.is_agent and not is_online(own, self._now_us):
                 since = time_text(own.heartbeat_us)
                 facts.append(f"it waits for that agent, which has been silent since {since}")
-        if (retry := await self._retry_of(run)) and not is_retry(run.key):
-            facts.append(f"it was retried as run {retry.id} ({retry.state})")
+        if retry := await self._retry_of(run):
+            how = "replaced by" if is_replacement(retry.key) else "retried as"
+            facts.append(f"it was {how} run {retry.id} ({retry.state})")
         if run.reason == "project_limit":
             most = self._services.settings.engine.max_project_runs
             facts.append(f"a node runs at most {most} runs of one project at the same time")
@@ -399,11 +404,9 @@ class _Explainer:
         return outcome, [f"before that, run {first.id} {was.text}"]
 
     async def _retry_of(self, run: Run) -> Run | None:
-        where = RunFilter(
-            job_id=self._job.id, from_us=run.key.slot_us, to_us=run.key.slot_us, future=None
-        )
-        found = await self._store.list_runs(where, 1)
-        return next((it for it in found if it.key != run.key and is_retry(it.key)), None)
+        """Return the later run that decides whether the work of a run is done, if there is one."""
+        work = await read_work(self._store, run)
+        return None if work.deciding.key in {run.key, work.key} else work.deciding
 
     def _version_facts(self, version: JobVersion, at_us: int, *, is_slot: bool) -> list[str]:
         newer = sum(one.since_us >= at_us for one in self._versions)
@@ -433,6 +436,8 @@ class _Explainer:
             return f"see its output: everbell logs {name}" if self._job.parked else ""
         if state in {"failed", "timed_out", "lost"}:
             return f"see its output: everbell run logs {run.id}"
+        if (other := await self._retry_of(run)) is not None:
+            return f"see the run that stands in for it: everbell run get {other.id}"
         if state == "skipped" and run.reason == "rescheduled":  # it may still come, at another time
             return f"see what is planned: everbell job next {name}"
         if state == "skipped" and run.reason == "overlap":

@@ -9,17 +9,18 @@ from typing import NamedTuple
 
 from everbell.core.pipelines.needed import needing, needs_of, read_needs, read_slots
 from everbell.core.pipelines.repair import repair_of
+from everbell.core.runs import work_key
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.pipelines.needs import (
     Need,
-    deciding_run,
     has_given_up,
     must_wait,
     replaced_until_us,
 )
 from everbell.domain.run import FINAL, PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_of_slot
+from everbell.domain.runs.work import deciding_run
 from everbell.ports.store import RunFilter, Store
 from everbell.shapes.times import zone_of
 from everbell.usecases.context import Actor, Services, require_on
@@ -189,7 +190,7 @@ async def run_needs(services: Services, actor: Actor, job: Job, run: Run) -> lis
 async def run_graph(services: Services, actor: Actor, job: Job, run: Run) -> Graph:
     """Return the slots that a run needs, and those that wait for it."""
     require_on(actor, "read", job)
-    return await graph_of(services.store, job, run.key)
+    return await graph_of(services.store, job, await work_key(services.store, run))
 
 
 async def graph_at(services: Services, actor: Actor, job: Job, slot_us: int) -> Graph:
@@ -201,4 +202,4 @@ async def graph_at(services: Services, actor: Actor, job: Job, slot_us: int) -> 
 async def run_downstream(services: Services, actor: Actor, job: Job, run: Run) -> Downstream:
     """Return the runs that gave up waiting for a run."""
     require_on(actor, "read", job)
-    return await downstream_of(services.store, job, run.key)
+    return await downstream_of(services.store, job, await work_key(services.store, run))

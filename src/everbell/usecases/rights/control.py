@@ -29,7 +29,7 @@ from everbell.domain.rights.rights import (
     recorded_rights,
     stopped_link_text,
 )
-from everbell.domain.run import UNFINISHED, Run
+from everbell.domain.run import UNFINISHED, Run, RunKey
 from everbell.domain.runs.keys import comes_from_later, is_later
 from everbell.domain.urls.job_urls import kind_of_url, with_new_url
 from everbell.domain.urls.pings import scope_of
@@ -77,11 +77,22 @@ async def require(store: Store, actor: Actor, jobs: Sequence[Job]) -> None:
 
 async def require_for_retry(store: Store, actor: Actor, job: Job, run: Run) -> None:
     """Raise ForbiddenError for a run whose input may be from when its job took fewer rights."""
-    if actor.rights < Rights.ANY_USER and (run.parent or await store.read_input(run.key)):
-        raised_us = await store.meta(_raised_key(job))
-        # The slot of a run that was requested for a time doesn't say when it got its input.
-        if raised_us and (comes_from_later(run.key) or run.key.slot_us <= int(raised_us)):
-            await require(store, actor, [job])
+    if actor.rights == Rights.ANY_USER or not (run.parent or await store.read_input(run.key)):
+        return
+    if may_predate(run.key, await raised_us(store, job)):
+        await require(store, actor, [job])
+
+
+async def raised_us(store: Store, job: Job) -> int | None:
+    """Return when some user last lost control of a job, because its rights rose; None = never."""
+    stored = await store.meta(_raised_key(job))
+    return int(stored) if stored else None
+
+
+def may_predate(key: RunKey, at_us: int | None) -> bool:
+    """Return whether a run may have got its input before a time."""
+    # The slot of a run that was requested for a time doesn't say when it got its input.
+    return at_us is not None and (comes_from_later(key) or key.slot_us <= at_us)
 
 
 def _raised_key(job: Job) -> str:

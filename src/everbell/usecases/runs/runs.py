@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from everbell.core.pipelines.needed import needs_of
+from everbell.core.runs import Work, read_work, read_works, work_key
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
-from everbell.domain.pipelines.needs import NEEDS, deciding_run, must_wait
+from everbell.domain.pipelines.needs import NEEDS, must_wait
 from everbell.domain.reasons import Reason
-from everbell.domain.run import FINAL, Attempt, NewRun, Run, RunKey
+from everbell.domain.run import FINAL, PLANNED, Attempt, NewRun, Run, RunKey
 from everbell.domain.run_input import NO_INPUT, RunInput, decode_input, encode_input
 from everbell.domain.runs.keys import is_future, is_of_slot, retry_key
+from everbell.domain.runs.work import gave_way, is_done
+from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
 from everbell.usecases.audit import audited_store
@@ -23,9 +27,6 @@ from everbell.usecases.ids import short_id
 from everbell.usecases.jobs.validate import run_problems
 from everbell.usecases.pipelines.slot_graph import downstream_of
 from everbell.usecases.rights import control
-
-TRIES_READ = 1000
-"""How many runs of one slot are read to find the one that stands for it."""
 
 
 async def trigger(
@@ -65,11 +66,17 @@ async def trigger(
 async def retry(services: Services, actor: Actor, run_id: str) -> Run:
     """Start a new run with the slot and the parameters of one that has ended.
 
+    ``services.warn`` receives a warning if another run has done the work, or is doing it.
     Raises NotFoundError, ConflictError, ForbiddenError.
     """
     run, job = await _ended(services, actor, run_id)
     key = retry_key(run.key, services.clock.now_us(), short_id(services.entropy))
-    return await _retry(services, actor, run, job, key)
+    other = (await read_work(services.store, run)).deciding
+    started = await _retry(services, actor, run, job, key)
+    if other.key != run.key and (is_done(other) or other.state not in FINAL):
+        verb = "has already done" if is_done(other) else "is already doing"
+        services.warn(f"run {other.id} {verb} the same work, so this retry repeats it")
+    return started
 
 
 class Repaired(NamedTuple):
@@ -87,15 +94,14 @@ async def retry_downstream(services: Services, actor: Actor, run_id: str) -> Rep
     nothing twice. Raises NotFoundError, ConflictError.
     """
     run, job = await _ended(services, actor, run_id)
-    if not is_of_slot(run.key):
+    work = await read_work(services.store, run)
+    if not is_of_slot(work.key):
         raise ConflictError(
             f"no job waits for run {run.id}, because it isn't the run of a slot",
             hint="retry the scheduled run instead; `everbell run list` shows it",
         )
-    where = RunFilter(job_id=job.id, from_us=run.key.slot_us, to_us=run.key.slot_us, future=None)
-    same = [it for it in await services.store.list_runs(where, TRIES_READ) if is_of_slot(it.key)]
-    first = deciding_run([run, *same])
-    found = await downstream_of(services.store, job, run.key)
+    first = work.deciding
+    found = await downstream_of(services.store, job, work.key)
     if first.state in FINAL and first.state != "succeeded":
         first = await _retry(services, actor, first, job, _repair_key(first))
     started = [await _retry(services, actor, it, of, _repair_key(it)) for it, of in found.runs]
@@ -127,6 +133,13 @@ async def _ended(services: Services, actor: Actor, run_id: str) -> tuple[Run, Jo
 
 async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunKey) -> Run:
     await control.require_for_retry(services.store, actor, job, run)
+    new = await new_retry(services, job, run, key, await work_key(services.store, run))
+    new = msgspec.structs.replace(new, input=await services.store.read_input(run.key))
+    return await _queue(services, job, new, audited_store(services, actor, "run.retry"))
+
+
+async def new_retry(services: Services, job: Job, run: Run, key: RunKey, work: RunKey) -> NewRun:
+    """Return the run that retries another one, without its input. It stores nothing."""
     new = NewRun(
         key=key,
         project_id=job.project_id,
@@ -136,10 +149,9 @@ async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunK
         due_us=services.clock.now_us(),
         reason=f"retry of {run.id}",
         parent=run.parent,
-        input=await services.store.read_input(run.key),
+        work=work,
     )
-    new = await with_wait(services.store, job, new)
-    return await _queue(services, job, new, audited_store(services, actor, "run.retry"))
+    return await with_wait(services.store, job, new)
 
 
 async def with_wait(store: Store, job: Job, new: NewRun) -> NewRun:
@@ -182,9 +194,34 @@ async def cancel(services: Services, actor: Actor, run_id: str) -> Run:
         store = audited_store(services, actor, "run.cancel")
         run = await store.request_cancel(run.key, services.clock.now_us())
         services.hints.changed(Change(cancelled=(run.key,)))
+        await _name_skipped_slot(services, run)
     if run.state in FINAL and run.state != "cancelled":
         raise ConflictError(f"run {run.id} has already ended: {run.state}")
     return run
+
+
+async def _name_skipped_slot(services: Services, cancelled: Run) -> None:
+    """Warn if a slot gave way to a run that won't do the work now."""
+    if cancelled.started_us is None:
+        return
+    where = RunFilter(
+        job_id=cancelled.key.job_id,
+        triggers=tuple(sorted(PLANNED)),
+        from_us=cancelled.started_us,
+        to_us=services.clock.now_us(),
+    )
+    for slot in await services.store.list_runs(where, 1):
+        if gave_way(slot, cancelled):
+            services.warn(
+                f"the run planned for {time_text(slot.key.slot_us)} was skipped because of this"
+                f" one; to run it now: `everbell run retry {slot.id}`"
+            )
+
+
+async def works_of(services: Services, actor: Actor, runs: Sequence[Run]) -> dict[RunKey, Work]:
+    """Return the work of each run, with all runs that do it."""
+    actor.require("read")
+    return await read_works(services.store, [run for run in runs if actor.sees(run.project_id)])
 
 
 async def get(services: Services, actor: Actor, run_id: str) -> Run:

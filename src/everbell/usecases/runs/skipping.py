@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.core.runs import read_work
 from everbell.domain.errors import (
     ConflictError,
     FieldProblem,
@@ -17,7 +18,7 @@ from everbell.domain.job import US, Job, compile_schedule
 from everbell.domain.ledger.decision import ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.reasons import BY_HAND, Reason
 from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.runs.keys import replacement_id
+from everbell.domain.runs.keys import is_replacement, replacement_id
 from everbell.domain.schedule import Schedule
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter
@@ -151,7 +152,5 @@ def _wanted(
 
 async def _replacement(services: Services, skipped: Run) -> Run | None:
     """Return the run that replaces one that was skipped earlier, if there is one."""
-    key = skipped.key
-    where = RunFilter(job_id=key.job_id, triggers=("manual",), future=False)
-    found = await services.store.list_runs(where, AHEAD_MAX)
-    return next((run for run in found if run.key.trigger_id == replacement_id(key.slot_us)), None)
+    work = await read_work(services.store, skipped)
+    return next((run for run in work.runs if is_replacement(run.key)), None)

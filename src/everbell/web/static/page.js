@@ -87,6 +87,13 @@
   });
   addEventListener("pageshow", () => { sent = 0; });
 
+  // A long change takes several requests. The pause lets a person read the progress, and stop.
+  const unfinished = $("[data-continue]");
+  if (unfinished) {
+    const timer = setTimeout(() => unfinished.requestSubmit(), 500);
+    unfinished.onclick = () => clearTimeout(timer);
+  }
+
   // Selection: the bar has its place from the start, so nothing moves.
   const bar = $("[data-bulk]"), all = $("[data-all]"), rest = $("[data-bulk] output")?.textContent;
   const count = () => {

@@ -56,7 +56,10 @@ class Phase(NamedTuple):
 
 @dataclass
 class Row:
-    """A row of the ledger, kept after retention has deleted it. ``until``: its last slot."""
+    """A row of the ledger, kept after retention has deleted it. ``until``: its last slot.
+
+    ``retried``: the run that it retries. ``is_resent``: a retry of all failed work has queued it.
+    """
 
     id: str
     slot: float
@@ -64,6 +67,9 @@ class Row:
     trigger: str
     phases: list[Phase]
     is_cancelled_by_user: bool = False
+    has_input: bool = False
+    retried: str = ""
+    is_resent: bool = False
 
     @property
     def seen(self) -> float:
@@ -113,11 +119,12 @@ class Call(NamedTuple):
     action: Body
     markers: frozenset[str]
     is_check: bool = False
+    work: str = ""
 
 
 @dataclass(eq=False)
 class Job:
-    """Everything about one job. ``skips``, ``resolves``: when a user did that."""
+    """Everything about one job. ``skips``, ``resolves``, ``dismissals``: when a user did that."""
 
     id: int
     versions: list[Version]
@@ -129,6 +136,7 @@ class Job:
     parked: Spans = field(default_factory=list)
     skips: list[float] = field(default_factory=list)
     resolves: list[float] = field(default_factory=list)
+    dismissals: list[float] = field(default_factory=list)
 
     @property
     def body(self) -> Body:
@@ -186,11 +194,13 @@ class Look(NamedTuple):
     """The jobs that each view shows as needing attention, with the code and the beginning.
 
     A view that names no cause has None. ``why`` only has the jobs that it was asked about.
+    ``undone``: how much failed work `status` counts.
     """
 
     at: float
     views: dict[str, dict[int, tuple[str, float] | None]]
     why: dict[int, bool]
+    undone: int = 0
 
 
 class Mark(NamedTuple):

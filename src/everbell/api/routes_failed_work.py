@@ -1,0 +1,153 @@
+"""Failed work: list, count, retry and dismiss it."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
+from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.runs.work import expiry_us
+from everbell.shapes.failed_work import (
+    FailedChangeOut,
+    FailedCountOut,
+    FailedDismissIn,
+    FailedRetryIn,
+    FailedScanIn,
+    FailedWorkOut,
+)
+from everbell.shapes.records import PageOut
+from everbell.shapes.times import TIME_HINT, iso
+from everbell.usecases import views
+from everbell.usecases.runs import failed_work
+from everbell.usecases.runs.failed_work import CURSOR, Cursor, Handled, Selection
+
+_TIME = {"type": "string", "format": "date-time"}
+_QUERY = (
+    Param("job", "Id or uuid of a job; its name together with project.", NAMED),
+    PROJECT,
+    Param("from", "Earliest time of the first failure, ISO 8601.", _TIME),
+    Param("to", "Latest time of the first failure, ISO 8601.", _TIME),
+)
+_CURSOR = Param(
+    "cursor", "page.next from the previous response.", {"type": "string", "pattern": CURSOR.pattern}
+)
+
+
+@Endpoint(
+    "GET /failed-work",
+    "failed_list",
+    "read",
+    query=(*_QUERY, LIMIT, _CURSOR),
+    answer=FailedWorkOut,
+    many=True,
+    errors=(409, 422),
+)
+async def list_failed(call: Call) -> Response:
+    """List the work that has failed and isn't done, oldest first."""
+    services, limit = call.services, call.limit()
+    cursor = Cursor.parse(call.typed("cursor"), services.clock.now_us())
+    page, following = await failed_work.list_all(services, call.actor, _asked(call), cursor, limit)
+    runs = await views.runs(services, [work.run for work in page])
+    shown = [
+        FailedWorkOut(
+            id=work.key.id,
+            state="retrying" if work.is_retrying else "failed",
+            failed_at=iso(work.failed_us),
+            expires_at=iso(expiry_us(work.run, services.settings.engine.history_days)),
+            run=run,
+        )
+        for work, run in zip(page, runs, strict=True)
+    ]
+    return answer(shown, page=PageOut(limit=limit, next=following.text if following else None))
+
+
+@Endpoint(
+    "GET /failed-work/count",
+    "failed_count",
+    "read",
+    query=_QUERY,
+    answer=FailedCountOut,
+    errors=(409, 422),
+)
+async def count_failed(call: Call) -> Response:
+    """Count the work that has failed and isn't done."""
+    return answer(await failed_work.summary(call.services, call.actor, _asked(call)))
+
+
+@Endpoint(
+    "POST /failed-work/retry",
+    "failed_retry",
+    "run",
+    body=FailedRetryIn,
+    answer=FailedChangeOut,
+    errors=(404, 409),
+)
+async def retry_failed(call: Call) -> Response:
+    """Retry a page of failed work, except what is done or under way."""
+    body = await call.body(FailedRetryIn)
+    selection, cursor = _sent(call, body, body.ids)
+    handled = await failed_work.retry(
+        call.services, call.actor, selection, cursor, include=body.include, dry_run=body.dry_run
+    )
+    return _answer(handled, cursor)
+
+
+@Endpoint(
+    "POST /failed-work/dismiss",
+    "failed_dismiss",
+    "write",
+    body=FailedDismissIn,
+    answer=FailedChangeOut,
+    errors=(404, 409),
+)
+async def dismiss_failed(call: Call) -> Response:
+    """Take a page of failed work off the list. Its runs stay in the history."""
+    body = await call.body(FailedDismissIn)
+    selection, cursor = _sent(call, body, body.ids)
+    handled = await failed_work.dismiss(
+        call.services, call.actor, selection, cursor, dry_run=body.dry_run
+    )
+    return _answer(handled, cursor)
+
+
+@Endpoint(
+    "POST /failed-work/scan",
+    "failed_scan",
+    "write",
+    body=FailedScanIn,
+    answer=FailedChangeOut,
+    errors=(404, 409),
+)
+async def scan_failed(call: Call) -> Response:
+    """Search a page of the history for work that failed before version 1.3, and list it."""
+    selection, cursor = _sent(call, await call.body(FailedScanIn), None)
+    return _answer(await failed_work.scan(call.services, call.actor, selection, cursor), cursor)
+
+
+def _asked(call: Call) -> Selection:
+    from_us, to_us = call.instant("from", past=True), call.instant("to", past=True)
+    return Selection(call.typed("project"), call.typed("job"), from_us, to_us)
+
+
+def _sent(call: Call, body: FailedScanIn, ids: tuple[str, ...] | None) -> tuple[Selection, Cursor]:
+    def instant(pointer: str, text: str | None) -> int | None:
+        try:
+            return None if text is None else call.time(text, past=True)
+        except ValueError as error:
+            raise ValidationError.of(FieldProblem(pointer, str(error), hint=TIME_HINT)) from None
+
+    from_us, to_us = instant("/from", body.from_), instant("/to", body.to)
+    cursor = Cursor.parse(body.cursor, call.services.clock.now_us())
+    return Selection(body.project, body.job, from_us, to_us, ids), cursor
+
+
+def _answer(handled: Handled, cursor: Cursor) -> Response:
+    return answer(
+        FailedChangeOut(
+            count=handled.amount,
+            retrying=handled.retrying,
+            left_out=dict(handled.left_out.items()),
+            first_cursor=Cursor(cursor.until_us).text,
+            next=handled.next.text if handled.next else None,
+        )
+    )

@@ -1,0 +1,181 @@
+"""``everbell failed``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, get_args
+
+import click
+import msgspec
+
+from everbell.cli.base import LazyGroup, project_option, state, yes_option
+from everbell.cli.connection import connect, get_job
+from everbell.cli.messages import confirm, say
+from everbell.cli.output import Column, count, plain, print_answer, print_json
+from everbell.cli.progress import interruptible, progress
+from everbell.cli.values import PAST
+from everbell.domain.runs.work import OBSTACLES, FailedCount, Risk
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+    from everbell.client.records import FailedChange
+
+COLUMNS: list[Column] = [
+    ("ID", "id"),
+    ("JOB", "run.job"),
+    ("STATE", "state"),
+    ("FAILED", "failed_at"),
+    ("EXPIRES", "expires_at"),
+    ("WHY", "why"),
+]
+_ids = click.argument("ids", metavar="[ID]...", nargs=-1)
+_dry_run = click.option("--dry-run", is_flag=True, help="Only show what would be done.")
+
+
+def _selection(what: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    options = (
+        click.option("--job", "job_key", metavar="JOB", help="Only this job."),
+        project_option,
+        click.option("--since", "from", type=PAST, help=f"{what} after: 2h, yesterday 18:00."),
+        click.option("--until", "to", type=PAST, help=f"{what} before."),
+    )
+
+    def add(command: Callable[..., None]) -> Callable[..., None]:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return add
+
+
+def _selected(api: Api, job_key: str | None, **given: Any) -> dict[str, Any]:
+    """Return the options as the fields of a request."""
+    if job_key is not None:
+        given |= {"job": get_job(api, job_key, given["project"])["id"], "project": None}
+    return {name: value for name, value in given.items() if value not in (None, ())}
+
+
+@click.group(cls=LazyGroup)
+def failed() -> None:
+    """List, retry and dismiss work that has failed.
+
+    A run with its own input or time, and the run of a one-time job, stay on this list until a retry
+    succeeds. For the past runs of a recurring job, use `everbell backfill`.
+    """
+
+
+@failed.command("list")
+@_selection("First failed")
+@click.option("--limit", metavar="N", type=click.IntRange(1), default=50, show_default=True)
+def list_(limit: int, **given: Any) -> None:
+    """List the work that isn't done, oldest first."""
+    api = connect(state(), reads=True)
+    query = _selected(api, **given)
+    answer = api.pages("failed_list", query, limit)
+    if answer["data"] or state().form != "table":
+        print_answer(answer, COLUMNS, lambda work: work["run"] | work)
+    if state().form == "table":
+        for line in summary_lines(api.call("failed_count", query=query)["data"]) or [
+            "no failed work"
+        ]:
+            say(plain(line))
+
+
+def summary_lines(counted: dict[str, Any], most_jobs: int | None = None) -> list[str]:
+    """Return how much work isn't done, and which jobs have expired work."""
+    text = FailedCount(*(counted.get(name, 0) for name in FailedCount.__struct_fields__)).text
+    jobs = counted.get("expired_jobs", [])[:most_jobs]
+    lines = [f"  `{job['job']}`: {job['count']:,} expired with the history" for job in jobs]
+    if others := counted.get("expired", 0) - sum(job["count"] for job in jobs):
+        lines.append(f"  other jobs: {others:,} expired with the history")
+    return [text, *lines] if text else []
+
+
+@failed.command("retry")
+@_ids
+@_selection("First failed")
+@click.option(
+    "--include",
+    type=click.Choice(get_args(Risk)),
+    multiple=True,
+    help="Also retry work that is left out for this reason. Repeatable.",
+)
+@_dry_run
+@yes_option
+def retry(**given: Any) -> None:
+    """Retry all failed work, or that of the given runs.
+
+    You can stop and repeat this command: work that is done or under way isn't sent again.
+    """
+    _change("failed_retry", ("retry", "queued again"), **given)
+
+
+@failed.command("dismiss")
+@_ids
+@_selection("First failed")
+@_dry_run
+@yes_option
+def dismiss(**given: Any) -> None:
+    """Take failed work off the list without doing it. Its runs stay in the history."""
+    _change("failed_dismiss", ("dismiss", "dismissed"), **given)
+
+
+@failed.command("scan")
+@_selection("Scheduled")
+def scan(**given: Any) -> None:
+    """Search the history for work that failed before version 1.3, and add it to the list."""
+    api = connect(state(), changes=True)
+    _show(_send(api, "failed_scan", _selected(api, **given), "added"), "added to the list")
+
+
+def _change(
+    operation: str, verbs: tuple[str, str], *, dry_run: bool, yes: bool, **given: Any
+) -> None:
+    """Show what an operation would do, ask, and do it."""
+    api, (verb, done) = connect(state(), changes=not dry_run), verbs
+    body = _selected(api, **given)
+    if dry_run or not yes:
+        preview = _send(api, operation, body | {"dry_run": True}, "counted")
+        if dry_run or not preview.count:
+            _show(preview, f"to {verb}")
+            return
+        _show_left_out(preview)
+        confirm(f"{verb.capitalize()} {count(preview.count, 'failed run')}?", yes=False)
+        body["cursor"] = preview.first_cursor
+    _show(_send(api, operation, body, done), done)
+
+
+def _send(api: Api, operation: str, body: dict[str, Any], done: str) -> FailedChange:
+    """Repeat a request until its last page, and return the sum."""
+    from everbell.client.records import FailedChange
+
+    total: FailedChange | None = None
+    try:
+        with interruptible(), progress("failed work") as report:
+            while total is None or total.next:
+                sent = body if total is None else body | {"cursor": total.next}
+                page = msgspec.convert(api.call(operation, body=sent)["data"], FailedChange)
+                total = page.added_to(total)
+                report(f"{total.count:,} {done}")
+    except BaseException:
+        if total is not None:
+            say(f"at least {total.count:,} {done} so far; repeat the command to continue")
+        raise
+    return total
+
+
+def _show(change: FailedChange, what: str) -> None:
+    if state().form == "json":
+        print_json({"data": msgspec.to_builtins(change)})
+        return
+    click.echo(f"{count(change.count, 'failed run')} {what}")
+    _show_left_out(change)
+
+
+def _show_left_out(change: FailedChange) -> None:
+    if change.retrying:
+        say(f"{change.retrying:,} already being retried")
+    for obstacle, why in OBSTACLES.items():
+        if amount := change.left_out.get(obstacle):
+            advice = f"; add --include {obstacle}" if obstacle in get_args(Risk) else ""
+            say(f"{amount:,} left out: {why}{advice}")

@@ -1,0 +1,95 @@
+"""Requests and responses about failed work."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from everbell.domain.runs.work import Risk
+from everbell.shapes.forms import In, Out, Time, TimeIn
+from everbell.shapes.reading import Key
+from everbell.shapes.records import RunOut
+
+IDS_MAX = 100
+_Id = Annotated[str, Meta(min_length=1, max_length=200)]
+
+
+class FailedWorkOut(Out, frozen=True, kw_only=True):
+    """Work that has failed and isn't done. ``id`` is that of its first run; ``run`` failed last.
+
+    ``failed_at`` is the time of the first failure. After ``expires_at``, the run and its input are
+    deleted, and the work can't be retried any more.
+    """
+
+    id: str
+    state: Literal["failed", "retrying"]
+    failed_at: Time
+    expires_at: Time
+    run: RunOut
+
+
+class ExpiredWorkOut(Out, frozen=True, kw_only=True):
+    """How much work of a job was still undone when its runs left the history."""
+
+    job_id: int
+    job: str
+    count: int
+
+
+class FailedCountOut(Out, frozen=True, kw_only=True):
+    """How much work isn't done: ``failed`` waits for a retry, and ``retrying`` has got one.
+
+    ``expired`` work has left the history; ``expired_jobs`` names up to 100 of its jobs.
+    """
+
+    failed: int = 0
+    retrying: int = 0
+    expired: int = 0
+    expired_jobs: tuple[ExpiredWorkOut, ...] = ()
+
+
+class FailedScanIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):
+    """The runs to search, by their planned time. ``cursor`` is ``next`` of the last response."""
+
+    project: Key | None = None
+    job: Key | None = None
+    from_: TimeIn | None = None
+    to: TimeIn | None = None
+    cursor: _Id | None = None
+
+
+class FailedDismissIn(FailedScanIn, frozen=True, kw_only=True):
+    """The failed work to dismiss; by default all. ``from`` and ``to`` limit its first failure.
+
+    ``ids`` are those of runs. ``cursor`` is ``next`` of the last response. ``dry_run`` only counts.
+    """
+
+    ids: Annotated[tuple[_Id, ...], Meta(max_length=IDS_MAX)] | None = None
+    dry_run: bool = False
+
+
+class FailedRetryIn(FailedDismissIn, frozen=True, kw_only=True):
+    """The failed work to retry; by default all. ``from`` and ``to`` limit its first failure.
+
+    ``ids`` are those of runs. ``cursor`` is ``next`` of the last response. ``dry_run`` only counts.
+    ``include`` adds runs of ``at_most_once`` jobs that had started, runs of ``stopped`` (disabled
+    or parked) jobs, and ``old_input`` from before the job needed more rights.
+    """
+
+    include: Annotated[tuple[Risk, ...], Meta(max_length=3)] = ()
+
+
+class FailedChangeOut(Out, frozen=True, kw_only=True):
+    """``count``: how much work was retried, dismissed or added; after a dry run, how much would be.
+
+    If ``next`` is set, repeat the request with it as ``cursor``. With ``first_cursor``, a request
+    covers the same time as its dry run. ``retrying``: work that already has a retry. ``left_out``:
+    work that wasn't retried, by the value of ``include`` that it needs, or ``cannot_run``.
+    """
+
+    count: int
+    retrying: int
+    left_out: dict[str, int]
+    first_cursor: str
+    next: str | None

@@ -1,0 +1,335 @@
+"""Lists, retries and dismisses failed work. ``domain.runs.work`` says which work that is.
+
+A change handles one page, and returns the cursor of the next. The store checks each retry again,
+so a caller can repeat a request, or stop at any point.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from everbell.core.rights import Chains
+from everbell.core.runs import link_earlier_runs, work_key
+from everbell.domain.database.stored import fitting, is_readable
+from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
+from everbell.domain.job import Job
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import NewRun, Run, RunKey
+from everbell.domain.runs.keys import allowed_rights, is_later, retry_key
+from everbell.domain.runs.work import FailedCount, FailedWork, Obstacle, listing_of, obstacles
+from everbell.ports.observer import Change
+from everbell.ports.store import RunFilter, Store
+from everbell.ports.work import Place, WorkFilter
+from everbell.shapes.failed_work import ExpiredWorkOut, FailedCountOut
+from everbell.usecases.audit import audited_store
+from everbell.usecases.cluster.formats import require_format
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.health.job_health import CURRENT_S
+from everbell.usecases.ids import short_id
+from everbell.usecases.jobs import jobs
+from everbell.usecases.projects import projects
+from everbell.usecases.rights import control
+from everbell.usecases.runs.runs import new_retry
+
+PAGE, PAGE_BYTES = 500, 4_194_304
+"""The most work that one request changes, and the most input that it copies."""
+EXPIRED_JOBS = 100
+LINKS_RUNS = 4
+"""The first format whose nodes link retries, list failures and send the id of the work."""
+CURSOR = re.compile(
+    r"^([0-9]{1,18})(?:_([0-9]{1,18})_([0-9]{1,18}-[0-9]{1,18}(?:-[0-9A-Za-z-]{1,64})?))?$"
+)
+
+
+class Cursor(NamedTuple):
+    """How far a pass over the list has come. It ignores what has failed after ``until_us``."""
+
+    until_us: int
+    after: Place | None = None
+
+    @property
+    def text(self) -> str:
+        """The cursor as callers send it back."""
+        place = "" if self.after is None else f"_{self.after.failed_us}_{self.after.key.id}"
+        return f"{self.until_us}{place}"
+
+    @classmethod
+    def parse(cls, text: str | None, now_us: int) -> Cursor:
+        """Read a cursor; without one, a pass begins now. Raises ValidationError."""
+        if not text:
+            return cls(now_us)
+        if not (match := CURSOR.fullmatch(text)):
+            hint = "send `next` from the last response"
+            raise ValidationError.of(FieldProblem("/cursor", "can't be read", hint=hint))
+        return cls(
+            int(match[1]), Place(int(match[2]), RunKey.parse(match[3])) if match[2] else None
+        )
+
+
+class Handled(msgspec.Struct, frozen=True):
+    """How much work a request has changed, or would. ``next`` None = this was the last page.
+
+    ``left_out``: the work that wasn't retried, by its first obstacle. ``retrying``: the work that
+    already has a retry.
+    """
+
+    amount: int
+    next: Cursor | None
+    left_out: Counter[Obstacle] = msgspec.field(default_factory=Counter)
+    retrying: int = 0
+
+
+class Selection(NamedTuple):
+    """Failed work as a caller names it. ``run_ids``: any run of each work; None = all."""
+
+    project: int | str | None = None
+    job: int | str | None = None
+    from_us: int | None = None
+    to_us: int | None = None
+    run_ids: Sequence[str] | None = None
+
+
+async def summary(services: Services, actor: Actor, selection: Selection) -> FailedCountOut:
+    """Return the count with the first jobs that have expired work. Raises as ``count``."""
+    actor.require("read")
+    store, where = services.store, await _filter(services, actor, selection)
+    counted = await store.count_failed(where)
+    amounts = dict(await store.list_expired(where, EXPIRED_JOBS)) if counted.expired else {}
+    expired_jobs = tuple(
+        ExpiredWorkOut(job_id=job.id, job=job.name, count=amounts[job.id])
+        for job in (await store.get_jobs(list(amounts)) if amounts else ())
+    )
+    return FailedCountOut(**asdict(counted), expired_jobs=expired_jobs)
+
+
+async def count(services: Services, actor: Actor, selection: Selection) -> FailedCount:
+    """Count the work that isn't done. Raises ForbiddenError, NotFoundError, ValidationError."""
+    actor.require("read")
+    return await services.store.count_failed(await _filter(services, actor, selection))
+
+
+async def recent_count(services: Services, actor: Actor) -> FailedCount | None:
+    """Count all of the actor's failed work. Callers share the result; None = none is ready."""
+    actor.require("read")
+    where = WorkFilter(project_ids=actor.project_ids)
+    return await services.recent.get(
+        services.clock, where, lambda _: services.store.count_failed(where), max_age_s=CURRENT_S
+    )
+
+
+async def list_all(
+    services: Services, actor: Actor, selection: Selection, cursor: Cursor, limit: int
+) -> tuple[list[FailedWork], Cursor | None]:
+    """Return a page of failed work, oldest first, and the next cursor. Raises as ``count``."""
+    actor.require("read")
+    return await _page(services.store, await _filter(services, actor, selection), cursor, limit)
+
+
+async def retry(
+    services: Services,
+    actor: Actor,
+    selection: Selection,
+    cursor: Cursor,
+    *,
+    include: Collection[str] = (),
+    dry_run: bool = False,
+) -> Handled:
+    """Retry a page of failed work. ``include``: the risks that the caller accepts.
+
+    Raises as ``count``, and ConflictError while an older node is alive.
+    """
+    actor.require("run")
+    store, where = services.store, await _filter(services, actor, selection)
+    await require_format(services, actor, "retrying all failed work", LINKS_RUNS)
+    if cursor.after is None:
+        await link_earlier_runs(store)
+    page, following = await _page(store, where, cursor, PAGE, PAGE_BYTES)
+
+    # 1. Choose. Work that has failed again since this pass began has had its retry.
+    waiting = [
+        work
+        for work in page
+        if not work.is_retrying and (work.run.finished_us or 0) <= cursor.until_us
+    ]
+    retrying = len(page) - len(waiting)
+    chosen, left_out = await _choose(store, actor, waiting, include)
+    if dry_run or not chosen:
+        return Handled(len(chosen), following, left_out, retrying)
+
+    # 2. Queue. Thousands of runs can share a slot, so each key gets a number.
+    now_us, unique = services.clock.now_us(), short_id(services.entropy)
+    retries: dict[RunKey, NewRun] = {}
+    for number, (job, work) in enumerate(chosen):
+        key = retry_key(work.run.key, now_us, f"{unique[:8]}{number:03x}")
+        retries[work.run.key] = await new_retry(services, job, work.run, key, work.key)
+    queued = 0
+    for audited, runs in _by_project(services, actor, "retry", (work.run for _, work in chosen)):
+        queued += await audited.retry_failed([retries[run.key] for run in runs])
+    services.hints.changed(Change())
+
+    # 3. The store refuses the retries of a job that was edited meanwhile. Decide on those again.
+    if queued < len(chosen):
+        versions = {job.id: job.version for job, _ in chosen}
+        if any(job.version != versions[job.id] for job in await store.get_jobs(list(versions))):
+            return Handled(queued, cursor)
+    return Handled(queued, following, left_out, retrying + len(chosen) - queued)
+
+
+async def dismiss(
+    services: Services, actor: Actor, selection: Selection, cursor: Cursor, *, dry_run: bool = False
+) -> Handled:
+    """Take a page of failed work off the list. The runs stay. Raises as ``count``.
+
+    Expired work goes with the last page, unless the selection has times or ids.
+    """
+    actor.require("write")
+    store, where = services.store, await _filter(services, actor, selection)
+    page, following = await _page(store, where, cursor, PAGE)
+    if dry_run:
+        amount = 0 if following else (await store.count_failed(where)).expired
+        return Handled(len(page) + amount, following)
+    dismissed, now_us = 0, services.clock.now_us()
+    first_runs = (replace(work.run, key=work.key) for work in page)
+    for audited, runs in _by_project(services, actor, "dismiss", first_runs):
+        dismissed += await audited.dismiss_failed([run.key for run in runs], now_us)
+    while not following and (first := await store.list_expired(where, 1)):
+        for job in await store.get_jobs([first[0][0]]):
+            audited = _audited(services, actor, "dismiss", job.project_id, ())
+            dismissed += await audited.dismiss_expired(
+                replace(where, project_ids=(job.project_id,))
+            )
+    return Handled(dismissed, following)
+
+
+async def scan(services: Services, actor: Actor, selection: Selection, cursor: Cursor) -> Handled:
+    """List the failed work in a page of the ledger, which an earlier release didn't list.
+
+    The times of the selection are those of slots here. Raises as ``count``.
+    """
+    actor.require("write")
+    store, where = services.store, await _filter(services, actor, selection)
+    failed = RunFilter(
+        project_ids=where.project_ids,
+        job_ids=where.job_ids or (),
+        states=tuple(sorted(FAILED)),
+        from_us=where.from_us,
+        to_us=where.to_us,
+        future=None,
+    )
+    page = await store.list_runs(failed, PAGE, cursor.after.key if cursor.after else None)
+    owners = await store.get_jobs(sorted({run.key.job_id for run in page}))
+    definitions = {job.id: job.definition for job in owners if is_readable(job)}
+    listings = {
+        run.key: listing_of(run, definitions.get(run.key.job_id), run.state) for run in page
+    }
+    candidates, added = [run for run in page if listings[run.key] != "no"], 0
+    await link_earlier_runs(store, [run.key for run in candidates])
+    for audited, runs in _by_project(services, actor, "scan", candidates):
+        added += await audited.add_failures([(run.key, listings[run.key]) for run in runs])
+    return Handled(
+        added, cursor._replace(after=Place(0, page[-1].key)) if page[PAGE - 1 :] else None
+    )
+
+
+async def _filter(services: Services, actor: Actor, selection: Selection) -> WorkFilter:
+    """Return the filter for what the actor sees of a selection."""
+    project, job_key, from_us, to_us, run_ids = selection
+    if from_us is not None and to_us is not None and to_us < from_us:
+        raise ValidationError.of(FieldProblem("/to", "is before `from`"))
+    where = WorkFilter(project_ids=actor.project_ids, from_us=from_us, to_us=to_us)
+    if project is not None:
+        where = replace(where, project_ids=((await projects.find(services, actor, project)).id,))
+    if job_key is not None:
+        job = await jobs.find(services, actor, job_key, project)
+        copies = await jobs.copies(services, job) if job.definition.on_each else ()
+        where = replace(where, job_ids=(job.id, *(copy.id for copy in copies)))
+    if run_ids is not None:
+        keys = [RunKey.parse(run_id) for run_id in run_ids]
+        for place, key in enumerate(keys):
+            with suppress(NotFoundError):  # the first run may have left the history before a retry
+                keys[place] = await work_key(services.store, await services.store.get_run(key))
+        where = replace(where, keys=tuple(keys))
+    return where
+
+
+async def _page(
+    store: Store, where: WorkFilter, cursor: Cursor, limit: int, max_bytes: int | None = None
+) -> tuple[list[FailedWork], Cursor | None]:
+    to_us = cursor.until_us if where.to_us is None else min(where.to_us, cursor.until_us)
+    listed = await store.list_failed(replace(where, to_us=to_us), limit + 1, cursor.after)
+    page = fitting(listed[:limit], lambda work: work.input_bytes, max_bytes)
+    if len(page) == len(listed):
+        return page, None
+    return page, cursor._replace(after=Place(page[-1].failed_us, page[-1].key))
+
+
+async def _choose(
+    store: Store, actor: Actor, works: Sequence[FailedWork], include: Collection[str]
+) -> tuple[list[tuple[Job, FailedWork]], Counter[Obstacle]]:
+    """Return the work to retry with its jobs, and count the rest. Raises ForbiddenError."""
+    of_job: dict[int, list[FailedWork]] = {}
+    for work in works:
+        of_job.setdefault(work.key.job_id, []).append(work)
+    chosen, left_out = list[tuple[Job, FailedWork]](), Counter[Obstacle]()
+    for job in await store.get_jobs(list(of_job)):
+        with_old_input = await _with_old_input(store, actor, job, of_job[job.id])
+        if with_old_input and "old_input" in include:
+            await control.require(store, actor, [job])
+        for work in of_job[job.id]:
+            all_obstacles = obstacles(work.run, job, has_old_input=work.key in with_old_input)
+            if remaining := [obstacle for obstacle in all_obstacles if obstacle not in include]:
+                left_out[remaining[0]] += 1
+            else:
+                chosen.append((job, work))
+    return chosen, left_out
+
+
+async def _with_old_input(
+    store: Store, actor: Actor, job: Job, works: Sequence[FailedWork]
+) -> set[RunKey]:
+    """Return the work whose input may be from a user who couldn't give it to the job today.
+
+    An administrator who retries everything would pass that input to a command unseen.
+    """
+    keys = [work.key for work in works if work.input_bytes]
+    if not keys:
+        return set()
+    needed = await Chains(store, job.project_id).rights(job.definition)
+    raised_us = await control.raised_us(store, job)
+
+    def is_old(key: RunKey) -> bool:
+        if allowed_rights(key) < needed:
+            return True
+        # The key of a run for a time shows that its requester had the rights.
+        return control.may_predate(key, raised_us) and (not is_later(key) or actor.rights < needed)
+
+    return set(filter(is_old, keys))
+
+
+def _by_project(
+    services: Services, actor: Actor, verb: str, runs: Iterable[Run]
+) -> list[tuple[Store, list[Run]]]:
+    """Group runs by project, each group with a store that writes one entry of the audit log."""
+    groups: dict[int, list[Run]] = {}
+    for run in runs:
+        groups.setdefault(run.project_id, []).append(run)
+    return [
+        (_audited(services, actor, verb, owner, group), group) for owner, group in groups.items()
+    ]
+
+
+def _audited(
+    services: Services, actor: Actor, verb: str, project_id: int, runs: Sequence[Run]
+) -> Store:
+    """Return a store whose entry names the first run if all are of one job, or else the project."""
+    is_one_job = len({run.key.job_id for run in runs}) == 1
+    kind, target = ("run", runs[0].id) if is_one_job else ("project", str(project_id))
+    what = f"{kind}.{verb}_failed"
+    return audited_store(services, actor, what, target=target, project_id=project_id)

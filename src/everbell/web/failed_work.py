@@ -1,0 +1,144 @@
+"""The list of failed work, and the forms that retry and dismiss it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import get_args
+
+from starlette.responses import Response
+
+from everbell.domain.errors import UserError
+from everbell.domain.runs.work import OBSTACLES, FailedCount, FailedWork, Risk, expiry_us
+from everbell.shapes.failed_work import FailedCountOut
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import failed_work
+from everbell.usecases.runs.failed_work import Cursor, Handled, Selection
+from everbell.web.lists import SHOWN, project_field, project_of
+from everbell.web.render import page
+from everbell.web.rows import run_row
+from everbell.web.sheets import Field, Sheet, ask
+from everbell.web.visit import Needs, Route, Visit
+from everbell.web.words import count
+
+PAGES = 10
+"""How many pages of the list one request handles. The browser then continues with the next."""
+_FILTERS = ("job", "project", "from", "to")
+_Step = Callable[[Cursor], Awaitable[Handled]]
+
+
+def _selection(visit: Visit) -> Selection:
+    from_us, to_us = visit.instant("from", past=True), visit.instant("to", past=True)
+    run_ids = [visit.text("id")] if visit.text("id") else None
+    return Selection(project_of(visit), visit.text("job") or None, from_us, to_us, run_ids)
+
+
+def _filters(visit: Visit) -> dict[str, str]:
+    return {name: visit.text(name) for name in _FILTERS}
+
+
+def _cursor(visit: Visit) -> Cursor:
+    return Cursor.parse(visit.text("cursor"), visit.services.clock.now_us())
+
+
+@Route("GET", "failed")
+async def list_failed(visit: Visit) -> Response:
+    """List the work that has failed and isn't done, oldest first."""
+    services, actor = visit.services, visit.actor
+    listed, following, summary = list[FailedWork](), None, FailedCountOut()
+    try:
+        selection = _selection(visit)
+        listed, following = await failed_work.list_all(
+            services, actor, selection, _cursor(visit), SHOWN
+        )
+        summary = await failed_work.summary(services, actor, selection)
+    except UserError as error:
+        visit.refuse(error)
+    owners = await jobs.by_ids(services, actor, [work.key.job_id for work in listed])
+    by_id, days = {job.id: job for job in owners}, services.settings.engine.history_days
+    return await page(
+        visit,
+        "failed.html",
+        rows=[
+            (work, job, run_row(work.run, job), expiry_us(work.run, days))
+            for work in listed
+            if (job := by_id.get(work.key.job_id))
+        ],
+        following=following,
+        undone=FailedCount(summary.failed, summary.retrying, summary.expired),
+        expired_jobs=summary.expired_jobs,
+        filters=_filters(visit),
+        project=await project_field(visit, everything="All projects"),
+    )
+
+
+@Route("GET POST", "failed/retry", Needs("retry runs", "run"))
+async def retry_failed(visit: Visit) -> Response:
+    """Retry failed work, after saying how much that is, and what is left out."""
+    services, actor, selection = visit.services, visit.actor, _selection(visit)
+    retry, cursor = partial(failed_work.retry, services, actor, selection), _cursor(visit)
+    include = [risk for risk in get_args(Risk) if risk in visit.texts("include")]
+    run = partial(_continue, visit, partial(retry, include=include), "queued again")
+    if visit.is_post:
+        return await run()
+    preview = await _some_pages(partial(retry, dry_run=True), cursor)
+    amount = count(preview.amount, "failed run")
+    text = "Each runs again with its own input. Work that is done or under way isn't sent again."
+    if preview.next is not None:
+        total = (await failed_work.count(services, actor, selection)).failed
+        amount = f"up to {count(total, 'failed run')}"
+    if unable := preview.left_out["cannot_run"]:
+        text += f" {count(unable, 'run')} can't be retried: {OBSTACLES['cannot_run']}."
+    fields = [Field("cursor", "", "hidden", cursor.text)]
+    # Of a long list, only the beginning was examined, so any of the risks may still come.
+    risks = {
+        risk: f"If {OBSTACLES[risk]}" + ("" if preview.next else f" ({preview.left_out[risk]:,})")
+        for risk in get_args(Risk)
+        if preview.next or preview.left_out[risk]
+    }
+    if risks:
+        fields.append(Field("include", "Also retry", "checks", options=risks))
+    back = visit.url("failed", **_filters(visit))
+    return await ask(visit, Sheet(f"Retry {amount}?", text, "Retry", back, fields), run)
+
+
+@Route("GET POST", "failed/dismiss", Needs("dismiss failed work", "write"))
+async def dismiss_failed(visit: Visit) -> Response:
+    """Take failed work off the list, after saying how much that is."""
+    services, actor, selection = visit.services, visit.actor, _selection(visit)
+    dismiss, cursor = partial(failed_work.dismiss, services, actor, selection), _cursor(visit)
+    total = (await failed_work.count(services, actor, selection)).total
+    sheet = Sheet(
+        f"Dismiss {count(total, 'failed run')}?",
+        "The work leaves this list without being done. The runs stay in the history.",
+        "Dismiss",
+        visit.url("failed", **_filters(visit)),
+        [Field("cursor", "", "hidden", cursor.text)],
+    )
+    return await ask(visit, sheet, partial(_continue, visit, dismiss, "dismissed"))
+
+
+async def _some_pages(step: _Step, cursor: Cursor) -> Handled:
+    total = Handled(0, cursor)
+    for _ in range(PAGES):
+        if total.next is not None:
+            part = await step(total.next)
+            total = Handled(total.amount + part.amount, part.next, total.left_out + part.left_out)
+    return total
+
+
+async def _continue(visit: Visit, step: _Step, verb: str) -> Response:
+    """Handle the next pages. If there are more, show the progress with a form that continues."""
+    amount, left_out = visit.number("amount") or 0, visit.number("left_out") or 0
+    handled = await _some_pages(step, _cursor(visit))
+    amount, left_out = amount + handled.amount, left_out + handled.left_out.total()
+    said = f"{count(amount, 'failed run')} {verb}" + (
+        f", {left_out:,} left out" if left_out else ""
+    )
+    if handled.next is None:
+        return visit.done(said, "failed", **_filters(visit))
+    fields = [("cursor", handled.next.text), ("amount", amount), ("left_out", left_out)]
+    fields += [("include", risk) for risk in visit.texts("include")]
+    return await page(
+        visit, "failed-progress.html", said=said, fields=fields, filters=_filters(visit)
+    )
