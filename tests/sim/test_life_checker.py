@@ -27,6 +27,7 @@ from support.life.checker.record import (
 
 ROOT, OPERATOR = User("root"), User("ola", 0)
 BEGIN, SLOT = seconds("2027-03-20T00:00Z"), seconds("2027-03-24T09:00Z")
+FIRST = f"1-{SLOT + 60:.0f}000000"
 BODY = {
     **dict.fromkeys(("override", "start_at", "end_at", "check", "needs", "data")),
     **{name: [] for name in ("exclude", "then", "limits")},
@@ -91,6 +92,16 @@ class Forged:
     def failed(self):
         return self.run(state="failed").tell(1, "failure")
 
+    def resent(self, state, work=FIRST):
+        """Add a run with input that ends in a state, and a retry of all failed work."""
+        self.run().manual(60, state).job.rows[FIRST].has_input = True
+        key, at = f"{FIRST}-r1m", SLOT + 99
+        phases = [Phase(at, "running", at, at), Phase(at + 1, "succeeded", at, at, at + 1)]
+        self.job.rows[key] = Row(
+            key, SLOT + 60, SLOT + 60, "retry", phases, retried=FIRST, is_resent=True
+        )
+        return self.add("calls", Call(at, key, 1, BODY["action"], frozenset(), work=work))
+
     def hung(self):
         return self.run(took=5 * DAY).manual(DAY - 60).tell(DAY, "missed")
 
@@ -128,8 +139,12 @@ RIGHT = {
     "a history": Forged.history,
     "an open text": lambda it: it.saw(OPERATOR, "zq1x"),
     "a retry": Forged.call,
+    "failed work that is sent again": lambda life: life.resent("failed").look(900),
 }
 WRONG = [
+    ("work sent twice", lambda life: life.resent("succeeded")),
+    ("wrong id of the work", lambda life: life.resent("failed", work="")),
+    ("failed work miscounted", lambda life: life.resent("failed").look(80, "failed")),
     ("occurrence dropped", lambda it: it),
     ("occurrence dropped", lambda it: it.edit(-60, on_day_off="previous", **HOLIDAY)),
     ("occurrence doubled", lambda it: it.run().edit(60, **HOLIDAY).run(SLOT + DAY)),

@@ -59,7 +59,9 @@ async def test_status_names_what_needs_attention(world):
     }
     await world.local.post("/projects", {"name": "other"})
     tenant = await world.client(project="other", scopes=["admin"])
-    assert [one for one in (await read(tenant, "/status")).values() if one] == ["UTC"]
+    seen = await read(tenant, "/status")
+    assert not any(seen.pop("failed_work").values())
+    assert [one for one in seen.values() if one] == ["UTC"]
     assert [(await tenant.get(it)).status for it in ("/doctor", "/settings")] == [403, 403]
 
 

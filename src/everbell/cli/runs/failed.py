@@ -10,8 +10,8 @@ import msgspec
 
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import confirm, say
-from everbell.cli.output import Column, count, plain, print_answer, print_json
+from everbell.cli.messages import confirm, plain, say
+from everbell.cli.output import Column, count, print_answer, print_json
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.values import PAST
 from everbell.domain.runs.work import OBSTACLES, FailedCount, Risk

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import pairwise
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -29,6 +31,7 @@ from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.records import Hold, Node
 from everbell.domain.remembered import ATTENTION, FOREVER_US, topic
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, State
+from everbell.domain.runs.keys import is_later
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 
 JUDGED = 1000
@@ -130,6 +133,18 @@ async def note_resumed(store: Store, node: Node, now_us: int) -> None:
     await store.remember(topic("resumed"), f"{now_us} {node.name}", labels, now_us)
 
 
+async def enabled_us(store: Store, job: Job) -> int:
+    """Return when a job was last enabled again; 0 = it was never disabled."""
+    changes = pairwise(await store.job_versions(job.id))
+    return max((new.since_us for old, new in changes if new.enabled and not old.enabled), default=0)
+
+
+class _Resume(NamedTuple):
+    at_us: int
+    labels: list[str]
+    is_agent: bool
+
+
 class Examiner:
     """Checks jobs at one moment, and reads what they share only once. Methods raise StoreError."""
 
@@ -139,7 +154,7 @@ class Examiner:
         self._now_us = now_us
         self._nodes: list[Node] | None = None
         self._holds: list[Hold] | None = None
-        self._resumed: list[list[str]] | None = None
+        self._resumed: list[_Resume] | None = None
         self._busy_limits: dict[int, set[str]] = {}
 
     async def suspects(
@@ -267,20 +282,37 @@ class Examiner:
         return at_us
 
     async def late_since_us(self, job: Job, run: Run) -> int:
-        """Return from when a run's delay counts: the release of its hold. 0 = nothing held it."""
+        """Return from when a run's delay counts: the end of its hold or drain, or the enabling of
+        its job. 0 = no person made it wait.
+        """
         if run.started_us is None and await self.is_paused(job):
             return self._now_us
-        return await self._store.last_release_us(job.id, run.started_us or self._now_us)
+        start_us = run.started_us or self._now_us
+        ends = await self._resumes_us(job)
+        if is_later(run.key) and job.updated_us > run.key.slot_us:
+            ends.append(await enabled_us(self._store, job))
+        released_us = await self._store.last_release_us(job.id, start_us)
+        return max([released_us, *(end_us for end_us in ends if end_us <= start_us)])
 
     async def is_drained(self, job: Job) -> bool:
         """Return whether the machines that could run a job are drained, or were just now."""
-        if not job.definition.run_on:
-            return is_drained(job, await self._all_nodes(), self._now_us)
-        if self._resumed is None:
-            found = await self._store.recall([topic("resumed")], self._now_us - RESUMED_US)
-            self._resumed = [labels.decode().split() for _, _, labels in found]
-        was_drained = any(matches(job.definition.run_on, labels) for labels in self._resumed)
+        was_drained = max(await self._resumes_us(job), default=0) >= self._now_us - RESUMED_US
         return was_drained or is_drained(job, await self._all_nodes(), self._now_us)
+
+    async def _resumes_us(self, job: Job) -> list[int]:
+        """Return when drains of the machines that could run a job have ended."""
+        if self._resumed is None:
+            agents = {node.name for node in await self._all_nodes() if node.is_agent}
+            self._resumed = []
+            for _, key, labels in await self._store.recall([topic("resumed")]):
+                at_us, _, name = key.partition(" ")
+                self._resumed.append(_Resume(int(at_us), labels.decode().split(), name in agents))
+        run_on = job.definition.run_on
+        return [
+            resume.at_us
+            for resume in self._resumed
+            if (matches(run_on, resume.labels) if run_on else not resume.is_agent)
+        ]
 
     async def _all_nodes(self) -> list[Node]:
         if self._nodes is None:

@@ -145,6 +145,8 @@ async def _examine(
 def _good_news(alert: Job, spell: Spell, facts: Facts, now_us: int) -> list[_News]:
     # An agent that returns may bring a success from before the alert.
     since_us = RunKey.parse(spell.run).slot_us - SETTLED_US if spell.is_lasting else spell.at_us
+    if spell.is_recorded:  # a run may have succeeded just while its missed slots were recorded
+        since_us = min(since_us, max(spell.at_us - SETTLED_US, RunKey.parse(spell.run).slot_us))
     success = last_success(facts.results)
     if success is None or (success.finished_us or 0) <= since_us:
         return []

@@ -260,6 +260,8 @@ class Health:
         told = [it for it in self.job.messages if it.at <= now and it.event in {*BAD, "recovered"}]
         is_open = bool(told) and told[-1].event != "recovered"
         failed, stalls = self._lasting(now - RECOVERED, now), self._stalls(now)
+        if not any(self._overdue(now - RECOVERED + SLACK, now)):
+            stalls = []  # a run of the usual length hid them until a moment ago
         if (failed or stalls) and not is_open:
             what = stalls[0][1] if stalls else f"run {failed[0].id} failed"
             yield self.job.broken(now, "stopped in silence", what)
