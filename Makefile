@@ -81,6 +81,7 @@ test-dates: test-setup ## run tests with a shifted date (DATES=+1y ARGS="-k cron
 		--dist worksteal $(if $(findstring tests/,$(ARGS)),,$(DATED)) $(ARGS)
 
 test-deep: test-setup ## search twenty times as long for rare bugs, and test the newer versions of Django
+	@DEEP=yes sh scripts/setup-programs.sh
 	EFFORT=$(EFFORT) $(BIN)/python -m pytest $(PYTEST_FLAGS) -n $(WORKERS) --timeout 3600 $(DEEP) $(ARGS)
 	$(if $(ARGS),,$(BIN)/python scripts/django_versions.py $(PYTEST_FLAGS))
 

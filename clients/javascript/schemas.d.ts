@@ -242,7 +242,7 @@ export interface ContainerAction {
   user?: string | null
 }
 
-/** A Python function, named `module:function`; its arguments and result are JSON values. `mode`: `auto` awaits an async function and calls any other function in a thread; `inline` calls it on the event loop, so it must not block; `subprocess` starts an interpreter that can be killed. `app` is the program that registered the function; `retired` says why that program no longer has it. */
+/** A Python function, named `module:function`; its arguments and result are JSON values. `mode`: `auto` awaits an async function and calls any other function in a thread; `inline` calls it on the event loop, so it must not block; `subprocess` starts an interpreter that can be killed. `app` is the program that registered the function; `retired` says why that program no longer has it. `of`: the job for which the program added this schedule at run time; `own_kwargs` names the `kwargs` that don't come from that job. */
 export interface PythonAction {
   kind: "python"
   function: string
@@ -251,6 +251,8 @@ export interface PythonAction {
   mode?: "auto" | "inline" | "subprocess" | "thread"
   app?: string
   retired?: string
+  of?: string
+  own_kwargs?: Array<string>
 }
 
 /** A message for other programs, on the queue `driver` from the settings. `data` replaces the job's. The run fails if the queue has more than `max_length` messages; 0 = no limit, null = the node's setting. */

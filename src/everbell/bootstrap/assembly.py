@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple
@@ -64,11 +64,14 @@ class Program(NamedTuple):
     """A Python program with jobs: its functions, and what to do before the node starts.
 
     ``mail``: how the program sends mail; None = through the mail server in the settings.
+    ``labels`` returns what the node announces about the program. ``watch`` runs beside the node.
     """
 
     functions: Functions | None
     prepare: Callable[[Services], Awaitable[None]]
     mail: ProgramMail | None = None
+    labels: Callable[[], tuple[str, ...]] = tuple
+    watch: Callable[[NodeEngine, Services], Coroutine[None, None, None]] | None = None
 
 
 class Machine(NamedTuple):
@@ -99,7 +102,7 @@ def assemble(
     check_container_settings(settings)
     clock = SystemClock() if machine is None else machine.clock
     store, redis = outside
-    identity = _identity(settings, address, pid or os.getpid())
+    identity = _identity(settings, address, pid or os.getpid(), program)
     instruments = open_instruments(settings.telemetry, identity.name, __version__)
     lines = _transports(store, redis)
     requests = store.for_requests() if isinstance(store, SharedStore) else store
@@ -268,7 +271,7 @@ def not_ready_reason(engine: NodeEngine) -> str:
     return "; ".join(f"{part}: {state}" for part, state in states.items() if state != "ok")
 
 
-def _identity(settings: Settings, address: str, pid: int) -> Identity:
+def _identity(settings: Settings, address: str, pid: int, program: Program | None) -> Identity:
     host = settings.node.host or socket.gethostname()
     alone = () if is_shared(settings.database.url) else (ALONE,)
     given = (*settings.node.labels, *([CONTAINERS] if settings.containers.socket else ()))
@@ -282,6 +285,7 @@ def _identity(settings: Settings, address: str, pid: int) -> Identity:
         roles=settings.node.roles,
         tzdata=rules_version(),
         labels=labels_of(host, (*user_labels(settings.execution), *given, *alone)),
+        program_labels=tuple if program is None else program.labels,
     )
 
 

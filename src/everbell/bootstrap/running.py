@@ -10,10 +10,10 @@ import os
 import resource
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine
+from collections.abc import AsyncIterator, Callable, Collection
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 import uvloop
@@ -91,7 +91,7 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
         engine, app, services = assemble(loaded.settings, secrets, outside, "", program)
         await program.prepare(services)
         await engine.start()
-        watches = start_watches(engine, services)
+        watches = start_watches(engine, services, program)
         try:
             yield Embedded(engine, services, app)
         finally:
@@ -99,12 +99,6 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
                 watch.cancel()
             await engine.stop()
             await close_traces(engine)
-
-
-def run_embedded(main: Coroutine[Any, Any, int]) -> int:
-    """Run a coroutine on uvloop."""
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(main)
 
 
 def tune_garbage_collector() -> None:
@@ -219,7 +213,7 @@ async def _serve_on(
             watching = supervisor.watching(SystemClock(), lambda: not engine.failed.is_set())
             until_closed.enter_context(watching)
             async with (
-                _watched(engine, services, is_first=is_first),
+                _watched(engine, services, program, is_first=is_first),
                 answer_commands(app, settings, loaded.socket if is_first else None),
                 serve_bus(bus, certificate, app, services),
             ):
@@ -320,7 +314,7 @@ async def _refuse_shared_user(settings: Settings, store: Store) -> None:
 
 
 def start_watches(
-    engine: NodeEngine, services: Services, *, is_first: bool = True
+    engine: NodeEngine, services: Services, program: Program | None = None, *, is_first: bool = True
 ) -> list[asyncio.Task[None]]:
     """Start what every node does besides running jobs. ``is_first``: among those of one port."""
     loop = asyncio.get_running_loop()
@@ -330,6 +324,8 @@ def start_watches(
         loop.create_task(keep_copies(services, engine.rest.ended)),
         loop.create_task(watch_alerts(services, lambda: not not_ready_reason(engine), ping)),
     ]
+    if program is not None and program.watch is not None:
+        watches.append(loop.create_task(program.watch(engine, services)))
     settings = services.settings
     if is_first and settings.containers.labels:
         store = partial(
@@ -350,10 +346,10 @@ def _log_crash(watch: asyncio.Task[None]) -> None:
 
 @contextlib.asynccontextmanager
 async def _watched(
-    engine: NodeEngine, services: Services, *, is_first: bool
+    engine: NodeEngine, services: Services, program: Program | None, *, is_first: bool
 ) -> AsyncIterator[None]:
     clock, loop = SystemClock(), asyncio.get_running_loop()
-    watches = start_watches(engine, services, is_first=is_first)
+    watches = start_watches(engine, services, program, is_first=is_first)
     if isinstance(metrics := engine.dependencies.observer, Metrics):
         watches.append(loop.create_task(watch_loop(clock, metrics, engine.rest.ended)))
     try:

@@ -252,7 +252,10 @@ async def open_checked(
     try:
         if (await store.meta("secret_check") or await store.meta("secret_check", own)) != own:
             message = "this database was created with another secret key"
-            hint = "copy or restore the .everbell file that belongs to it, or use another database"
+            hint = (
+                "copy or restore the .everbell file that belongs to it, set EVERBELL_SECRET_KEY to"
+                " the key in that file, or use another database"
+            )
             raise ConfigError(message, hint=hint)
         await make_default(store, SystemClock(), SystemEntropy())
     except EverbellError:

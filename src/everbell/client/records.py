@@ -220,7 +220,9 @@ class PythonAction(
     ``mode``: ``auto`` awaits an async function and calls any other function in a thread;
     ``inline`` calls it on the event loop, so it must not block; ``subprocess`` starts an
     interpreter that can be killed. ``app`` is the program that registered the function;
-    ``retired`` says why that program no longer has it.
+    ``retired`` says why that program no longer has it. ``of``: the job for which the program
+    added this schedule at run time; ``own_kwargs`` names the ``kwargs`` that don't come from
+    that job.
     """
 
     function: str
@@ -229,6 +231,8 @@ class PythonAction(
     mode: str = "auto"
     app: str = ""
     retired: str = ""
+    of: str = ""
+    own_kwargs: tuple[str, ...] = ()
 
 
 class QueueAction(Action, msgspec.Struct, frozen=True, kw_only=True, tag_field="kind", tag="queue"):

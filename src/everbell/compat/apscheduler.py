@@ -7,9 +7,10 @@ triggers, times and plain values are read here; anything else is refused before 
 from __future__ import annotations
 
 import io
+import math
 import pickle
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -37,6 +38,7 @@ _ALLOWED = {
 }  # fmt: skip
 _POSITION = re.compile(r"(?:(\d)(?:st|nd|rd|th)|last) (\w{3})")
 DEFAULT_GRACE_S = 1
+MAX_VALUES = 100_000
 _RANDOM_ID = re.compile(r"[0-9a-f]{32}")
 
 
@@ -75,8 +77,46 @@ def read_state(data: bytes) -> dict[str, Any]:
 
 
 def call(state: Mapping[str, Any]) -> list[Any]:
-    """Return the job's function, arguments and keyword arguments."""
+    """Return the job's function, arguments and keyword arguments. Raises NotImported."""
+    for value in _arguments(state):
+        if not isinstance(value, str | int | float | list | tuple | dict | None):
+            raise NotImported(f"an argument of type {type(value).__name__} is not a JSON value")
+        if isinstance(value, float) and not math.isfinite(value):
+            raise NotImported(f"the argument {value} is not a JSON value")
+        if isinstance(value, dict) and not all(isinstance(key, str) for key in value):
+            raise NotImported("the keys of a dict in its arguments would become strings")
     return [state["func"], list(state["args"]), dict(state["kwargs"])]
+
+
+def _arguments(state: Mapping[str, Any]) -> list[Any]:
+    """Return the arguments, and all values inside them. Raises NotImported."""
+    values = [*state["args"], *state["kwargs"].values()]
+    for value in values:
+        if isinstance(value, list | tuple | dict):
+            values.extend(value.values() if isinstance(value, dict) else value)
+        if len(values) > MAX_VALUES:  # a pickled list can contain itself
+            raise NotImported(f"its arguments have more than {MAX_VALUES} values")
+    return values
+
+
+def differences(state: Mapping[str, Any], now: datetime) -> Iterator[str]:
+    """Yield what the imported job does differently."""
+    trigger, next_run = state["trigger"], state["next_run_time"]
+    if any(isinstance(value, tuple) for value in _arguments(state)):
+        yield "a tuple in its arguments arrives as a list"
+    if state["executor"] != "default":
+        yield f"it runs in a thread of the runner, not in the executor {state['executor']!r}"
+    if jitter := getattr(trigger, "jitter", None):
+        yield "its jitter is the same delay for each run"
+    if next_run is None:
+        return
+    shown = f"{next_run:%Y-%m-%d %H:%M %Z}"
+    if next_run <= now:
+        yield f"its overdue run of {shown} is not caught up"
+    elif type(trigger).__name__ == "CronTrigger" and not jitter:
+        regular = trigger.get_next_fire_time(None, now.astimezone(trigger.timezone))
+        if next_run != regular:
+            yield f"its next run was moved to {shown}, but now follows its schedule"
 
 
 def job_body(state: Mapping[str, Any]) -> dict[str, Any]:
@@ -97,11 +137,11 @@ def job_body(state: Mapping[str, Any]) -> dict[str, Any]:
         "enabled": state["next_run_time"] is not None,
         "misfire": misfire,
         "max_running": state["max_instances"],
-        **_SCHEDULES[kind](trigger),
+        **_SCHEDULES[kind](trigger, state["next_run_time"]),
     }
 
 
-def _cron(trigger: Any) -> dict[str, Any]:
+def _cron(trigger: Any, _next_run: datetime | None) -> dict[str, Any]:
     fields = {one.name: str(one) for one in trigger.fields}
     if fields["week"] != "*":
         raise NotImported("a cron expression can't name weeks of the year")
@@ -132,17 +172,18 @@ def _weekdays(trigger: Any) -> set[int]:
     return matches
 
 
-def _interval(trigger: Any) -> dict[str, Any]:
-    # The first run is at the start date, and ours is one interval after the anchor.
-    anchor = trigger.start_date.astimezone(UTC) - trigger.interval
-    return {"schedule": every(trigger.interval), "anchor_at": _iso(anchor), **_bounds(trigger)}
+def _interval(trigger: Any, next_run: datetime | None) -> dict[str, Any]:
+    # APScheduler counts on from the next run. Our first run is one interval after the anchor.
+    first = next_run or trigger.start_date
+    times = {"anchor_at": _iso(first.astimezone(UTC) - trigger.interval), "start_at": _iso(first)}
+    return {"schedule": every(trigger.interval), **_bounds(trigger), **times}
 
 
-def _date(trigger: Any) -> dict[str, Any]:
-    return {"schedule": f"@at {trigger.run_date.isoformat()}"}
+def _date(trigger: Any, next_run: datetime | None) -> dict[str, Any]:
+    return {"schedule": f"@at {(next_run or trigger.run_date).isoformat()}"}
 
 
-_SCHEDULES: dict[str, Callable[[Any], dict[str, Any]]] = {
+_SCHEDULES: dict[str, Callable[[Any, datetime | None], dict[str, Any]]] = {
     "CronTrigger": _cron,
     "IntervalTrigger": _interval,
     "DateTrigger": _date,

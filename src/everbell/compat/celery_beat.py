@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -38,6 +39,8 @@ def job_body(task: Mapping[str, Any], timezone: str, now: datetime) -> dict[str,
 
     ``timezone`` is the project's, for schedules without one.
     """
+    if task["expires"] is not None and _aware(task["expires"]) <= now:
+        raise NotImported(f"it expired on {task['expires']:%Y-%m-%d}")
     body = {
         "name": task["name"].strip(),
         "description": task["description"],
@@ -87,9 +90,12 @@ def _schedule(task: Mapping[str, Any], now: datetime) -> dict[str, Any]:
 def call(task: Mapping[str, Any]) -> list[Any]:
     """Return name, arguments and keyword arguments of the Celery task. Raises NotImported."""
     try:
-        return [task["task"], json.loads(task["args"] or "[]"), json.loads(task["kwargs"] or "{}")]
+        args, kwargs = json.loads(task["args"] or "[]"), json.loads(task["kwargs"] or "{}")
     except json.JSONDecodeError as error:
         raise NotImported(f"its arguments are not valid JSON: {error}") from None
+    if not isinstance(args, list | None) or not isinstance(kwargs, dict | None):
+        raise NotImported("its args must be a JSON list, and its kwargs an object")
+    return [task["task"], args, kwargs]
 
 
 def routing(task: Mapping[str, Any]) -> dict[str, Any]:
@@ -97,6 +103,27 @@ def routing(task: Mapping[str, Any]) -> dict[str, Any]:
     found = {name: task[name] for name in _ROUTING if task[name] is not None}
     headers = json.loads(task["headers"] or "{}")
     return {**found, "headers": headers} if headers else found
+
+
+def time_limit(code: Any) -> float | None:
+    """Return the seconds after which a worker would stop a task; ``code`` is Celery's object."""
+    conf = code.app.conf
+    limits = (
+        code.soft_time_limit or conf.task_soft_time_limit,
+        code.time_limit or conf.task_time_limit,
+    )
+    return min(filter(None, limits), default=None)
+
+
+def differences(code: Any) -> Iterator[str]:
+    """Yield what a task does differently without Celery's workers."""
+    names = getattr(getattr(inspect.unwrap(code.run), "__code__", None), "co_names", ())
+    if getattr(code, "autoretry_for", ()) or "retry" in names:
+        yield "its retries start at once, without their delay"
+    if limit_s := time_limit(code):
+        yield f"a run times out after {limit_s:g} s, but the task is not interrupted"
+    if code.rate_limit:
+        yield "its rate_limit has no effect"
 
 
 def _aware(at: datetime) -> datetime:

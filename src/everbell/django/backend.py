@@ -192,11 +192,11 @@ def job_of(request: str) -> Draft:
     return backend.job(call.path)
 
 
-def run_with_context(path: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
+def run_with_context(path: str, args: list[Any], kwargs: dict[str, Any], /, **more: Any) -> Any:
     """Call the task ``module:function``, which takes a context, as a scheduled job."""
     if not apps.ready:
         django.setup()
-    task = import_string(path.replace(":", "."))
+    task, kwargs = import_string(path.replace(":", ".")), kwargs | more
     run, now = context(), timezone.now()
     result = _result(_without_arguments(task.module_path, task.backend), run.run_id)
     _set(

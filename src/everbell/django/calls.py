@@ -6,15 +6,15 @@ These run either in a thread of the runner, or in a new process, where Django is
 from __future__ import annotations
 
 import functools
-import importlib
 import inspect
+import queue
 import sys
 import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
-from queue import Empty, SimpleQueue
+from queue import Empty
 from typing import Any
 
 import django
@@ -24,7 +24,7 @@ from django.core.management import call_command, get_commands, load_command_clas
 from django.db import close_old_connections, connections
 from django.db.models import QuerySet
 
-from everbell.core.attempts.functions import Skip, context
+from everbell.core.attempts.functions import Skip, context, imported
 from everbell.domain.run import PLANNED
 
 _asking: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
@@ -56,7 +56,7 @@ def _may_run(name: str) -> bool:
         return True
     from everbell.domain.attempts.settle import CHECK_TIMEOUT_S
 
-    answers: SimpleQueue[bool | str] = SimpleQueue()
+    answers: queue.SimpleQueue[bool | str] = queue.SimpleQueue()
 
     def ask() -> None:
         try:
@@ -77,18 +77,20 @@ def _may_run(name: str) -> bool:
     return True
 
 
-def run_function(path: str, args: list[Any], kwargs: dict[str, Any], context_name: str = "") -> Any:
-    """Call ``module:function``; its parameter ``context_name`` gets the context of the run."""
+def run_function(
+    path: str, args: list[Any], kwargs: dict[str, Any], context_name: str = "", /, **more: Any
+) -> Any:
+    """Call ``module:function``; its parameter ``context_name`` gets the context of the run.
+
+    ``more`` are the keyword arguments of one run, or of a schedule from run time.
+    """
     if not apps.ready:
         django.setup()
-    module, _, name = path.partition(":")
-    found: Any = importlib.import_module(module)
-    for part in name.split("."):
-        found = getattr(found, part)
+    function, kwargs = target(imported(path)), kwargs | more
     if context_name:
         kwargs = {context_name: context(), **kwargs}
     with fresh_connections():
-        result = target(found)(*args, **kwargs)
+        result = function(*args, **kwargs)
         return async_to_sync(_wait)(result) if inspect.isawaitable(result) else result
 
 
@@ -110,6 +112,26 @@ def run_celery_task(
     with fresh_connections():
         result = current_app.tasks[name].apply(args, kwargs)
         return result.get(disable_sync_subtasks=False)
+
+
+def celery_task(name: str) -> Any:
+    """Return the Celery task with this name, or None."""
+    try:
+        from celery import current_app
+    except ImportError:
+        return None
+    if name not in current_app.tasks:
+        current_app.loader.import_default_modules()
+    return current_app.tasks.get(name)
+
+
+def has_function(path: str) -> bool:
+    """Return whether this process can import ``module:function``."""
+    try:
+        imported(path)
+    except (Exception, SystemExit):  # noqa: BLE001  (the project's own code)
+        return False
+    return True
 
 
 def target(function: Any) -> Callable[..., Any]:
@@ -155,6 +177,9 @@ def has_work(name: str, should_run: Callable[[], Any]) -> bool:
 @contextmanager
 def fresh_connections() -> Iterator[None]:
     """Drop connections of this thread that are broken or too old, before and after the block."""
+    if any(connection.in_atomic_block for connection in connections.all(initialized_only=True)):
+        yield  # a hook or a test has opened a transaction, which closing would end
+        return
     close_old_connections()
     try:
         yield

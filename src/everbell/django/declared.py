@@ -1,15 +1,17 @@
-"""The decorator for functions that are jobs."""
+"""The decorators for functions that are jobs, and for hooks around them."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 if TYPE_CHECKING:
+    from everbell.core.attempts.functions import Context, Hook
     from everbell.integrations.declare import ScheduleLike
 
 F = TypeVar("F")
+H = TypeVar("H", bound="Hook")
 
 
 class Declared(NamedTuple):
@@ -22,6 +24,7 @@ class Declared(NamedTuple):
 
 DECLARED: list[Declared] = []
 """Filled while the modules ``schedules`` and ``tasks`` of all applications are imported."""
+HOOKS: list[Hook] = []
 
 
 @overload
@@ -46,3 +49,18 @@ def scheduled(schedule: Any = None, /, **options: Any) -> Any:
         return function
 
     return declare
+
+
+def around(hook: H) -> H:
+    """Run each job, task and check inside the decorated generator; see ``Everbell.around``."""
+    from everbell.core.attempts import hooks
+    from everbell.django.calls import fresh_connections
+    from everbell.integrations.declare import function_name
+
+    def with_connections(run: Context) -> Iterator[None]:
+        with fresh_connections():
+            yield from hook(run)
+
+    hooks.check(hook)
+    HOOKS.append(hooks.declare(function_name(hook), with_connections))
+    return hook

@@ -15,6 +15,8 @@ from django.db import connections
 from django.utils import timezone
 from msgspec.structs import asdict
 
+from everbell.client.errors import ApiError, BadRequest, Conflict, Invalid, TooLarge
+from everbell.client.records import Plan
 from everbell.client.sync.client import Client
 from everbell.compat import apscheduler, celery_beat, pgeu
 from everbell.compat.both_days import NotImported
@@ -22,10 +24,15 @@ from everbell.django import calls, conf
 from everbell.django.client import held_by, hold_all, list_jobs
 from everbell.domain.errors import UserError
 from everbell.domain.job import Record
+from everbell.domain.secrets.references import as_plain_text
 from everbell.integrations import declare
 from everbell.shapes.job import to_draft
 
-Rows = list[dict[str, Any]]
+Row = dict[str, Any]
+Rows = list[Row]
+Converted = tuple[dict[str, Any], list[str]]
+"""The job for a row, and what it does differently."""
+_REFUSALS = (BadRequest, Conflict, Invalid, TooLarge)
 
 
 class Imported(Record, frozen=True):
@@ -44,37 +51,42 @@ def import_celery_beat(
 
     The runner calls the tasks itself; with ``keep_workers``, it sends them to Celery's workers.
     """
-    now, notes, bodies = conf.local_now(), [], []
-    for task in _rows(database, celery_beat.TABLE, celery_beat.TASKS):
-        name = task["name"]
-        try:
-            called, routing = celery_beat.call(task), celery_beat.routing(task)
-            if keep_workers:
-                called.append(routing)
-            elif routing:
-                names = ", ".join(routing)
-                notes.append(f"{name}: without Celery's workers, its {names} has no effect")
-            body = celery_beat.job_body(task, settings.TIME_ZONE or "UTC", now)
-            bodies.append({**body, "action": _action(calls.run_celery_task, called)})
-        except (NotImported, ValueError) as error:
-            notes.append(f"{name}: not imported, because {error}")
-    return _apply(client, "django-celery-beat", bodies, notes, dry_run=dry_run)
+    now = conf.local_now()
+
+    def convert(task: Row) -> Converted:
+        called, routing = celery_beat.call(task), celery_beat.routing(task)
+        body, lost = celery_beat.job_body(task, settings.TIME_ZONE or "UTC", now), []
+        if keep_workers:
+            called.append(routing)
+        else:
+            lost += [f"its {', '.join(routing)} has no effect"] if routing else []
+            if (code := calls.celery_task(task["task"])) is None:
+                lost.append(f"its runs wait for a runner that has the task {task['task']}")
+            else:
+                lost += celery_beat.differences(code)
+                body |= {"timeout": limit} if (limit := celery_beat.time_limit(code)) else {}
+        body["action"] = _action(calls.run_celery_task, called)
+        return body, [f"without Celery's workers, {text}" for text in lost]
+
+    rows = _rows(database, celery_beat.TABLE, celery_beat.TASKS)
+    return _import(client, "django-celery-beat", rows, convert, dry_run=dry_run)
 
 
 def import_apscheduler(client: Client, database: str, *, dry_run: bool) -> Imported:
     """Import the jobs of APScheduler's SQLAlchemy job store, or of django-apscheduler."""
     tables = connections[database].introspection.table_names()
     table = next((one for one in apscheduler.TABLES if one in tables), apscheduler.TABLES[0])
-    notes, bodies = [], []
-    query = f"SELECT id, job_state FROM {table} ORDER BY id"  # noqa: S608  (a constant)
-    for row in _rows(database, table, query):
-        try:
-            state = apscheduler.read_state(bytes(row["job_state"]))
-            called, body = apscheduler.call(state), apscheduler.job_body(state)
-            bodies.append({**body, "action": _action(calls.run_function, called)})
-        except NotImported as error:
-            notes.append(f"{row['id']}: not imported, because {error}")
-    return _apply(client, "apscheduler", bodies, notes, dry_run=dry_run)
+    query = f"SELECT id AS name, job_state FROM {table} ORDER BY id"  # noqa: S608  (a constant)
+
+    def convert(row: Row) -> Converted:
+        state = apscheduler.read_state(bytes(row["job_state"]))
+        called, body = apscheduler.call(state), apscheduler.job_body(state)
+        differences = list(apscheduler.differences(state, conf.local_now()))
+        if not calls.has_function(state["func"]):
+            differences.append(f"its runs wait for a runner that has the function {state['func']}")
+        return {**body, "action": _action(calls.run_function, called)}, differences
+
+    return _import(client, "apscheduler", _rows(database, table, query), convert, dry_run=dry_run)
 
 
 def import_pgeu(client: Client, database: str, *, dry_run: bool) -> Imported:
@@ -90,9 +102,12 @@ def import_pgeu(client: Client, database: str, *, dry_run: bool) -> Imported:
         if not patch:
             unchanged += 1
             continue
-        changed.append(name)
-        if not dry_run:
-            client.jobs.change(stored[name], patch)
+        try:
+            if not dry_run:
+                client.jobs.change(stored[name], patch)
+            changed.append(name)
+        except _REFUSALS as error:
+            notes.append(f"{name}: not imported, because {_why(error)}")
     if _rows(database, pgeu.TABLE, pgeu.HELD) and not held_by(client):
         notes.append("all jobs were held, and stay held: see `manage.py scheduled_jobs release`")
         if not dry_run:
@@ -125,32 +140,61 @@ def _action(function: Callable[..., Any], args: Iterable[Any]) -> dict[str, Any]
         "kind": "python",
         "function": declare.function_name(function),
         "app": conf.named().task_app,
-        "args": list(args),
+        "args": as_plain_text(list(args)),
         "mode": "thread",
     }
 
 
-def _apply(
-    client: Client, owner: str, bodies: Rows, notes: list[str], *, dry_run: bool
+def _import(
+    client: Client, owner: str, rows: Rows, convert: Callable[[Row], Converted], *, dry_run: bool
 ) -> Imported:
-    """Store the jobs that are valid; the notes say why others are not."""
-    names = conf.named()
-    others = {job.name for job in list_jobs(client) if job.owner != owner}
-    good = []
-    for body in bodies:
-        name = body["name"]
+    """Store a job for each row that has one. The notes say what differs, and why others don't."""
+    names, owners = conf.named(), {job.name: job.owner for job in list_jobs(client)}
+    bodies: dict[str, Row] = {}
+    notes: dict[str, list[str]] = {}
+
+    def refusal(name: str, error: Exception) -> str:
+        stays = "; its job from an earlier import stays" if owners.get(name) == owner else ""
+        return f"not imported, because {_why(error)}{stays}"
+
+    def apply(batch: Rows) -> list[Plan]:
         try:
-            if name in others:
+            return [
+                client.jobs.apply(
+                    batch, owner=owner, project=names.project, prune=False, plan=dry_run
+                )
+            ]
+        except _REFUSALS as error:
+            if half := len(batch) // 2:
+                return apply(batch[:half]) + apply(batch[half:])
+            notes[batch[0]["name"]] = [refusal(batch[0]["name"], error)]
+            return []
+
+    for row in rows:
+        try:
+            body, differences = convert(row)
+            if body["name"] in bodies or owners.get(body["name"], owner) != owner:
                 raise NotImported("another job has this name")
             declare.check(to_draft(declare.as_json(body))[0])
-            good.append({**body, "run_on": names.label})
-        except (NotImported, UserError) as error:
-            notes.append(f"{name}: not imported, because {error}")
-    plan = client.jobs.apply(good, owner=owner, project=names.project, prune=False, plan=dry_run)
-    steps = {what: tuple(one.job for one in plan.steps if one.what == what) for what in _STEP_KINDS}
+        except Exception as error:  # noqa: BLE001  (a damaged row can raise anything)
+            notes.setdefault(row["name"], []).append(refusal(row["name"], error))
+        else:
+            bodies[body["name"]] = {**body, "run_on": names.label}
+            notes.setdefault(body["name"], []).extend(differences)
+    plans = apply(list(bodies.values())) if bodies else []
+    steps = [step for plan in plans for step in plan.steps]
     return Imported(
-        added=steps["add"], changed=steps["change"], unchanged=plan.unchanged, notes=tuple(notes)
+        added=tuple(step.job for step in steps if step.what == "add"),
+        changed=tuple(step.job for step in steps if step.what == "change"),
+        unchanged=sum(plan.unchanged for plan in plans),
+        notes=tuple(f"{name}: {text}" for name, texts in notes.items() for text in texts),
     )
 
 
-_STEP_KINDS = ("add", "change")
+def _why(error: Exception) -> str:
+    if isinstance(error, ApiError):
+        fields = error.problem.errors
+        texts = (f"its {field.pointer.rpartition('/')[2]} {field.message}" for field in fields)
+        return "; ".join(texts) or error.message
+    is_explained = isinstance(error, NotImported | UserError | ValueError)
+    return str(error) if is_explained else f"it can't be read: {error!r}"

@@ -22,7 +22,7 @@ from everbell.domain.errors import EverbellError, NotFoundError, UserError
 from everbell.domain.job import US, Job
 from everbell.domain.run import NewRun, RunKey
 from everbell.integrations.app import Everbell
-from everbell.integrations.sync import synchronize
+from everbell.integrations.sync import StoredJobs
 from everbell.ports.store import RunFilter
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
@@ -169,9 +169,7 @@ class Forwarder:
         async with self._adding:
             if name not in self._tasks:
                 drafts = {name: job_of(request.input)}
-                await synchronize(
-                    services, names.task_app, names.project, drafts, retire=lambda _: False
-                )
+                await StoredJobs(services, names.task_app, names.project).store(drafts)
                 job = await jobs.find(services, self._app.actor, name, names.project)
                 self._tasks[name] = job
             return self._tasks[name]

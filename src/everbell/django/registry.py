@@ -28,15 +28,15 @@ from msgspec.structs import replace
 from everbell.compat import pgeu
 from everbell.config.loader import Loaded
 from everbell.config.secrets import Secrets
-from everbell.core.attempts.functions import describe
+from everbell.core.attempts.functions import Functions, describe
 from everbell.django import calls, conf
-from everbell.django.declared import DECLARED
+from everbell.django.declared import DECLARED, HOOKS
 from everbell.domain.errors import EverbellError, ValidationError
 from everbell.domain.job import OUTPUT_TAG, Expect, PythonAction, Record, needed_names
 from everbell.domain.schedule.builder import When
 from everbell.integrations.app import Everbell
 from everbell.integrations.declare import function_name
-from everbell.integrations.sync import Report, compare
+from everbell.integrations.sync import Report
 from everbell.shapes.forms import public_name
 from everbell.usecases.context import Services
 from everbell.usecases.pipelines.chains import find_cycle
@@ -95,6 +95,9 @@ class ProjectJobs(Everbell):
             timezone=settings.TIME_ZONE or "UTC",
             run_on=names.label,
         )
+        self.functions = Functions(HOOKS, child_setup="django:setup")
+        self.names: dict[Callable[..., Any], str] = {}
+        """The name of the first job of each function."""
         called: list[Callable[..., Any]] = [calls.run_function, calls.run_celery_task]
         if getattr(settings, "TASKS", None):
             from everbell.django.backend import run_task
@@ -105,14 +108,27 @@ class ProjectJobs(Everbell):
         self.problems: list[Problem] = []
         sources = chain(_modules(), _commands(), _functions(), _settings())
         broken = {source.job for source in sources if not self._declare(source)}
-        # A job that can't be imported right now must not be disabled.
-        self._retire = lambda name: broken.isdisjoint((name, None))
+        self._broken = broken
         while unmet := self._impossible_need():
             # Without its needs it would run too early, so it counts as a job that can't be read.
             self.problems.append(unmet)
             broken.add(unmet.source)
             del self.jobs[unmet.source]
         self._check_followers()
+
+    def _may_retire(self, name: str) -> bool:
+        # A job that can't be imported right now must not be disabled.
+        return self._broken.isdisjoint((name, None))
+
+    def _wait_for_node(self) -> None:
+        """Return at once: only the runner is a node, and other processes open the database."""
+
+    @asynccontextmanager
+    async def _open_for_call(self) -> AsyncIterator[Services]:
+        from everbell.django.client import services
+
+        async with services(self.program()) as opened:
+            yield opened
 
     def _declare(self, source: Source) -> bool:
         """Add what a source declares; or add the problem that prevents it, and return False."""
@@ -180,16 +196,15 @@ class ProjectJobs(Everbell):
 
     def program(self) -> Program:
         """Return what a node needs to run the jobs of this project."""
-        from everbell.bootstrap.assembly import Program
         from everbell.django.mail import MAIL
 
-        return Program(self.functions, self.prepare, MAIL)
+        return super().program()._replace(mail=MAIL)
 
-    async def prepare(self, services: Services) -> None:
+    async def _store(self, services: Services, *, is_node: bool) -> None:
         """Store the jobs of the code, and the alerts for ``SCHEDULED_JOBS_EMAIL``."""
         from everbell.django.mail import keep_alerts
 
-        await super().prepare(services)
+        await super()._store(services, is_node=is_node)
         await keep_alerts(services)
 
     @asynccontextmanager
@@ -198,6 +213,9 @@ class ProjectJobs(Everbell):
         from everbell.django.outbox import Forwarder
 
         async with super().running():
+            if self.node is None:  # in the test kit, or in the child process of a run
+                yield self
+                return
             loop, has_ended = asyncio.get_running_loop(), asyncio.Event()
             forwarder = Forwarder(self)
 
@@ -225,15 +243,13 @@ class ProjectJobs(Everbell):
     async def register(self) -> Report:
         """Store the jobs without a node; create the database if it is missing."""
         async with self._open(create=True) as services:
-            await self.prepare(services)
+            await self._store(services, is_node=False)
         return self.report
 
     async def compare(self) -> Report:
         """Return what ``register`` would change. Raises DatabaseMissing."""
         async with self._open(create=False) as services:
-            return await compare(
-                services, self.name, self.project, self.drafts, retire=self._retire
-            )
+            return await self._deployment.compare(services)
 
     @asynccontextmanager
     async def _open(self, *, create: bool) -> AsyncIterator[Services]:
@@ -379,6 +395,7 @@ def _add_function(
     function: Callable[..., Any], schedule: Any, options: dict[str, Any], to: ProjectJobs
 ) -> None:
     options = {"name": function.__name__, "description": inspect.getdoc(function) or "", **options}
+    to.names.setdefault(function, options["name"])
     if callable(check := options.get("check")) and not inspect.iscoroutinefunction(check):
         options["check"] = calls.as_check(check)
     path = f"{function.__module__}:{function.__qualname__}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Literal
 
 from msgspec.structs import replace
@@ -30,7 +30,10 @@ FINISHING = "finishing its runs after a restart"
 
 
 class Identity(Record, frozen=True):
-    """How a node describes itself to other nodes."""
+    """How a node describes itself to other nodes.
+
+    ``program_labels`` returns the labels of its Python program, which may change while it runs.
+    """
 
     name: str
     host: str
@@ -41,6 +44,7 @@ class Identity(Record, frozen=True):
     roles: tuple[str, ...] = ("scheduler", "worker", "api")
     tzdata: str = ""
     labels: tuple[str, ...] = ()
+    program_labels: Callable[[], tuple[str, ...]] = tuple
 
 
 SMOOTHING = 0.2
@@ -305,7 +309,7 @@ class Heartbeat(Service):
             memory_total_bytes=total,
             memory_free_bytes=free,
             tzdata=self._identity.tzdata,
-            labels=self._identity.labels,
+            labels=(*self._identity.labels, *self._identity.program_labels()),
             format=FORMAT,
             schema=self._schema or 0,
             clock_offset_s=None if offset_s is None else round(offset_s, 3),

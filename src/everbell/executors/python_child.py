@@ -9,12 +9,25 @@ import asyncio
 import importlib
 import sys
 import traceback
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from everbell.core.attempts.functions import CURRENT, Context, Failure, Skip
+from everbell.core.attempts import hooks
+from everbell.core.attempts.functions import (
+    CURRENT,
+    Context,
+    Failure,
+    Function,
+    Hook,
+    Skip,
+    imported,
+    refuse_unstarted,
+)
+
+TRACE_CHARS = 20_000
 
 
 class Report(msgspec.Struct):
@@ -24,6 +37,8 @@ class Report(msgspec.Struct):
     skipped: str | None = None
     result: str = ""
     note: str = ""
+    error_type: str = "RunFailed"
+    traceback: str = ""
 
 
 class CallRequest(msgspec.Struct):
@@ -38,6 +53,8 @@ class CallRequest(msgspec.Struct):
     path: list[str]
     report: str
     result_bytes: int
+    setup: str = ""
+    hooks: tuple[str, ...] = ()
 
 
 def main() -> int:
@@ -55,7 +72,11 @@ def main() -> int:
             _keep(raised.result, request.result_bytes, report)
             error = raised.__cause__ or raised
         trace = error.__traceback__.tb_next if error.__traceback__ is not None else None
-        traceback.print_exception(type(error), error, trace)
+        text = "".join(traceback.format_exception(type(error), error, trace))
+        sys.stderr.write(text)
+        report.error_type = type(error).__name__
+        # Only the end is cut: a secret whose beginning is missing couldn't be recognized.
+        report.traceback = f"{error}\n{text}"[:TRACE_CHARS].encode("utf-8", "replace").decode()
         report.error = f"{type(error).__name__}: {error}"[:2000]
     else:
         if request.check:
@@ -67,17 +88,33 @@ def main() -> int:
 
 
 def _call(request: CallRequest) -> Any:
-    module, _, name = request.function.partition(":")
-    target: Any = importlib.import_module(module)
-    for part in name.split("."):
-        target = getattr(target, part)
+    if request.function == "functools:partial":
+        raise TypeError("another process can't import a partial: use `args` and `kwargs` instead")
+    if request.setup:
+        imported(request.setup)()
+    target = imported(request.function)
     # A decorator has replaced the function by its job object.
     target = getattr(target, "function", target)
     if request.context_name:
         request.kwargs.setdefault(request.context_name, request.context)
+
+    def call() -> Any:
+        result = target(*request.args, **request.kwargs)
+        return asyncio.run(result) if asyncio.iscoroutine(result) else refuse_unstarted(result)
+
+    function = Function(name=request.function, call=call, is_async=False)
     CURRENT.set(lambda: request.context)
-    result = target(*request.args, **request.kwargs)
-    return asyncio.run(result) if asyncio.iscoroutine(result) else result
+    return hooks.wrapped(function, list(_hooks(request.hooks))).call()
+
+
+def _hooks(names: tuple[str, ...]) -> Iterator[Hook]:
+    for name in names:
+        if name not in hooks.DECLARED:
+            importlib.import_module(name.partition(":")[0])
+        if name in hooks.DECLARED:
+            yield hooks.DECLARED[name]
+        else:
+            sys.stderr.write(f"the hook {name} is left out: importing its module doesn't add it\n")
 
 
 def _keep(result: Any, limit: int, report: Report) -> None:

@@ -8,21 +8,32 @@ import logging
 import os
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from concurrent.futures import Future
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 import msgspec
 
-from everbell.config.loader import Loaded, load_settings
+from everbell.bootstrap.loops import run_in_new_loop
+from everbell.config.loader import Loaded, load_settings, without_password
 from everbell.config.secrets import Secrets
-from everbell.core.attempts.functions import Functions, describe
-from everbell.domain.errors import ConflictError, FieldProblem, ValidationError
+from everbell.core.attempts import hooks
+from everbell.core.attempts.functions import Functions, Hook, describe, is_child_of_run
+from everbell.domain.errors import (
+    ConflictError,
+    EverbellError,
+    FieldProblem,
+    StoreError,
+    ValidationError,
+)
 from everbell.domain.job import PythonAction
 from everbell.domain.schedule.builder import When
 from everbell.integrations import declare
-from everbell.integrations.background import Background
+from everbell.integrations.background import Background, not_running
+from everbell.integrations.deployment import Deployment
 from everbell.integrations.job import AppJob
-from everbell.integrations.sync import MayRetire, Report, synchronize
+from everbell.integrations.link import Attached, Link, running_loop
+from everbell.integrations.sync import Report, StoredJobs
 from everbell.shapes.job import Draft, to_draft
 from everbell.usecases.context import Actor, Services
 
@@ -36,6 +47,7 @@ log = logging.getLogger(__name__)
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+H = TypeVar("H", bound=Hook)
 
 
 class Everbell:
@@ -79,12 +91,15 @@ class Everbell:
         self.settings: dict[str, Any] = dict(settings or {})
         if database is not None:
             self.settings["database.url"] = database
-        self._retire: MayRetire = lambda _name: retire
+        self._retire = retire
         self._defaults = policies
         self._node: Embedded | None = None
-        self._services: Services | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
+        # The fields of the jobs that name no time zone, until the settings are known.
+        self._without_zone: dict[str, dict[str, Any]] = {}
+        self._storing: set[Future[None]] = set()
+        self._deployment = Deployment(self, self._may_retire)
         self._background = Background(self)
+        self.link = Link(self._wait_for_node, self._open_for_call)
 
     # --- jobs ------------------------------------------------------------------------------------
 
@@ -121,11 +136,11 @@ class Everbell:
         check: Callable[..., Any] | None = None,
         **policies: Any,
     ) -> AppJob[P, R]:
-        """Turn a function into a job.
+        """Turn a function into a job. After the start, the job is stored in the background.
 
         Args:
             function: sync or async; ``mode="subprocess"`` needs an importable one.
-            schedule: a string, or the result of ``every``, ``on``, ``cron`` or ``at``.
+            schedule: a string, a timedelta, or the result of ``every``, ``on``, ``cron`` or ``at``.
             name: name of the job; by default that of the function.
             args: positional arguments, as JSON values.
             kwargs: keyword arguments, as JSON values.
@@ -141,26 +156,42 @@ class Everbell:
         if isinstance(function, AppJob):
             function = function.function
         body = {"description": declare.first_line(function), **self._defaults}
-        if isinstance(schedule, When):
-            body["timezone"] = schedule.timezone or body.get("timezone", "UTC")
-            schedule = schedule.text
-        body = declare.policies({**body, **policies})
+        body = declare.policies({**body, **declare.schedule_fields(schedule), **policies})
         body["name"] = name or getattr(function, "__name__", type(function).__name__)
-        body["schedule"] = schedule
+        if body["name"] in self.jobs:
+            message = f"this program already has a job {body['name']!r}"
+            hint = "set name=... for one of them; `JOB.schedules.set` replaces a schedule"
+            problem = FieldProblem("/name", message, hint=hint)
+            raise ValidationError(message, hint=problem.hint, problems=(problem,))
         called = {"args": args, "kwargs": dict(kwargs or {}), "mode": mode}
         body["action"] = self._action(function, body["name"], called)
         if check is not None:
             body["check"] = self._action(check, body["name"], {}, check=True)
-        if body["name"] in self.jobs:
-            message = f"this program already has a job {body['name']!r}"
-            problem = FieldProblem("/name", message, hint="set name=... for one of them")
-            raise ValidationError(message, hint=problem.hint, problems=(problem,))
-        draft, _ = to_draft(declare.as_json(body))
+        job = AppJob(self, function, self._draft(body, "UTC"))
+        if not is_child_of_run():
+            declare.warn_of_changed_types(job.name, called)
+        if "timezone" not in body:
+            self._without_zone[job.name] = body
+        self.jobs[job.name] = job
+        if (node := self.link.node) is not None:
+            self._store_soon(job.name, node)
+        return job
+
+    def around(self, hook: H) -> H:
+        """Run each call of a function or a check inside the decorated generator.
+
+        It receives the Context. Its ``yield`` returns the result of the call, or raises its error.
+        Raises ValidationError if it isn't a synchronous generator function.
+        """
+        hooks.check(hook)
+        self.functions.hooks.append(hooks.declare(declare.function_name(hook), hook))
+        return hook
+
+    def _draft(self, body: dict[str, Any], zone: str) -> Draft:
+        draft, _ = to_draft(declare.as_json(body), zone=zone)
         declare.check(draft)
-        self.jobs[body["name"]] = found = AppJob(
-            self, function, msgspec.structs.replace(draft, project=self.project)
-        )
-        return found
+        # A time that has passed must not stop the program when it gets a new database.
+        return msgspec.structs.replace(draft, project=self.project, may_have_ended=True)
 
     def _action(
         self, function: Callable[..., Any], job: str, called: dict[str, Any], *, check: bool = False
@@ -177,7 +208,11 @@ class Everbell:
         known = self.functions.find(PythonAction(function=name, app=self.name))
         if known is not None and known.call is not function:
             name += f"#{job}"
-        self.functions.add(self.name, describe(name, function, check=check))
+        described = describe(name, function, check=check)
+        if described.is_async and mode == "thread":
+            text = 'job %s is async, so it runs on the event loop despite mode="thread"; %s'
+            log.warning(text, job, 'if it blocks, declare it with `def`, or use mode="subprocess"')
+        self.functions.add(self.name, described)
         return {"kind": "python", "function": name, "app": self.name, **called}
 
     # --- the node --------------------------------------------------------------------------------
@@ -185,9 +220,9 @@ class Everbell:
     @property
     def services(self) -> Services:
         """The services of the running node. Raises ConflictError if it isn't running."""
-        if self._services is None:
-            raise _not_running(self.name)
-        return self._services
+        if (attached := self.link.current) is None:
+            raise not_running(self.name)
+        return attached.services
 
     @property
     def node(self) -> Embedded | None:
@@ -197,21 +232,81 @@ class Everbell:
     @property
     def drafts(self) -> dict[str, Draft]:
         """The jobs in the code, by name."""
-        return {name: job.draft for name, job in self.jobs.items()}
+        return {name: job.draft for name, job in self.jobs.copy().items()}
+
+    @property
+    def has_jobs_without_zone(self) -> bool:
+        """Whether the time zone of some job depends on ``server.timezone``."""
+        return bool(self._without_zone)
 
     async def prepare(self, services: Services) -> None:
         """Store the jobs of the code. Raises ConflictError if another job has one of the names."""
-        self.report = await synchronize(
-            services, self.name, self.project, self.drafts, retire=self._retire
-        )
-        self._services = services
-        self._loop = asyncio.get_running_loop()
+        known = set(self.jobs)
+        await self._store(services, is_node=True)
+        self.link.node = node = Attached(services, asyncio.get_running_loop())
+        for name in set(self.jobs) - known:  # another thread has added it meanwhile
+            self._store_soon(name, node)
+
+    async def _store(self, services: Services, *, is_node: bool) -> None:
+        await self._choose_zones(services, list(self.jobs))
+        self.report = await self._deployment.start(services, is_node=is_node)
+
+    def _may_retire(self, name: str) -> bool:
+        del name
+        return self._retire
+
+    async def _choose_zones(self, services: Services, names: list[str]) -> None:
+        """Give ``server.timezone`` to new jobs that name no zone. Stored jobs keep theirs."""
+        wanted = services.settings.server.timezone
+        if wanted == "UTC":
+            return
+        names = [name for name in names if name in self._without_zone]
+        stored = await StoredJobs(services, self.name, self.project).named(names)
+        for name in names:
+            zone = stored[name].definition.timezone if name in stored else wanted
+            if (body := self._without_zone.pop(name, None)) is not None:
+                self.jobs[name].draft = self._draft(body, zone)
+            if zone != wanted and self.jobs[name].schedule:
+                text = "job %s keeps the time zone %s, although server.timezone is %s; %s"
+                log.warning(text, name, zone, wanted, "set timezone=... in its code to choose")
+
+    def _store_soon(self, name: str, node: Attached) -> None:
+        work = self._store_late(name, node.services)
+        if node.drive is not None and running_loop() is not node.loop:
+            node.drive(work)
+            return
+        future = asyncio.run_coroutine_threadsafe(work, node.loop)
+        self._storing.add(future)
+        future.add_done_callback(self._storing.discard)
+
+    async def _store_late(self, name: str, services: Services) -> None:
+        while True:
+            try:
+                await self._choose_zones(services, [name])
+                self._deployment.on_added()
+                stored = StoredJobs(services, self.name, self.project)
+                await stored.store({name: self.jobs[name].draft})
+            except StoreError as error:
+                log.warning("job %s is not stored yet: %s", name, error.message)
+                await services.clock.sleep(services.settings.node.lease)
+                continue
+            except EverbellError:
+                log.exception("job %s can't be stored, so it doesn't run", name)
+                del self.jobs[name]  # it would keep the others from being stored again
+                self._deployment.on_added()
+            return
+
+    async def wait_until_stored(self) -> None:
+        """Wait a while for the jobs that were added after the start."""
+        if storing := [asyncio.wrap_future(future) for future in self._storing.copy()]:
+            await asyncio.wait(storing, timeout=self.services.settings.node.lease)
 
     def program(self) -> Program:
         """Return what a node needs to run the jobs of this program."""
         from everbell.bootstrap.assembly import Program
 
-        return Program(self.functions, self.prepare)
+        deployment = self._deployment
+        return Program(self.functions, self.prepare, None, deployment.labels, deployment.watch)
 
     def load(self) -> Loaded:
         """Read the settings. Raises ConfigError."""
@@ -234,19 +329,27 @@ class Everbell:
 
         if self._node is not None:
             raise ConflictError(f"{self.name} is already running in this process")
+        if self.link.is_frozen or is_child_of_run():
+            async with contextlib.nullcontext() if self.link.current else self.link.opened():
+                yield self
+            return
         loaded = self.load()
         secrets = await self.read_secrets(loaded)
-        async with embedded(loaded, secrets, self.program()) as node:
-            self._node = node
-            self.failure = ""
-            watch = asyncio.get_running_loop().create_task(self._watch(node))
-            try:
-                yield self
-            finally:
-                watch.cancel()
-                self._node = None
-                self._services = None
-                self._loop = None
+        try:
+            async with embedded(loaded, secrets, self.program()) as node:
+                self._node = node
+                self.failure = ""
+                watch = asyncio.get_running_loop().create_task(self._watch(node))
+                try:
+                    yield self
+                finally:
+                    watch.cancel()
+                    self._node = None
+        finally:
+            # Only now: the jobs that finish during the shutdown may still start runs.
+            self.link.node = None
+            for future in self._storing.copy():
+                future.cancel()
 
     async def _watch(self, node: Embedded) -> None:
         await node.engine.failed.wait()
@@ -279,10 +382,12 @@ class Everbell:
     def run(self) -> int:
         """Run a node without HTTP until SIGTERM or SIGINT; return the exit code."""
         from everbell.bootstrap import SWITCH_S
-        from everbell.bootstrap.running import run_embedded
 
+        if is_child_of_run():
+            hint = 'call app.run() only under `if __name__ == "__main__":`'
+            raise ConflictError(f"the child process of a run can't be a node: {hint}", hint=hint)
         sys.setswitchinterval(SWITCH_S)
-        return run_embedded(self._until_signal())
+        return run_in_new_loop(self._until_signal())
 
     async def _until_signal(self) -> int:
         from everbell.telemetry.signals import catch_signals
@@ -308,45 +413,55 @@ class Everbell:
 
     # --- programs without a loop -----------------------------------------------------------------
 
-    def start_background(self, *, delay_s: float = 0.5) -> None:
-        """Run a node in a background thread; see ``integrations.background``."""
-        self._background.start(delay_s)
+    def start_background(self, *, delay_s: float = 0.5, force: bool = False) -> None:
+        """Run a node in a background thread: in this process, or in each worker of its server.
+
+        With ``force``, this process is a node even if it looks like a master or a helper.
+        """
+        self._background.start(delay_s, force=force)
 
     def stop_background(self, timeout_s: float = 60.0) -> None:
         """Shut the node in the background thread down, and wait for it."""
         self._background.stop(timeout_s)
 
     def wait_background(self, timeout_s: float = 30.0) -> bool:
-        """Wait until the node in the background thread is running; return whether it is."""
+        """Wait until this process can start runs; return whether it can."""
         return self._background.wait_ready(timeout_s)
 
     def detach(self) -> tuple[object, ...]:
         """Drop the node after a fork, because it belongs to the parent, and return its parts."""
-        inherited = (self._node, self._services, self._loop)
-        self._node = self._services = self._loop = None
+        inherited = (self._node, self.link.node, self._storing)
+        self._node = self.link.node = None
+        self._storing = set()
         return inherited
 
     def call(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the node's loop from another thread, and return its result."""
-        loop = self._loop
-        if loop is None:
-            work.close()
-            raise _not_running(self.name)
-        try:
-            inside = asyncio.get_running_loop() is loop
-        except RuntimeError:
-            inside = False
-        if inside:
-            work.close()
-            raise ConflictError(
-                "a call from the node's own loop would block it",
-                hint="await the async method instead",
-            )
-        return asyncio.run_coroutine_threadsafe(work, loop).result()
+        """Run a coroutine on the node's loop from another thread, and return its result.
 
+        It waits for a node that is starting. Raises ConflictError if the program has none.
+        """
+        return self.link.call(work)
 
-def _not_running(name: str) -> ConflictError:
-    return ConflictError(
-        f"{name} is not running in this process",
-        hint="use `async with app.running():` or app.start_background()",
-    )
+    def _wait_for_node(self) -> None:
+        self._background.wait_for_node()
+
+    @contextlib.asynccontextmanager
+    async def _open_for_call(self) -> AsyncIterator[Services]:
+        from everbell.bootstrap.standalone import open_services
+
+        loaded = self.load()
+        url, secrets = loaded.settings.database.url, await self.read_secrets(loaded)
+        if url == "memory:":
+            message = "this process is no node, so it can't reach a database in memory"
+            raise ConflictError(message, hint="use a file, or PostgreSQL")
+        # A server's master may call before any worker has started.
+        is_first = not is_child_of_run() and without_password(url) not in secrets.databases
+        async with open_services(
+            loaded, secrets, self.program(), create=is_first, upgrade=log.warning
+        ) as services:
+            await self._choose_zones(services, list(self.jobs))
+            if not is_child_of_run():
+                stored, drafts = StoredJobs(services, self.name, self.project), self.drafts
+                missing = (await stored.compare(drafts)).created
+                await stored.store({name: drafts[name] for name in missing})
+            yield services

@@ -1,40 +1,44 @@
 """Runs a node in a background thread, for programs without an event loop (WSGI).
 
 A forked process can't use the node of its parent: the thread doesn't exist there, and the database
-connection would be shared. Therefore ``start`` waits a moment. If the process forks meanwhile, as
-gunicorn does with ``--preload``, the children start nodes and the parent doesn't. If it forks
-later, the parent keeps its node, and a child has none until it calls ``start``.
+connection would be shared. So only the workers of a server are nodes, see ``servers``. Under an
+unknown server, ``start`` waits a moment: if the process forks meanwhile, the children start nodes
+instead. If it forks later, a child has no node until it calls ``start``.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
+import importlib
 import logging
-import multiprocessing
 import os
 import threading
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Literal
 
+from everbell.bootstrap.loops import run_in_new_loop
+from everbell.core.attempts.functions import is_child_of_run
+from everbell.domain.errors import ConflictError
+from everbell.integrations import servers
 from everbell.integrations.host import Host
-from everbell.ports.clock import Clock
 
 log = logging.getLogger(__name__)
 
 RESTART_S = 5.0
 """Time before a failed node is restarted."""
-
-CHILD_DELAY_S = 0.2
-MAIN_POLL_S = 0.2
-"""Time between checks whether the main thread has ended."""
+START_S = 30.0
+"""How long a call waits for a node that is starting."""
+STOP_S = 600.0
+POLL_S = 0.2
+"""Time between checks whether the node should end."""
 
 _all: weakref.WeakSet[Background] = weakref.WeakSet()
 _inherited: list[Any] = []
 """Objects of the parent process, kept forever: finalizing them would affect its database."""
 
-State = Literal["idle", "pending", "running", "delegated"]
+State = Literal["idle", "pending", "running", "delegated", "declined"]
+"""``delegated``: forked children start nodes instead. ``declined``: this process is no node."""
 
 
 class Background:
@@ -42,117 +46,162 @@ class Background:
 
     def __init__(self, app: Host) -> None:
         self._app = app
-        self._run_embedded: Callable[[Coroutine[Any, Any, int]], int] = asyncio.run
-        self._reset()
+        self._reset("declined" if is_child_of_run() else "idle")
         _all.add(self)
 
-    def _reset(self) -> None:
-        self.state: State = "idle"
+    def _reset(self, state: State) -> None:
+        self.state = state
+        self._role = "unknown"
         self._delay_s = 0.0
+        self._problem = ""
         self._thread: threading.Thread | None = None
         self._halt = threading.Event()
-        self._ready = threading.Event()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._stop: asyncio.Event | None = None
+        self._has_ended = threading.Event()
+        self._changed = threading.Condition()
 
-    def start(self, delay_s: float) -> None:
-        """Start the thread, unless it is running."""
-        if self._thread is not None and self._thread.is_alive():
+    def start(self, delay_s: float, *, force: bool = False) -> None:
+        """Start the thread if this process should be a node, and isn't one yet."""
+        if self.state in {"pending", "running"} or is_child_of_run() or self._app.link.is_frozen:
             return
-        # Import it now: after a fork during an import, the child would have half a module.
-        from everbell.bootstrap.running import run_embedded
+        process = servers.this_process(force=force)
+        self._reset("declined")
+        self._role, self._delay_s = process.role, delay_s
+        if process.role == "helper":
+            self._log_no_node(logging.WARNING, process.why)
+        elif process.role == "master":
+            process.in_workers(partial(self.start, 0, force=True))
+            self._log_no_node(logging.INFO, "each worker of the server starts a node")
+        else:
+            servers.at_exit(partial(self.stop, STOP_S))
+            self._start_thread()
 
-        self._reset()
-        self._run_embedded = run_embedded
+    def _start_thread(self) -> None:
+        # Import it now: after a fork during an import, the child would have half a module.
+        importlib.import_module("everbell.bootstrap.running")
         self.state = "pending"
-        self._delay_s = delay_s
         self._thread = threading.Thread(target=self._serve, name="everbell", daemon=True)
         self._thread.start()
 
+    def _log_no_node(self, level: int, why: str) -> None:
+        log.log(level, "%s runs no jobs in process %d: %s", self._app.name, os.getpid(), why)
+
     def wait_ready(self, timeout_s: float) -> bool:
-        """Wait until the node is running; return whether it is."""
-        return self._ready.wait(timeout_s)
+        """Wait until calls work, with a node or without one; return whether they do."""
+        return self._wait(self._is_ready, timeout_s)
+
+    def wait_for_node(self) -> None:
+        """Wait while the node starts. Raises ConflictError unless calls work afterwards."""
+        self._wait(lambda: self._is_ready() or self.state == "idle" or bool(self._problem), START_S)
+        if self.state == "idle":
+            raise not_running(self._app.name)
+        if not self._is_ready():
+            why = self._problem or f"it is still starting after {START_S:g} s"
+            raise ConflictError(f"{self._app.name} is not running in this process: {why}")
+
+    def _wait(self, is_over: Callable[[], bool], timeout_s: float) -> bool:
+        if self._role == "master" and self._thread is None and servers.announces_forks():
+            self._start_thread()  # the program needs a node during its import; the fork ends it
+        with self._changed:
+            return self._changed.wait_for(is_over, timeout_s)
+
+    def _is_ready(self) -> bool:
+        has_node = self._app.node is not None or self._app.link.is_frozen
+        return has_node or self.state in {"delegated", "declined"}
+
+    def _set(self, state: State, problem: str = "") -> None:
+        with self._changed:
+            self.state, self._problem = state, problem
+            self._changed.notify_all()
 
     def stop(self, timeout_s: float) -> None:
         """Shut the node down, and wait for it up to ``timeout_s``."""
-        if self.state != "running":
-            self.state = "idle"
+        if self.state in {"pending", "delegated"}:
+            self._set("idle")
         self._halt.set()
-        loop, stop = self._loop, self._stop
-        if loop is not None and stop is not None:
-            with contextlib.suppress(RuntimeError):
-                loop.call_soon_threadsafe(stop.set)
         if self._thread is not None:
             self._thread.join(timeout_s)
 
     def _serve(self) -> None:
         if self._halt.wait(self._delay_s):
             return
-        if multiprocessing.parent_process() is not None:
-            self.state = "idle"
-            return
-        self.state = "running"
-        while not self._halt.is_set():
+        self._set("running")
+        while not self._should_end():
             try:
-                self._run_embedded(self._run())
-            except Exception:
-                log.critical("the node inside %s can't start", self._app.name, exc_info=True)
-            if self._halt.wait(RESTART_S):
-                break
-        self.state = "idle"
+                run_in_new_loop(self._run())
+            except Exception as error:
+                problem = "; ".join(filter(None, (str(error), getattr(error, "hint", ""))))
+                text = "the node inside %s can't start: %s"
+                log.critical(text, self._app.name, problem, exc_info=True)
+                self._set("running", problem or type(error).__name__)
+            finally:
+                self._has_ended.set()
+            if not self._should_end():
+                self._halt.wait(RESTART_S)
+        if is_reloader := self._only_reloads():
+            self._log_no_node(logging.INFO, servers.RELOADER)
+        self._set("declined" if is_reloader or self._role == "master" else "idle")
 
-    async def _run(self) -> int:
-        stop = asyncio.Event()
-        self._loop, self._stop = asyncio.get_running_loop(), stop
-        if self._halt.is_set():
-            return 0
+    async def _run(self) -> None:
         async with self._app.running():
             node = self._app.node
             assert node is not None
-            self._ready.set()
-            ends: list[asyncio.Future[Any]] = [
-                asyncio.ensure_future(one.wait()) for one in (stop, node.engine.failed)
-            ]
-            ends.append(asyncio.ensure_future(self._wait_for_main_thread(node.services.clock)))
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            for end in ends:
-                end.cancel()
-        return 0
+            # At its exit, Python waits only for threads that aren't daemons.
+            self._has_ended = threading.Event()
+            threading.Thread(
+                target=self._has_ended.wait, name="everbell-exit", daemon=False
+            ).start()
+            log.info("%s runs jobs in process %d", self._app.name, os.getpid())
+            self._set("running")
+            while not (self._should_end() or node.engine.failed.is_set()):
+                await node.services.clock.sleep(POLL_S)
 
-    async def _wait_for_main_thread(self, clock: Clock) -> None:
-        """Wait until the main thread has ended.
+    def _should_end(self) -> bool:
+        # `atexit` functions run too late: before them, Python waits for the node's threads.
+        has_exited = not threading.main_thread().is_alive()
+        return self._halt.is_set() or has_exited or self._only_reloads()
 
-        ``atexit`` functions run too late: before them, Python waits for the database's thread,
-        which waits for this node.
-        """
-        while threading.main_thread().is_alive():
-            await clock.sleep(MAIN_POLL_S)
-        self._halt.set()
+    def _only_reloads(self) -> bool:
+        return self._role == "unknown" and servers.only_reloads()
 
-    def _forked_parent(self) -> None:
-        if self.state == "pending":
-            self.state = "delegated"
+    def before_fork(self) -> None:
+        """Leave the jobs to the children, if they are the workers of a server."""
+        if self.state not in {"pending", "running"} or servers.forks_helper():
+            return
+        if self._role == "master":
+            self.stop(STOP_S)
+        elif self._role == "unknown" and self.state == "pending":
             self._halt.set()
+            self._set("delegated")
+            self._log_no_node(logging.WARNING, f"its forked children run them; {servers.FORCE}")
 
-    def _forked_child(self) -> None:
-        inherited = self.state
-        delay_s = self._delay_s
-        app = self._app
-        _inherited.append((self._thread, self._loop, self._stop, *app.detach()))
-        self._reset()
-        if inherited in {"pending", "delegated"}:
-            # Wait a moment: only then is a process of multiprocessing recognizable.
-            self.start(max(delay_s, CHILD_DELAY_S))
+    def after_fork(self) -> None:
+        """In a child, drop the parent's node, and start a node if the parent left that to it."""
+        state, delay_s = self.state, self._delay_s
+        self._forget_parent()
+        if state == "delegated" and not servers.forks_helper():
+            self._delay_s = max(delay_s, POLL_S)  # a daemon forks twice
+            self._start_thread()
 
-
-def _parents() -> None:
-    for one in list(_all):
-        one._forked_parent()  # noqa: SLF001
-
-
-def _children() -> None:
-    for one in list(_all):
-        one._forked_child()  # noqa: SLF001
+    def _forget_parent(self) -> None:
+        was_started = self.state != "idle" or self._app.link.node is not None
+        _inherited.append((self._thread, *self._app.detach()))
+        self._reset("declined" if was_started else "idle")
 
 
-os.register_at_fork(after_in_parent=_parents, after_in_child=_children)
+def not_running(name: str) -> ConflictError:
+    """Return the error for a call in a program that hasn't started a node."""
+    return ConflictError(
+        f"{name} is not running in this process",
+        hint="use `async with app.running():` or app.start_background()",
+    )
+
+
+def _for_all(method: Callable[[Background], None]) -> None:
+    for background in list(_all):
+        method(background)
+
+
+os.register_at_fork(
+    before=partial(_for_all, Background.before_fork),
+    after_in_child=partial(_for_all, Background.after_fork),
+)

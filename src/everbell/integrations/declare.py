@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import sys
-from collections.abc import Callable, Mapping
-from datetime import datetime, timedelta
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta, tzinfo
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -13,12 +15,57 @@ import msgspec
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.fields import MAX_TEXT
 from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
-from everbell.domain.schedule.builder import When
+from everbell.domain.schedule.builder import When, at, every, zone_name
 from everbell.shapes.job import Draft
 
-ScheduleLike = When | str | None
+log = logging.getLogger(__name__)
+
+ScheduleLike = When | str | timedelta | datetime | None
 
 _TIMES = {"start": "start_at", "end": "end_at", "anchor": "anchor_at"}
+
+
+def schedule_fields(schedule: ScheduleLike) -> dict[str, Any]:
+    """Return the field ``schedule``, and ``timezone`` if the schedule has one.
+
+    Raises ScheduleError, and ValidationError for what isn't a schedule.
+    """
+    if isinstance(schedule, timedelta):
+        schedule = every(schedule).seconds
+    elif isinstance(schedule, datetime):
+        schedule = at(schedule)
+    if isinstance(schedule, When):
+        zone = {"timezone": schedule.timezone} if schedule.timezone else {}
+        return {"schedule": schedule.text, **zone}
+    if type(schedule).__module__ == When.__module__:
+        hint = 'such as every(10).minutes, or on.monday.at("08:00")'
+        raise ValidationError("the schedule lacks its unit or its time of day", hint=hint)
+    return {"schedule": schedule}
+
+
+def changed_types(value: Any, depth: int = 20) -> set[str]:
+    """Return the names of the types in a value that JSON turns into something else."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list | tuple):
+        return {name for inner in value if depth for name in changed_types(inner, depth - 1)}
+    return set() if isinstance(value, str | int | float | None) else {type(value).__name__}
+
+
+def warn_of_changed_types(job: str, arguments: Any) -> None:
+    """Log, once for each job and type, that the function won't receive an argument as it is."""
+    for name in changed_types(arguments):
+        _warn_of_type(job, name)
+
+
+@cache
+def _warn_of_type(job: str, name: str) -> None:
+    log.warning(
+        "job %s: an argument of type %s arrives as a JSON value, such as a string;"
+        " pass that value yourself, and convert it back in the function",
+        job,
+        name,
+    )
 
 
 def policies(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -63,6 +110,8 @@ def _follower(value: Any) -> Any:
 def _plain(value: Any) -> Any:
     if isinstance(value, timedelta):
         return value.total_seconds()
+    if isinstance(value, tzinfo):
+        return zone_name(value)
     if isinstance(value, datetime):
         return value.isoformat()
     if isinstance(value, Mapping):
@@ -87,10 +136,14 @@ def check(draft: Draft) -> None:
             draft.at(schedule_field(invalid) if isinstance(invalid, ScheduleError) else invalid)
         )
     if problems:
-        first = problems[0]
-        details = "; ".join(f"{one.pointer} {one.message}" for one in problems)
-        message = f"job {draft.definition.name!r}: {details}"
-        raise ValidationError(message, hint=first.hint, problems=tuple(problems))
+        raise refusal(draft, problems)
+
+
+def refusal(draft: Draft, problems: Sequence[FieldProblem]) -> ValidationError:
+    """Return an error whose message names the job and each of its problems."""
+    details = "; ".join(f"{problem.pointer} {problem.message}" for problem in problems)
+    message = f"job {draft.definition.name!r:.200}: {details}"
+    return ValidationError(message, hint=problems[0].hint, problems=tuple(problems))
 
 
 def as_json(body: dict[str, Any]) -> dict[str, Any]:
@@ -128,5 +181,7 @@ def module_name(module: str) -> str:
 
 def first_line(function: Callable[..., Any]) -> str:
     """Return the first paragraph of a function's docstring."""
+    if isinstance(function, partial) and "__doc__" not in vars(function):
+        function = function.func
     text = (getattr(function, "__doc__", None) or "").strip().partition("\n\n")[0]
     return " ".join(text.split())[:MAX_TEXT]

@@ -6,6 +6,9 @@ from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from everbell.core.attempts.functions import Functions
+from everbell.integrations.link import Link
+from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
 
 if TYPE_CHECKING:
@@ -18,7 +21,15 @@ class Host(Protocol):
     """A program with jobs, and a node inside it while it is running."""
 
     name: str
+    project: str
     actor: Actor
+    link: Link
+    functions: Functions
+
+    @property
+    def drafts(self) -> dict[str, Draft]:
+        """The jobs in the code, by name."""
+        ...
 
     @property
     def services(self) -> Services:
@@ -32,6 +43,10 @@ class Host(Protocol):
 
     def running(self) -> AbstractAsyncContextManager[object]:
         """Run a node in this loop until the block ends."""
+        ...
+
+    async def wait_until_stored(self) -> None:
+        """Wait for the jobs that were added after the start."""
         ...
 
     def call(self, work: Coroutine[Any, Any, T]) -> T:

@@ -14,7 +14,10 @@ from everbell.domain.errors import ConflictError
 from everbell.domain.job import Job
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.run_input import RunInput
+from everbell.integrations import declare
 from everbell.integrations.host import Host
+from everbell.integrations.link import with_services
+from everbell.integrations.schedules import Schedules
 from everbell.ports.store import RunFilter
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Services
@@ -52,15 +55,23 @@ class AppJob(Generic[P, R]):
         """The schedule in the code; it may be overridden in the database."""
         return self.draft.definition.schedule
 
+    @property
+    def schedules(self) -> Schedules:
+        """The further schedules of this job, which the program adds at run time."""
+        return Schedules(self.app, self.name)
+
     def __repr__(self) -> str:
         """Return name and schedule."""
         return f"AppJob({self.name!r}, {self.schedule!r})"
 
+    @with_services
     async def stored(self) -> Job:
         """Return the stored job. Raises NotFoundError."""
+        await self.app.wait_until_stored()
         services = self.app.services
         return await jobs.find(services, self.app.actor, self.name, self.draft.project)
 
+    @with_services
     async def run_now(self, **params: Any) -> RunHandle:
         """Start a run on any node; ``params`` override keyword arguments of the job."""
         services = self.app.services
@@ -68,12 +79,14 @@ class AppJob(Generic[P, R]):
         now_us = services.clock.now_us()
         key = RunKey(now_us, job.id, short_id(services.entropy))
         await runs.trigger(services, job, key, given=RunInput(kwargs=params), actor=self.app.actor)
+        declare.warn_of_changed_types(self.name, params)
         return RunHandle(self.app, key)
 
     def run_now_sync(self, **params: Any) -> RunHandle:
         """Like ``run_now``, for threads other than the node's own."""
         return self.app.call(self.run_now(**params))
 
+    @with_services
     async def run_at(self, when: datetime | timedelta | str, /, **params: Any) -> RunHandle:
         """Like ``run_now``, but at a time, after a delay, or at a text such as ``tomorrow 09:00``.
 
@@ -87,12 +100,14 @@ class AppJob(Generic[P, R]):
             at_us = future_runs.read_time(job, str(when), now_us)
         given = RunInput(kwargs=params)
         run = await future_runs.run_at(services, self.app.actor, job, at_us, given=given)
+        declare.warn_of_changed_types(self.name, params)
         return RunHandle(self.app, run.key)
 
     def run_at_sync(self, when: datetime | timedelta | str, /, **params: Any) -> RunHandle:
         """Like ``run_at``, for threads other than the node's own."""
         return self.app.call(self.run_at(when, **params))
 
+    @with_services
     async def runs(self, limit: int = 50) -> list[Run]:
         """Return the runs of the job, latest first, without those for a later time."""
         job = await self.stored()
@@ -104,7 +119,7 @@ class RunHandle:
     """A run; its methods read the current state from the database."""
 
     def __init__(self, app: Host, key: RunKey) -> None:
-        self._app = app
+        self.app = app
         self.key = key
 
     @property
@@ -116,18 +131,21 @@ class RunHandle:
         """Return the id."""
         return f"RunHandle({self.id!r})"
 
+    @with_services
     async def run(self) -> Run:
         """Return the current state of the run."""
-        return await self._app.services.store.get_run(self.key)
+        return await self.app.services.store.get_run(self.key)
 
+    @with_services
     async def wait(self, timeout: float | None = None) -> Run:
         """Wait until the run ends. Raises TimeoutError after ``timeout`` seconds."""
-        services = self._app.services
+        services = self.app.services
         async with asyncio.timeout(timeout):
             while (run := await self.run()).state not in FINAL:
                 await services.clock.sleep(POLL_S)
         return run
 
+    @with_services
     async def result(self, timeout: float | None = None) -> Any:
         """Wait until the run ends, and return the result of the function as JSON values.
 
@@ -137,23 +155,25 @@ class RunHandle:
         run = await self.wait(timeout)
         if run.state != "succeeded":
             raise ConflictError(f"run {run.id} {run.state}: {run.error or run.reason}")
-        return await read_result(self._app.services, run)
+        return await read_result(self.app.services, run)
 
+    @with_services
     async def output(self) -> str:
         """Return what the latest attempt of the run has printed and logged so far."""
-        return await read_text(self._app.services, await self.run())
+        return await read_text(self.app.services, await self.run())
 
+    @with_services
     async def cancel(self) -> Run:
         """Cancel the run. Raises ConflictError if it has ended."""
-        return await runs.cancel(self._app.services, self._app.actor, self.id)
+        return await runs.cancel(self.app.services, self.app.actor, self.id)
 
     def wait_sync(self, timeout: float | None = None) -> Run:
         """Like ``wait``, for threads other than the node's own."""
-        return self._app.call(self.wait(timeout))
+        return self.app.call(self.wait(timeout))
 
     def result_sync(self, timeout: float | None = None) -> Any:
         """Like ``result``, for threads other than the node's own."""
-        return self._app.call(self.result(timeout))
+        return self.app.call(self.result(timeout))
 
 
 async def read_result(services: Services, run: Run) -> Any:

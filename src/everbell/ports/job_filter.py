@@ -50,7 +50,8 @@ class JobFilter(Record, frozen=True):
     ``running``: with a run in that state. ``held``: under a hold. ``last_state``: that of the run
     with the newest slot. ``kind``: of the action. ``limit``: the name of a shared limit.
     ``with_followers``: with ``then``; jobs whose data has such a key may match too.
-    ``with_exclusions``: the same for ``exclude``.
+    ``with_exclusions``: the same for ``exclude``. ``of``: as in a Python action; "" = without it.
+    ``on_each``: only jobs that run on each machine, and copies.
     ``order``: ``next`` = by cursor, those without one last; ``attention`` = parked jobs, then those
     with the most failures in a row, then by name.
     """
@@ -80,6 +81,8 @@ class JobFilter(Record, frozen=True):
     owner: str | None = None
     limit: str | None = None
     order: JobOrder = "id"
+    of: str | None = None
+    on_each: bool = False
 
 
 def sort_key(job: Job, order: JobOrder) -> SortKey:

@@ -212,6 +212,7 @@ def indexed_terms(where: JobFilter) -> list[str]:
         NOTIFIES: where.notifies,
         f"NOT {NOTIFIES}": where.without_alerts,
         "run_on <> ''": where.bound,
+        "run_on <> '' AND (copy_of <> 0 OR run_on || ' ' LIKE 'each %')": where.on_each,
         "copy_of = 0": where.without_copies,
         f"jobs.id IN ({chained})": where.with_followers,
         f"jobs.id IN ({excluding})": where.with_exclusions,

@@ -11,15 +11,17 @@
 
 The engine, the planner and the executor are the real ones; clock, event loop and store are virtual,
 so that a year takes seconds and a test behaves the same every time. Async functions that wait
-(``asyncio.sleep``) wait in virtual time; synchronous ones are called directly, and
-``asyncio.to_thread`` too. There are no sockets: a job that opens one needs a test double.
+(``asyncio.sleep``) wait in virtual time; synchronous ones, and those of ``asyncio.to_thread``, are
+called in the test's thread. There are no sockets: a job that opens one needs a test double.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine, Iterator
+import logging
+import warnings
+from collections.abc import Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -36,12 +38,18 @@ from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.heartbeat import Identity
 from everbell.engine.node import NodeEngine
 from everbell.executors.output import BoundedSink
+from everbell.executors.python import calls
 from everbell.executors.python.executor import PythonExecutor
 from everbell.integrations.job import AppJob, read_result, read_text
+from everbell.integrations.link import Attached, running_loop
+from everbell.integrations.schedules import JobSchedule, following
+from everbell.integrations.sync import StoredJobs, action_of
 from everbell.ports.executor import AttemptRequest, OutputSink
+from everbell.ports.observer import Change, Hints
 from everbell.ports.store import RunFilter
 from everbell.stores.sqlite import SqliteStore
-from everbell.testing.virtual import SimClock, SimEntropy, SimLoad, VirtualLoop
+from everbell.testing.loop import KitLoop
+from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
 from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.runs import runs
 
@@ -50,10 +58,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 When = datetime | str
-JobLike = AppJob[..., Any] | str
+JobLike = AppJob[..., Any] | JobSchedule | str
 
 SETTLE_PASSES = 200
 """Passes of the loop after each step of time: enough for a run that does not wait."""
+SETTLE_ROUNDS = 100
+"""Ends the wait for jobs that start each other forever."""
 NUDGE_S = 1e-5
 """A tiny step past each instant, so that runs due at that instant have started."""
 RARELY_S = 6 * 3600.0
@@ -81,11 +91,11 @@ class Time:
 
     def __init__(self, app: Everbell, at: datetime) -> None:
         self._app = app
-        self._loop = _Loop()
+        self._loop = KitLoop()
         self._base_us = round((at - datetime(1970, 1, 1, tzinfo=UTC)) / timedelta(microseconds=1))
         self._at_us = self._base_us
         self._dependencies = _dependencies(app, SimClock(self._base_us))
-        self._services = _services(self._dependencies)
+        self._services = _services(self._dependencies, self)
         self._node: NodeEngine | None = None
 
     # --- time ------------------------------------------------------------------------------------
@@ -123,25 +133,13 @@ class Time:
 
     def run_now(self, job: JobLike, **params: Any) -> Ran:
         """Start a manual run of a job and return it as it is once the job has started or ended."""
-        found = self._app.jobs[_name(job)]
-
-        async def request() -> Run:
-            handle = await found.run_now(**params)
-            self._engine.run_loop.wake()
-            await _settle()
-            await self._engine.finisher.flush()
-            return await handle.run()
-
-        return self._read(found.name, self._drive(request()))
+        handle = self.perform(self._job(job).run_now(**params))
+        return self._read(_name(job), self._drive(handle.run()))
 
     def runs(self, job: JobLike) -> list[Ran]:
         """Return all runs of a job in order of time: also those that were skipped or missed."""
         name = _name(job)
-        if name not in self._app.jobs:
-            known = ", ".join(sorted(self._app.jobs)) or "none"
-            message = f"there is no job {name!r}"
-            raise UserError(message, hint=f"jobs: {known}")
-        return [self._read(name, run) for run in self._drive(self._runs_of(name))]
+        return [self._read(name, run) for run in self._drive(self._runs_of(self._job(job)))]
 
     def ran(self, job: JobLike) -> list[str]:
         """Return the slots of runs in which the function was called and has finished."""
@@ -157,7 +155,28 @@ class Time:
     def assert_ran(
         self, job: JobLike, *, times: int | None = None, at: list[When] | None = None
     ) -> None:
-        """Raise AssertionError unless the job ran: this many times, or at exactly these slots."""
+        """Raise AssertionError unless the job ran: this many times, or at exactly these slots.
+
+        A failed run counts, with a warning if none succeeded; see ``assert_succeeded``.
+        """
+        self._assert_slots(job, times, at)
+        failed = self._failed(job)
+        if failed and len(failed) == len(self.ran(job)):
+            _warn(f"every run of {_name(job)} failed ({failed[-1].error}); see assert_succeeded")
+
+    def assert_succeeded(
+        self, job: JobLike, *, times: int | None = None, at: list[When] | None = None
+    ) -> None:
+        """Like ``assert_ran``, but also raise AssertionError if a run has failed."""
+        for run in self._failed(job):
+            message = f"{run.job} failed at {run.slot}: {run.error}\n{run.output}"
+            raise AssertionError(message)
+        self._assert_slots(job, times, at)
+
+    def _failed(self, job: JobLike) -> list[Ran]:
+        return [run for run in self.runs(job) if run.state in {"failed", "timed_out"}]
+
+    def _assert_slots(self, job: JobLike, times: int | None, at: list[When] | None) -> None:
         slots = self.ran(job)
         message = f"{_name(job)} ran {len(slots)} times up to {self.now.isoformat()}: {slots}"
         if at is not None:
@@ -184,6 +203,7 @@ class Time:
             answer = await work
             self._engine.run_loop.wake()
             await _settle()
+            await self._engine.finisher.flush()
             return answer
 
         return self._drive(then_settle())
@@ -192,7 +212,32 @@ class Time:
 
     def begin(self) -> None:
         """Store the jobs and start the node."""
+        self._app.stop_background()  # importing a web application may have started a real node
+        with contextlib.suppress(UserError):
+            zone = self._app.load().settings.server.timezone
+            if zone != "UTC" and self._app.has_jobs_without_zone:
+                _warn(f"jobs without a zone use UTC in tests; use Everbell(timezone={zone!r})")
         self._drive(self._begin())
+
+    def changed(self, change: Change) -> None:
+        """Pass a change on to the node."""
+        if self._node is not None:
+            self._node.changed(change)
+
+    def _job(self, job: JobLike) -> AppJob[..., Any]:
+        """Return a declared job, or a schedule from run time. Raises UserError."""
+        app, name = self._app, _name(job)
+        if name in app.jobs:
+            return app.jobs[name]
+        named = self._drive(StoredJobs(self._services, app.name, app.project).named([name]))
+        if name not in named or (parent := app.jobs.get(action_of(named[name]).of)) is None:
+            known = ", ".join(sorted(app.jobs)) or "none"
+            raise UserError(f"there is no job {name!r}", hint=f"jobs: {known}")
+        return AppJob(app, parent.function, following(parent.draft, named[name]))
+
+    def _call(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a call of the program. The runs that a job starts begin when it returns or waits."""
+        return self._drive(work) if self._loop.depth else self.perform(work)
 
     def close(self) -> None:
         """Stop the node and forget everything."""
@@ -218,6 +263,7 @@ class Time:
 
     async def _begin(self) -> None:
         await self._app.prepare(self._services)
+        self._app.link.node = Attached(self._services, self._loop, self._call)
         self._node = self._new_engine()
         await self._node.start()
         await _settle()
@@ -242,8 +288,8 @@ class Time:
             message = f"the engine failed: {self._engine.failure}"
             raise AssertionError(message)
 
-    async def _runs_of(self, name: str) -> list[Run]:
-        job = await self._app.jobs[name].stored()
+    async def _runs_of(self, wanted: AppJob[..., Any]) -> list[Run]:
+        job = await wanted.stored()
         where, found = RunFilter(job_id=job.id, future=False, now_us=self._at_us), list[Run]()
         while page := await runs.list_all(
             self._services, LOCAL, where, PAGE, found[-1].key if found else None
@@ -270,7 +316,7 @@ class Time:
 
     def _why_not(self, job: JobLike) -> str:
         others = [(run.slot, run.state, run.reason) for run in self.runs(job)]
-        stored = self._drive(self._app.jobs[_name(job)].stored())
+        stored = self._drive(self._job(job).stored())
         following = _iso(stored.next_slot_us) if stored.next_slot_us is not None else "never"
         return (
             f"{_name(job)} did not run up to {self.now.isoformat()}; its next slot is {following}, "
@@ -287,12 +333,10 @@ class Time:
 
     def _drive(self, work: Coroutine[Any, Any, T]) -> T:
         """Run the virtual loop; in a new thread if this thread already runs another loop."""
-        try:
-            asyncio.get_running_loop()
-        except RuntimeError:
-            return self._loop.run_until_complete(work)
+        if running_loop() is None:
+            return self._loop.drive(work)
         with ThreadPoolExecutor(1) as pool:
-            return pool.submit(self._loop.run_until_complete, work).result()
+            return pool.submit(self._loop.drive, work).result()
 
 
 @contextlib.contextmanager
@@ -318,42 +362,18 @@ _SETTINGS = Settings(
 )
 
 
-class _KeepOrder:
-    """Replaces the simulation's random order: callbacks run in the order of asyncio."""
-
-    def shuffle(self, batch: list[Any]) -> None:
-        """Leave the order alone."""
-
-
-class _Loop(VirtualLoop):
-    """Virtual time, asyncio's own order, and no threads."""
-
-    def __init__(self) -> None:
-        super().__init__(0)
-        self._random: Any = _KeepOrder()
-
-    def run_in_executor(  # type: ignore[override]
-        self, executor: Any, func: Callable[..., T], *args: Any
-    ) -> asyncio.Future[T]:
-        """Call the function directly: a thread would not follow virtual time."""
-        del executor
-        future: asyncio.Future[T] = self.create_future()
-        try:
-            future.set_result(func(*args))
-        except Exception as error:  # noqa: BLE001  (raised where the future is awaited)
-            future.set_exception(error)
-        return future
-
-
 class _Inline(PythonExecutor):
     """The real executor, without threads and processes."""
 
     async def run(self, work: AttemptRequest, cancel: asyncio.Event, sink: OutputSink) -> Outcome:
-        """Perform one attempt on the loop."""
-        if isinstance(work.action, PythonAction):
-            here = msgspec.structs.replace(work.action, mode="inline")
+        """Perform one attempt in this process."""
+        if isinstance(work.action, PythonAction) and work.action.mode == "subprocess":
+            here = msgspec.structs.replace(work.action, mode="auto")
             work = msgspec.structs.replace(work, action=here)
         return await super().run(work, cancel, sink)
+
+    async def _in_thread(self, call: calls.Call) -> calls.Result:
+        return "", await asyncio.to_thread(calls.inline, call)
 
 
 def _dependencies(app: Everbell, clock: SimClock) -> NodeDependencies:
@@ -368,20 +388,37 @@ def _dependencies(app: Everbell, clock: SimClock) -> NodeDependencies:
     )
 
 
-def _services(dependencies: NodeDependencies) -> Services:
+def _services(dependencies: NodeDependencies, hints: Hints) -> Services:
     return Services(
         store=dependencies.store,
         clock=dependencies.clock,
         entropy=dependencies.entropy,
         settings=_SETTINGS,
+        hints=hints,
         secret_key=dependencies.secret_key,
         checks={kind: executor.check for kind, executor in dependencies.executors.items()},
     )
 
 
 async def _settle() -> None:
-    for _ in range(SETTLE_PASSES):
-        await asyncio.sleep(0)
+    loop, ended = asyncio.get_running_loop(), -1
+    assert isinstance(loop, KitLoop)
+    # A function that calls the node uses up passes, so count again after it.
+    for _ in range(SETTLE_ROUNDS):
+        if ended == loop.nested_calls:
+            return
+        ended = loop.nested_calls
+        for _ in range(SETTLE_PASSES):
+            await asyncio.sleep(0)
+        await loop.outside_of_calls()
+
+
+def _warn(message: str) -> None:
+    """Show a warning without failing the test, even where warnings are errors."""
+    try:
+        warnings.warn(message, stacklevel=3)
+    except UserWarning:
+        logging.getLogger(__name__).warning(message)
 
 
 def _moment(at: When) -> datetime:

@@ -36,6 +36,18 @@ def job(name):
 
 
 def test_celery_beat():
+    from celery import Celery
+
+    celery = Celery("shop")
+
+    @celery.task(name="shop.add", shared=False)
+    def total(first, second):
+        return first + second
+
+    @celery.task(name="shop.mail", bind=True, time_limit=2, shared=False)
+    def mail(self):
+        self.retry(countdown=300)
+
     with pytest.raises(CommandError, match="has no table django_celery_beat_periodictask"):
         bring("celery-beat")
     # Without the admin: it would keep these models, and then fail in later tests.
@@ -55,13 +67,24 @@ def test_celery_beat():
         add(name="dusk", task="shop.add", solar=solar)
         add(name="report", task="shop.add", interval=interval)
         queued = add(name="mails", task="shop.mail", interval=interval, queue="mail", enabled=False)
+        add(name="old", task="shop.add", crontab=crontab, expires=datetime(2020, 1, 2, tzinfo=UTC))
+        add(name="odd", task="shop.add", crontab=crontab, kwargs="[1]")
+        add(name="sums ", task="shop.add", crontab=crontab)
     assert bring("celery-beat", "--dry-run").splitlines() == [
         "would be added: sums",
         "would be added: mails",
         "unchanged: 0",
         "note: dusk: not imported, because the time of sunset changes every day",
-        "note: mails: without Celery's workers, its queue has no effect",
         "note: report: not imported, because another job has this name",
+        "note: mails: without Celery's workers, its queue has no effect",
+        "note: mails: without Celery's workers, its retries start at once, without their delay",
+        (
+            "note: mails: without Celery's workers, a run times out after 2 s,"
+            " but the task is not interrupted"
+        ),
+        "note: old: not imported, because it expired on 2020-01-02",
+        "note: odd: not imported, because its args must be a JSON list, and its kwargs an object",
+        "note: sums : not imported, because another job has this name",
     ]
     assert "added: sums" in bring("celery-beat", "--keep-workers")
     assert "unchanged: 2" in bring("celery-beat", "--keep-workers")
@@ -98,8 +121,19 @@ def test_apscheduler():
 
     scheduler = BackgroundScheduler(timezone="UTC")
     defaults = {"misfire_grace_time": 1, "coalesce": True, "max_instances": 1}
-    defaults["next_run_time"] = datetime(2027, 1, 1, tzinfo=UTC)
+    defaults["next_run_time"] = soon = datetime.now(UTC).replace(
+        second=7, microsecond=0
+    ) + timedelta(hours=3)
     rows = []
+    for name, trigger, options in (
+        ("daily", "interval", {"days": 1, "args": ["${secret.X}"]}),
+        ("dated", "interval", {"days": 1, "args": [[soon.date()]]}),
+        ("once", "date", {"args": [1]}),
+        ("past", "date", {"args": [1], "next_run_time": soon - timedelta(days=1)}),
+    ):
+        added = scheduler.add_job("operator:index", trigger, id=name, **defaults | options)
+        rows.append((name, pickle.dumps(added.__getstate__())))
+    rows.append(("torn", pickle.dumps({"trigger": None})))
     for name, args in (("count", [5]), ("odd", [scheduler.timezone, object()])):
         added = scheduler.add_job("operator:index", "cron", [5], id=name, hour=4, **defaults)
         rows.append((name, pickle.dumps({**added.__getstate__(), "args": args})))
@@ -111,12 +145,22 @@ def test_apscheduler():
         cursor.executemany("INSERT INTO apscheduler_jobs VALUES (%s, NULL, %s)", rows)
     assert bring("apscheduler").splitlines() == [
         "added: count",
+        "added: daily",
+        "added: once",
         "unchanged: 0",
+        f"note: count: its next run was moved to {soon:%F %R} UTC, but now follows its schedule",
+        "note: dated: not imported, because an argument of type date is not a JSON value",
         "note: odd: not imported, because it contains builtins.object, which isn't a plain value",
+        (
+            "note: past: not imported, because its schedule has no future slot,"
+            " so the job would never run"
+        ),
+        "note: torn: not imported, because it can't be read: KeyError('args')",
     ]
+    assert job("daily").next_run == job("once").next_run == soon
     found = job("count")
     assert (found.schedule, found.action.args) == ("0 4 * * *", ("operator:index", [5], {}))
-    assert "unchanged: 1" in bring("apscheduler")
+    assert "unchanged: 3" in bring("apscheduler")
 
 
 @pytest.mark.server

@@ -152,19 +152,49 @@ def test_changes_in_the_code_are_found_and_stored():
     jobs = {"clear-sessions": {"command": "clearsessions", "schedule": "@weekly"}}
     with override_settings(SCHEDULED_JOBS=jobs):
         assert asyncio.run(ProjectJobs().compare()).changed == ("clear-sessions",)
+        assert asyncio.run(ProjectJobs().register()).changed == ("clear-sessions",)
     with override_settings(SCHEDULED_JOBS={}):
-        assert asyncio.run(ProjectJobs().register()).retired == ("clear-sessions",)
+        assert asyncio.run(ProjectJobs().register()).retired == (), "the runner declares it"
     with pytest.raises(SystemExit):
         manage("--check")
     assert asyncio.run(ProjectJobs().register()).changed == ("clear-sessions",)
 
 
-def test_a_broken_job_stays_and_does_not_keep_others_from_being_retired():
+def test_a_broken_job_stays_and_does_not_keep_others_from_being_retired(tmp_path):
     from everbell.django.registry import ProjectJobs
 
-    for name, retired in {"clear-sessions": (), "other": ("clear-sessions",)}.items():
-        with override_settings(SCHEDULED_JOBS={name: {"function": "gone.clear"}}):
-            assert asyncio.run(ProjectJobs().compare()).retired == retired
+    without_runner = {"database.url": f"sqlite:///{tmp_path}/jobs.db"}
+    with override_settings(EVERBELL=without_runner):
+        asyncio.run(ProjectJobs().register())
+        for name, retired in {"clear-sessions": (), "other": ("clear-sessions",)}.items():
+            with override_settings(SCHEDULED_JOBS={name: {"function": "gone.clear"}}):
+                assert asyncio.run(ProjectJobs().register()).retired == retired
+
+
+def test_schedules_from_run_time_follow_the_transaction():
+    from asgiref.sync import async_to_sync
+    from django.db import transaction
+
+    from everbell import EverbellError
+    from everbell.django import schedules
+    from support.shop.schedules import count_outside
+
+    of_users = schedules(count_outside)
+    with transaction.atomic():
+        of_users.set("gone", "@yearly")
+        with pytest.raises(EverbellError, match="61"):
+            of_users.set(7, "61 * * * *")
+        transaction.set_rollback(True)
+    with transaction.atomic():
+        of_users.set(7, "@yearly", minimum=7000)
+        assert of_users.list() == []
+    ended, output = run("count-users-outside:7")
+    assert ended.state == "succeeded"
+    assert "count-users-outside:7 returned 700" in output, "the hook runs in the child process"
+    async_to_sync(of_users.apause)(7)
+    assert async_to_sync(of_users.aget)(7).paused
+    of_users.remove(7)
+    assert of_users.list() == []
 
 
 def test_secrets_of_jobs_are_encrypted_with_the_projects_secret_key():

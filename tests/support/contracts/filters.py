@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry, AuditFilter
-from everbell.domain.job import HttpAction, NotifyAction
+from everbell.domain.job import HttpAction, NotifyAction, PythonAction
 from everbell.domain.run import RunKey
 from everbell.ports.job_filter import JobOrder, sort_key
 from everbell.ports.store import JobFilter, Page, RunFilter
@@ -72,6 +72,14 @@ class FiltersContract:
         for state in ("running", "queued"):
             where = RunFilter(states=(state,), future=False, now_us=NOW)
             assert await store.count_unfinished_runs(where) == 1
+
+    async def test_schedules_of_a_job_and_jobs_for_each_machine_are_found(self, store):
+        await add_job(store, "a", action=PythonAction("m:f", kwargs={"of": "a"}), run_on="each=x")
+        await add_job(store, "b", action=PythonAction("m:f", of="a"), run_on="each role=db")
+        await add_job(store, "c", run_on="each")
+        assert await names(store, of="a") == "b"
+        assert await names(store, of="") == "ac"
+        assert await names(store, on_each=True) == "bc"
 
     async def test_jobs_with_exclusions_are_found(self, store):
         await add_job(store, "a", description='"exclude":["')

@@ -202,5 +202,7 @@ EXCUSES = {
     "jitter": "the checker would need the product's hash to know the slots",
     "repeat": "the only slot depends on the creation, which tests of schedules cover",
     "python.app": "only the program that registers a function sets it",
+    "python.of": "only the program that adds a schedule sets it",
+    "python.own_kwargs": "only the program that adds a schedule sets it",
     "python.retired": "only the program that registers a function sets it",
 }

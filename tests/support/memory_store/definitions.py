@@ -419,6 +419,8 @@ def _matches(job: Job, where: JobFilter) -> bool:
         and not (where.without_alerts and isinstance(job.definition.action, NotifyAction))
         and where.kind in {None, job.definition.action.__struct_config__.tag}
         and where.run_on in {None, job.definition.run_on}
+        and where.of in {None, getattr(job.definition.action, "of", "")}
+        and (not where.on_each or job.definition.on_each or bool(job.copy_of))
         and where.owner in {None, job.definition.owner}
         and where.limit in {None, *job.definition.limits}
         and (not where.notifies or isinstance(job.definition.action, NotifyAction))

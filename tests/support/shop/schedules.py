@@ -2,7 +2,14 @@
 
 from django.contrib.auth.models import User
 
-from everbell.django import scheduled
+from everbell.django import around, scheduled
+
+
+@around
+def show_result(run):
+    result = yield
+    if ":" in run.job:
+        print(run.job, "returned", result)
 
 
 @scheduled("*/5 * * * *")

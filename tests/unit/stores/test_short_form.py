@@ -40,7 +40,8 @@ DEFAULTS = {
     job.ContainerAction: {
         "container": "", "service": "", "argv": (), "cwd": None, "env": {}, "user": None,
     },
-    job.PythonAction: {"args": (), "kwargs": {}, "mode": "auto", "app": "", "retired": ""},
+    job.PythonAction: {"args": (), "kwargs": {}, "mode": "auto", "app": "", "retired": ""}
+    | {"of": "", "own_kwargs": ()},
     job.QueueAction: {"data": None, "max_length": None},
     job.ExternalAction: {"grace_s": 3600, "url_number": 1},
     job.NotifyAction: {

@@ -146,6 +146,12 @@ def serve(
         asyncio.run(serve_database(loaded, secrets, lambda: say(text)))
         return 0
     runs = program.program() if program is not None else None
+    if program is not None:
+        # The child process of a run doesn't see the options of this command.
+        variables = {"EVERBELL_CONFIG": str(loaded.path)} if loaded.path else {}
+        if loaded.origins["database.url"] == "flag":
+            variables["EVERBELL_DATABASE_URL"] = loaded.settings.database.url
+        program.functions.child_environment.update(variables)
     if not (sys.stderr.isatty() if link is None else link):
         return run_node(loaded, secrets, partial(_show_ready, loaded), runs, processes)
     return _serve_with_link(loaded, secrets, runs, processes)

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import importlib
 import inspect
+import sys
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from operator import attrgetter
 from typing import Any, get_type_hints
 
 from everbell.domain.job import PythonAction, Record
@@ -36,6 +41,9 @@ class Context(Record, frozen=True):
     work_id: str = ""
 
 
+Hook = Callable[[Context], Iterator[None]]
+
+
 class Function(Record, frozen=True):
     """A function that jobs can call. ``check``: a falsy result means "nothing to do".
 
@@ -51,15 +59,46 @@ class Function(Record, frozen=True):
 
 def describe(name: str, call: Callable[..., Any], *, check: bool = False) -> Function:
     """Return a function with everything that is needed to call it."""
-    target = call if inspect.isroutine(call) else getattr(call, "__call__", call)  # noqa: B004
-    plain = inspect.unwrap(target)
+    target, parameters = call, None
+    if isinstance(call, partial):
+        target = getattr(call.func, "function", call.func)  # a decorated job has it inside
+        with contextlib.suppress(TypeError, ValueError):
+            parameters = inspect.signature(call).parameters.keys() - call.keywords.keys()
+    if not inspect.isroutine(target):
+        target = getattr(target, "__call__", target)  # noqa: B004
+    outermost = inspect.unwrap(target, stop=_decides_about_loop)
+    context_name = _context_name(inspect.unwrap(target))
     return Function(
         name=name,
         call=call,
-        is_async=inspect.iscoroutinefunction(target) or inspect.iscoroutinefunction(plain),
-        wants_context=_context_name(plain),
+        is_async=inspect.iscoroutinefunction(outermost),
+        wants_context=context_name if parameters is None or context_name in parameters else "",
         check=check,
     )
+
+
+def _decides_about_loop(wrapper: Callable[..., Any]) -> bool:
+    """Return whether a wrapper is async, or runs its own loop. Others pass a coroutine on."""
+    names = set(getattr(getattr(wrapper, "__code__", None), "co_names", ()))
+    has_loop = "run" in names and not names.isdisjoint(("asyncio", "anyio", "uvloop"))
+    has_loop |= not names.isdisjoint(("run_until_complete", "async_to_sync"))
+    return has_loop or inspect.iscoroutinefunction(wrapper)
+
+
+def imported(path: str) -> Any:
+    """Return the object ``module:name``. Raises AttributeError, and whatever the import raises."""
+    module, _, name = path.partition(":")
+    return attrgetter(name)(importlib.import_module(module))
+
+
+def refuse_unstarted(result: Any) -> Any:
+    """Return what a function returned. Raises TypeError if that shows that its body hasn't run."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("it returned a coroutine: declare it with `async def`")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("it returned a generator, which never runs: use `return`, not `yield`")
+    return result
 
 
 def _context_name(call: Callable[..., Any]) -> str:
@@ -82,9 +121,14 @@ class Functions:
     """The functions that this process registered, by (app, name).
 
     Nodes without registered functions can still call those of allowed modules (``python.allow``).
+    ``hooks`` wrap each call, see ``core.attempts.hooks``. The child process of a run gets the
+    variables ``child_environment``, and first calls ``child_setup``, a ``module:function``.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, hooks: list[Hook] | None = None, child_setup: str = "") -> None:
+        self.hooks = [] if hooks is None else hooks
+        self.child_setup = child_setup
+        self.child_environment: dict[str, str] = {}
         self._known: dict[tuple[str, str], Function] = {}
 
     def add(self, app: str, function: Function) -> None:
@@ -129,6 +173,15 @@ def context() -> Context:
         message = "this code was not called by an Everbell run"
         raise LookupError(message)
     return found()
+
+
+CHILD_MODULE = "everbell.executors.python_child"
+
+
+def is_child_of_run() -> bool:
+    """Return whether this process was started to call a function with ``mode="subprocess"``."""
+    main = getattr(sys.modules.get("__main__"), "__spec__", None)
+    return main is not None and main.name == CHILD_MODULE
 
 
 def instant(at_us: int) -> datetime:

@@ -6,6 +6,7 @@ import logging
 
 from msgspec.structs import replace
 
+from everbell.core.attempts.error_reports import log_failure
 from everbell.domain.attempts.settle import Defaults, settle
 from everbell.domain.errors import RefusedError, UserError
 from everbell.domain.job import Job
@@ -67,8 +68,7 @@ def settle_attempt(
     if stopped:  # a cancelled run isn't retried, whatever its outcome was
         settlement = replace(settlement, next_due_us=None)
     if settlement.next_due_us is None and settlement.state in {"failed", "timed_out"}:
-        why = " ".join(outcome.error[:300].split()) or settlement.state
-        log.warning("run %s of job %r failed: %s", run.id, job.name, why)
+        log_failure(run, job, outcome)
         settlement = replace(settlement, listing=listing_of(run, job.definition, settlement.state))
     return settlement
 

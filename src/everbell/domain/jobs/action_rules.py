@@ -267,11 +267,14 @@ def python_problems(action: PythonAction) -> Iterator[FieldProblem]:
     if not (module and colon and name and action.function.isprintable()):
         hint = "module:function, such as shop.reports:daily"
         yield FieldProblem("/action/function", "is not a function name", hint=hint)
-    for field in ("function", "app", "retired"):
+    for field in ("function", "app", "retired", "of"):
         if len(getattr(action, field)) > MAX_NAME:
             yield FieldProblem(f"/action/{field}", "is too long", hint=f"at most {MAX_NAME}")
     if len(action.args) + len(action.kwargs) > MAX_ARGS:
         yield FieldProblem("/action/args", "are too many", hint=f"at most {MAX_ARGS} arguments")
+    if len(action.own_kwargs) > MAX_ARGS or any(len(name) > MAX_NAME for name in action.own_kwargs):
+        hint = f"at most {MAX_ARGS} names of {MAX_NAME} characters"
+        yield FieldProblem("/action/own_kwargs", "is too long", hint=hint)
     for name in list(action.kwargs)[:MAX_ARGS]:
         if not name.isidentifier():
             message, hint = "is not a valid parameter name", "letters, digits, underscore"

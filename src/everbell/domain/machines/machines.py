@@ -32,6 +32,8 @@ CONTAINERS = "containers=yes"
 """Label of a machine that runs jobs in its containers."""
 CONTAINER_JOBS_LABEL = "everbell.container-jobs"
 """Label with the id of the project in which the labels of an agent's containers create jobs."""
+PROGRAM_LABEL = "everbell.program"
+"""Label with the Python program that a node runs, and the version of the program's jobs."""
 
 
 def labels_of(host: str, given: Iterable[str]) -> tuple[str, ...]:
@@ -46,7 +48,7 @@ def host_in(labels: Iterable[str]) -> str:
 
 def given_labels(labels: Iterable[str]) -> tuple[str, ...]:
     """Return the labels from a node's settings, without those that describe its machine."""
-    own = {"host", USER_LABEL, COMMANDS_LABEL, PROJECT_LABEL, CONTAINER_JOBS_LABEL}
+    own = {"host", USER_LABEL, COMMANDS_LABEL, PROJECT_LABEL, CONTAINER_JOBS_LABEL, PROGRAM_LABEL}
     return tuple(label for label in labels if label.partition("=")[0] not in own)
 
 

@@ -7,7 +7,7 @@ overridden like any other schedule.
 from __future__ import annotations
 
 import re
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.fields import WEEKDAYS
@@ -18,6 +18,15 @@ _WORKDAYS = WEEKDAYS[1:6]
 _WEEKEND = (WEEKDAYS[6], WEEKDAYS[0])
 
 
+def zone_name(zone: tzinfo) -> str:
+    """Return the name of a zone of zoneinfo or pytz. Raises ScheduleError if it has none."""
+    name = "UTC" if zone == UTC else getattr(zone, "key", None) or getattr(zone, "zone", None)
+    if not name:
+        message, hint = f"the time zone {zone!r} has no name", 'use ZoneInfo("Europe/Stockholm")'
+        raise ScheduleError(message, text=str(zone), position=0, hint=hint)
+    return str(name)
+
+
 class When:
     """A schedule: ``text`` in Everbell's dialect, and its zone if one was given.
 
@@ -26,13 +35,15 @@ class When:
 
     __slots__ = ("text", "timezone")
 
-    def __init__(self, text: str, timezone: str | None = None) -> None:
+    def __init__(self, text: str, timezone: str | tzinfo | None = None) -> None:
         """Check the text. Raises ScheduleError."""
+        if isinstance(timezone, tzinfo):
+            timezone = zone_name(timezone)
         parse_schedule(text, timezone or "UTC", start_us=0)  # the job has the real start
         self.text = text
         self.timezone = timezone
 
-    def in_zone(self, timezone: str) -> When:
+    def in_zone(self, timezone: str | tzinfo) -> When:
         """Return the schedule with a time zone, such as ``Europe/Stockholm``."""
         return When(self.text, timezone)
 
@@ -246,7 +257,7 @@ every = Every()
 on = On()
 
 
-def cron(text: str, timezone: str | None = None) -> When:
+def cron(text: str, timezone: str | tzinfo | None = None) -> When:
     """Return any schedule, in cron syntax or another. Raises ScheduleError."""
     return When(text, timezone)
 

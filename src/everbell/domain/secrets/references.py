@@ -62,6 +62,17 @@ def escaped(definition: Definition) -> Definition:
     return _rewritten(definition, lambda text: _OPENING.sub(rb"\1!", text))
 
 
+def as_plain_text(value: Any) -> Any:
+    """Return a JSON value in a form that a run receives exactly as it is given here."""
+    text = _ESCAPE.sub(rb"\1!!", msgspec.json.encode(value))
+    return msgspec.json.decode(_OPENING.sub(rb"\1!", text))
+
+
+def unescaped(value: Any) -> Any:
+    """Return the value that ``as_plain_text`` was given."""
+    return msgspec.json.decode(_ESCAPE.sub(rb"\1", msgspec.json.encode(value)))
+
+
 def names_in(definition: Definition) -> frozenset[str]:
     """Return the names of all secrets that a job refers to."""
     return frozenset().union(*(names for _, _, names in recipients(definition)))

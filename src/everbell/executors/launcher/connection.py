@@ -81,7 +81,7 @@ class _Connection:
         try:
             with theirs, linux.passing_capabilities():
                 self._process = subprocess.Popen(
-                    (_interpreter(), "-I", "-S", "-c", PROGRAM, *paths),
+                    (python_program(), "-I", "-S", "-c", PROGRAM, *paths),
                     stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     cwd="/",
@@ -192,9 +192,9 @@ class Launcher:
             await asyncio.wait([self._connection.task])
 
 
-def _interpreter() -> str:
+def python_program() -> str:
     """Return this Python's program. In uWSGI or Apache, ``sys.executable`` is the web server."""
     if Path(sys.executable or "").name.lower().startswith("python"):
         return sys.executable
-    installed = Path(sys.base_exec_prefix, "bin", "python{}.{}".format(*sys.version_info))
+    installed = Path(sys.exec_prefix, "bin", "python{}.{}".format(*sys.version_info))
     return str(installed) if installed.exists() else sys.executable

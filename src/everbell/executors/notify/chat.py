@@ -19,6 +19,7 @@ import msgspec
 from everbell.domain.jobs.action_rules import CHAT
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import Deadline
+from everbell.executors.launcher.connection import python_program
 from everbell.executors.notify.message import Level, Message
 
 TIMEOUT_S = 60.0
@@ -112,7 +113,7 @@ def is_installed() -> bool:
 async def send(message: ChatMessage, cancel: asyncio.Event) -> Outcome:
     """Send a message, and return whether the service accepted it."""
     pipe = asyncio.subprocess.PIPE
-    command = (sys.executable, "-P", "-m", "everbell.executors.chat")
+    command = (python_program(), "-P", "-m", "everbell.executors.chat")
     process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, stderr=pipe)
     service = message.url.partition(":")[0]
     deadline = Deadline(cancel, TIMEOUT_S)

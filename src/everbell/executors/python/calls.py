@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections.abc import Awaitable, Callable, Generator
 from contextvars import copy_context
 from functools import partial
@@ -12,7 +11,7 @@ from typing import Any, Literal
 
 from msgspec import Struct
 
-from everbell.core.attempts.functions import Function
+from everbell.core.attempts.functions import Function, refuse_unstarted
 from everbell.executors.python.threads import Threads
 
 WATCH_AFTER_S = 0.02
@@ -211,10 +210,6 @@ async def in_thread(threads: Threads, call: Call) -> Result:
 def inline(call: Call) -> Ended:
     """Call a function in this thread; return its result or error."""
     try:
-        result = call.function.call(*call.args, **call.kwargs)
+        return Ended(refuse_unstarted(call.function.call(*call.args, **call.kwargs)))
     except BaseException as error:  # noqa: BLE001  (executor boundary)
         return Ended(error=error)
-    if inspect.iscoroutine(result):
-        result.close()
-        return Ended(error=TypeError("it returned a coroutine: declare it with `async def`"))
-    return Ended(result)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import sys
 import threading
+import traceback
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from functools import partial
@@ -14,6 +16,7 @@ from typing import Any, TextIO
 from everbell.core.attempts.functions import CAPTURES_LOGS
 from everbell.executors.output import BoundedSink
 from everbell.ports.executor import OutputSink
+from everbell.ports.observer import LOG_HIDES
 
 CAPTURE: ContextVar[Capture | None] = ContextVar("everbell_capture", default=None)
 
@@ -127,8 +130,15 @@ class _Tee:
     def write(self, text: str, /) -> int:
         """Write to the run's output, or to the original stream outside of runs."""
         capture = CAPTURE.get()
-        if capture is None or _from_logging():
+        if capture is None:
             return self.real.write(text)
+        caller = sys._getframe(1)  # noqa: SLF001  (the only fast way to find the caller)
+        writer = str(caller.f_globals.get("__name__")).partition(".")[0]
+        if writer in {"logging", "loguru"}:  # their records have been captured already
+            return self.real.write(text)
+        if writer == "structlog":  # it prints the application's log
+            hide = LOG_HIDES.get()
+            self.real.write(text if hide is None else hide(text))
         capture.write(self._stream, text)
         return len(text)
 
@@ -142,10 +152,28 @@ class _Tee:
         return getattr(self.real, name)
 
 
-def _from_logging() -> bool:
-    """Return whether a logging handler writes. Its records have been captured already."""
-    frame = sys._getframe(2)  # noqa: SLF001  (the only fast way to find the caller)
-    return frame.f_code.co_filename == logging.__file__
+def _capture_loguru(logger: Any) -> Callable[[], None]:
+    """Copy loguru's lines to the output of their run; return how to end that."""
+
+    def write(line: str) -> None:
+        # Many programs pass the records of `logging` to loguru. Those have been captured already.
+        files = (frame.f_code.co_filename for frame, _ in traceback.walk_stack(None))
+        if (capture := CAPTURE.get()) is not None and logging.__file__ not in files:
+            capture.write("err", line)
+
+    def remove() -> None:
+        with contextlib.suppress(ValueError):  # the program has removed all handlers
+            logger.remove(handler)
+
+    handler = logger.add(
+        write,
+        level="INFO",
+        format="{time:YYYY-MM-DD HH:mm:ss,SSS} {level} {name}: {message}",
+        filter=lambda _: CAPTURE.get() is not None,
+        backtrace=False,
+        diagnose=False,
+    )
+    return remove
 
 
 class Hooks:
@@ -190,6 +218,8 @@ class Hooks:
                 logging.setLogRecordFactory(before)
 
         self._undo.append(undo)
+        if (loguru := sys.modules.get("loguru")) is not None:
+            self._undo.append(_capture_loguru(loguru.logger))
 
     def remove(self) -> None:
         """Stop capturing when the last user has called this."""

@@ -7,6 +7,7 @@ import difflib
 import importlib
 import inspect
 import logging
+import sys
 import traceback
 from collections.abc import Sequence
 from functools import lru_cache, partial
@@ -15,6 +16,8 @@ from typing import Any
 import msgspec
 
 from everbell.config.schema import Settings
+from everbell.core.attempts import hooks
+from everbell.core.attempts.error_reports import Raised, sentry_scope
 from everbell.core.attempts.functions import (
     CURRENT,
     STOP,
@@ -41,6 +44,7 @@ from everbell.ports.executor import AttemptRequest, OutputSink
 log = logging.getLogger(__name__)
 
 MAX_ERROR = 2_000
+_OWN_FILES = (calls.__file__, hooks.__file__)
 _REASON = {True: "", False: "nothing_to_do"}
 
 
@@ -82,11 +86,17 @@ class PythonExecutor:
                 work.holds,
                 work.kill,
                 work.leftovers,
+                self._functions,
             )
             return await python_process.run(
                 self._runner, self._settings, python_call, work.timeout_s, (cancel, sink)
             )
-        return await self._run_in_process(function, action, work, cancel, sink)
+        if self._functions.hooks:
+            function = hooks.wrapped(function, self._functions.hooks)
+        if "sentry_sdk" not in sys.modules:
+            return await self._run_in_process(function, action, work, cancel, sink)
+        with sentry_scope(work.run, work.job_name):
+            return await self._run_in_process(function, action, work, cancel, sink)
 
     async def close(self) -> None:
         """End idle threads and the launcher, and restore the standard streams."""
@@ -105,7 +115,11 @@ class PythonExecutor:
         names = sorted({name for _, name in self._functions})
         close = difflib.get_close_matches(action.function, names, n=3)
         hint = "start a node with --app module:app that has it, or add its module to python.allow"
-        if close:
+        if action.function in names:
+            hint = (
+                "a program declares it: add a job with its `app.add`, or with `JOB.schedules.set`"
+            )
+        elif close:
             hint = f"did you mean {close[0]}? Otherwise {hint}"
         message = f"no function {action.function[:200]!r} may be called on this node"
         problem = FieldProblem("/action/function", message, hint=hint, code="unknown")
@@ -149,13 +163,16 @@ class PythonExecutor:
                 ended = calls.inline(call)
             else:
                 capture.share()
-                why, ended = await calls.in_thread(self._threads, call)
+                why, ended = await self._in_thread(call)
         finally:
             capture.close()
             CURRENT.reset(tokens[0])
             CAPTURE.reset(tokens[1])
             STOP.reset(tokens[2])
         return self._outcome(call, why, ended, sink)
+
+    async def _in_thread(self, call: calls.Call) -> calls.Result:
+        return await calls.in_thread(self._threads, call)
 
     def _outcome(
         self, call: calls.Call, why: calls.StopReason, ended: calls.Ended | None, sink: OutputSink
@@ -213,11 +230,11 @@ def _raised(error: BaseException, sink: OutputSink) -> Outcome:
     if isinstance(error, Skip):
         return Outcome(state="skipped", reason=of_function(error.reason))
     trace = error.__traceback__
-    while trace is not None and trace.tb_frame.f_code.co_filename == calls.__file__:
+    while trace is not None and trace.tb_frame.f_code.co_filename in _OWN_FILES:
         trace = trace.tb_next  # leave out Everbell's own frames
     lines = traceback.format_exception(type(error), error, trace)
     sink.write("err", "".join(lines).encode("utf-8", "replace"))
-    return Outcome(state="failed", error=describe(error))
+    return Raised(state="failed", error=describe(error), exception=error.with_traceback(trace))
 
 
 def describe(error: BaseException) -> str:

@@ -12,16 +12,17 @@ from typing import Any, NamedTuple
 import msgspec
 
 from everbell.config.schema import Settings
-from everbell.core.attempts.functions import Context, Function
+from everbell.core.attempts import hooks
+from everbell.core.attempts.error_reports import Raised, substitute
+from everbell.core.attempts.functions import CHILD_MODULE, Context, Function, Functions
 from everbell.domain.job import Leftovers
 from everbell.domain.reasons import of_function
 from everbell.domain.run import Outcome
+from everbell.executors.launcher.connection import python_program
 from everbell.executors.process.environment import run_directory
 from everbell.executors.process.running import ProcessRunner, Spawn
 from everbell.executors.python_child import Report
 from everbell.ports.executor import OutputSink
-
-CHILD = Report.__module__
 
 
 class PythonCall(NamedTuple):
@@ -34,6 +35,7 @@ class PythonCall(NamedTuple):
     holds: Callable[[], bool]
     kill: asyncio.Event
     leftovers: Leftovers
+    program: Functions
 
 
 async def run(
@@ -54,14 +56,16 @@ async def run(
             "context": python_call.context,
             "context_name": python_call.function.wants_context,
             "check": python_call.function.check,
+            "setup": python_call.program.child_setup,
+            "hooks": hooks.names_of(python_call.program.hooks),
             "path": sys.path,
             "report": str(report),
             "result_bytes": settings.python.result_bytes,
         }
         spawn = Spawn(
-            argv=(sys.executable, "-m", CHILD),
-            program=sys.executable,
-            env={**os.environ, "PYTHONUNBUFFERED": "1"},
+            argv=(python_program(), "-m", CHILD_MODULE),
+            program=python_program(),
+            env={**os.environ, **python_call.program.child_environment, "PYTHONUNBUFFERED": "1"},
             cwd=None,
             user=None,
             stdin=msgspec.json.encode(order),
@@ -75,7 +79,7 @@ async def run(
             holds=python_call.holds,
             kill=python_call.kill,
         )
-        return _merge(outcome, report, sink, 2 * settings.python.result_bytes + 65_536)
+        return _merge(outcome, report, sink, 2 * settings.python.result_bytes + 262_144)
 
 
 def _merge(outcome: Outcome, path: Path, sink: OutputSink, limit: int) -> Outcome:
@@ -87,7 +91,8 @@ def _merge(outcome: Outcome, path: Path, sink: OutputSink, limit: int) -> Outcom
     if outcome.state == "failed" and report.error:
         if report.result:
             sink.write("result", report.result.encode())
-        return msgspec.structs.replace(outcome, error=report.error)
+        fields = {**msgspec.structs.asdict(outcome), "error": report.error}
+        return Raised(**fields, exception=substitute(report.error_type, report.traceback))
     if outcome.state != "succeeded":
         return outcome
     if report.skipped is not None:

@@ -212,6 +212,7 @@ def _terms(where: JobFilter, values: list[Any]) -> tuple[list[str], list[str]]:
         (f"NOT ({_TAGGED})", where.without_tag),
         (_WITH_FIELD % "-> 'action' ->> 'kind'", where.kind),
         (_WITH_FIELD % "->> 'owner'", where.owner),
+        (_WITH_FIELD % "-> 'action' ->> 'of'", where.of),
     )
     return [*of_jobs, *rows.indexed_terms(where)], [*of_definitions]
 

@@ -151,6 +151,7 @@ def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job]
         (rows.LAST_STATE.format(runs="runs") + " = ?", where.last_state),
         (_WITH_FIELD.format("action.kind"), where.kind),
         (_WITH_FIELD.format("owner"), where.owner),
+        (_WITH_FIELD.format("action.of"), where.of),
     ):
         if value is not None:
             terms.append(term)

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
+import threading
 from pathlib import Path
-
-import apsw
 
 from everbell.domain.errors import StoreUnavailable
 
@@ -38,7 +37,7 @@ class BusyHandler:
         pause_ms = min(1 << min(tries, 6), PAUSE_MAX_MS, self._timeout_ms - self._waited_ms)
         if pause_ms <= 0:
             return False
-        apsw.sleep(pause_ms)
+        threading.Event().wait(pause_ms / 1000)  # under gevent, other greenlets run meanwhile
         self._waited_ms += pause_ms
         self._blocked_ms += pause_ms
         if self._blocked_ms >= self._log_at_ms:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import queue
 import threading
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
+from queue import Empty
 from typing import Any, NamedTuple, TypeVar
 
 import apsw
@@ -172,7 +173,8 @@ class Worker:
         self._group = GROUP_MAX if group else 1
         self.has_traces = False
         self._batches = 0
-        self._calls: SimpleQueue[_Call | None] = SimpleQueue()
+        # Looked up now: gevent may have replaced the class since this module was imported.
+        self._calls: queue.SimpleQueue[_Call | None] = queue.SimpleQueue()
         self._closed = False
         self._thread = threading.Thread(target=self._serve, name=name, daemon=False)
         self._thread.start()

@@ -65,7 +65,7 @@ async def update_copies(services: Services) -> list[tuple[Job, str, UserError]]:
 
     The copy for a machine that was removed, or has lost its label, is disabled; its runs are kept.
     """
-    bound = [job async for job in all_jobs(services.store, JobFilter(bound=True))]
+    bound = [job async for job in all_jobs(services.store, JobFilter(on_each=True))]
     # Leave a job and its copies to other nodes if this one can't read one of them.
     unreadable = {job.copy_of or job.id for job in bound if not is_readable(job)}
     bound = [job for job in bound if (job.copy_of or job.id) not in unreadable]

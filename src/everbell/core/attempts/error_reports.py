@@ -1,0 +1,85 @@
+"""Logs failed runs. That of a Python job is an error, and goes to the application's Sentry."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from everbell.domain.job import Job, PythonAction
+from everbell.domain.run import Outcome, Run
+from everbell.ports.observer import LOG_HIDES
+
+log = logging.getLogger(__name__)
+
+_IDENTIFIERS = {"event_id", "timestamp", "start_timestamp", "level", "type", "trace"}
+"""Parts of Sentry's events that must stay valid, even if a short secret happens to be in one."""
+
+
+class Raised(Outcome, frozen=True):
+    """The outcome of a function that raised ``exception``."""
+
+    exception: BaseException | None = None
+
+
+def substitute(type_name: str, text: str) -> Exception:
+    """Return an exception that has only a name and a text: no frames, variables or cause."""
+    kind: type[Exception] = type(type_name, (Exception,), {"__module__": "builtins"})
+    return kind(text)
+
+
+def log_failure(run: Run, job: Job, outcome: Outcome) -> None:
+    """Report that a run has failed for good. Call this in the task of its attempt."""
+    why = " ".join(outcome.error[:300].split()) or outcome.state
+    line, action = ("run %s of job %r failed: %s", run.id, job.name, why), job.definition.action
+    if not isinstance(action, PythonAction):
+        log.warning(*line)
+        return
+    error = outcome.exception if isinstance(outcome, Raised) else None
+    if error is None:
+        type_name = "TimeoutError" if outcome.state == "timed_out" else "RunFailed"
+        error = substitute(type_name, f"{action.of or job.name}: {outcome.error}")
+    elif (hide := LOG_HIDES.get()) is not None:
+        trace = traceback.format_exception(error) if error.__traceback__ else ()
+        error = substitute(type(error).__name__, hide(f"{error}\n{''.join(trace)}".rstrip()))
+    with sentry_scope(run, job.name) as sentry:
+        if sentry is not None:
+            # Not every setup of Sentry reads the log. One that does drops the second event.
+            sentry.capture_exception(error)
+        log.error(*line, exc_info=error)
+
+
+@contextlib.contextmanager
+def sentry_scope(run: Run, job_name: str) -> Iterator[Any]:
+    """Yield Sentry's module, or None. Events of the block name the run, and lack its secrets.
+
+    The breadcrumbs of the block end with it, so that no later event carries them.
+    """
+    sentry = sys.modules.get("sentry_sdk")
+    if sentry is None or not hasattr(sentry, "isolation_scope"):  # since its version 2
+        yield sentry
+        return
+    with sentry.isolation_scope() as scope:
+        scope.set_tag("everbell.job", job_name)
+        scope.set_tag("everbell.run", run.id)
+        if (hide := LOG_HIDES.get()) is not None:
+            scope.add_event_processor(lambda event, _hint: _without_secrets(event, hide))
+        yield sentry
+
+
+def _without_secrets(value: Any, hide: Callable[[str], str], depth: int = 12) -> Any:
+    """Return a part of an event without secrets, and without the local variables of frames."""
+    if depth and isinstance(value, dict):
+        return {
+            key: inner if key in _IDENTIFIERS else _without_secrets(inner, hide, depth - 1)
+            for key, inner in value.items()
+            if key != "vars"
+        }
+    if depth and isinstance(value, list | tuple):
+        return [_without_secrets(inner, hide, depth - 1) for inner in value]
+    if value is None or isinstance(value, int | float):
+        return value
+    return hide(value if isinstance(value, str) else repr(value))

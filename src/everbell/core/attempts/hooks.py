@@ -1,0 +1,95 @@
+"""Hooks: generators of the application that wrap each call of a job's function or check."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+from collections.abc import Generator, Sequence
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from everbell.core.attempts.functions import Failure, Function, Hook, context
+from everbell.domain.errors import ValidationError
+
+DECLARED: dict[str, Hook] = {}
+"""The hooks of this process by name, so that the child process of a run can find them."""
+_NAMES: dict[Hook, str] = {}
+
+
+def check(hook: Hook) -> None:
+    """Raise ValidationError unless the hook is a synchronous generator function."""
+    if not inspect.isgeneratorfunction(hook):
+        raise ValidationError(
+            f"the hook {getattr(hook, '__name__', hook)} is not a generator function",
+            hint="write it with `def` and one `yield`, also for async jobs",
+        )
+
+
+def declare(name: str, hook: Hook) -> Hook:
+    """Note a hook under its ``module:name``, and return it."""
+    while name in DECLARED:  # one factory has made several
+        name += "'"
+    DECLARED[name], _NAMES[hook] = hook, name
+    return hook
+
+
+def names_of(hooks: Sequence[Hook]) -> list[str]:
+    """Return the names of hooks in ``DECLARED``."""
+    return [_NAMES[hook] for hook in hooks]
+
+
+def wrapped(function: Function, hooks: Sequence[Hook]) -> Function:
+    """Return a function that runs inside the hooks. The first hook is the outermost."""
+    for hook in reversed(hooks):
+        function = _inside(hook, function)
+    return function
+
+
+def _inside(hook: Hook, function: Function) -> Function:
+    def call(*args: Any, **kwargs: Any) -> Any:
+        with _Around(hook) as around:
+            around.result = function.call(*args, **kwargs)
+        return around.result
+
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        with _Around(hook) as around:
+            around.result = await function.call(*args, **kwargs)
+        return around.result
+
+    return replace(function, call=call_async if function.is_async else call)
+
+
+class _Around:
+    """Like ``contextmanager``, but ``yield`` returns the result, and no error can be swallowed."""
+
+    def __init__(self, hook: Hook) -> None:
+        self._hook = hook
+        self._steps = cast("Generator[None, Any, None]", hook(context()))
+        self.result: Any = None
+
+    def __enter__(self) -> _Around:
+        for _ in self._steps:
+            return self
+        raise self._misuse()
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if isinstance(error, Failure):
+            error = error.__cause__ or error
+        trace = None if error is None else error.__traceback__
+        try:
+            with contextlib.closing(self._steps), contextlib.suppress(StopIteration):
+                if error is None:
+                    self._steps.send(self.result)
+                else:
+                    self._steps.throw(error)
+                raise self._misuse()
+        except BaseException as raised:
+            if raised is not error:
+                raise
+        finally:
+            if error is not None:
+                error.__traceback__ = trace  # without the frames of the hook
+
+    def _misuse(self) -> RuntimeError:
+        return RuntimeError(f"the hook {_NAMES[self._hook]} must yield exactly once")

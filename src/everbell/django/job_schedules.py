@@ -1,0 +1,74 @@
+"""Schedules that a Django project adds to a function at run time, such as one for each user."""
+
+from __future__ import annotations
+
+import builtins
+import copy
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from asgiref.sync import sync_to_async
+from django.db import transaction
+
+from everbell.domain.errors import NotFoundError
+
+if TYPE_CHECKING:  # every process of the project imports this module
+    from everbell.integrations.declare import ScheduleLike
+    from everbell.integrations.schedules import JobSchedule, Key, Schedules
+
+
+class ProjectSchedules:
+    """Like ``everbell.integrations.schedules.Schedules``, but a change waits for the commit."""
+
+    def __init__(self, of_job: Schedules, using: str | None) -> None:
+        self._of_job = of_job
+        self._on_commit = partial(transaction.on_commit, using=using)
+
+    def set(self, key: Key, schedule: ScheduleLike, /, **kwargs: Any) -> None:
+        """Add or replace a schedule. Raises ScheduleError and ValidationError at once."""
+        self._of_job.check(key, schedule, **kwargs)
+        self._on_commit(partial(self._of_job.set_sync, key, schedule, **copy.deepcopy(kwargs)))
+
+    def pause(self, key: Key, /) -> None:
+        """Plan no runs until ``resume``. Raises NotFoundError after the commit."""
+        self._on_commit(partial(self._of_job.pause_sync, key))
+
+    def resume(self, key: Key, /) -> None:
+        """Plan runs again. Raises NotFoundError after the commit."""
+        self._on_commit(partial(self._of_job.resume_sync, key))
+
+    def remove(self, key: Key, /) -> None:
+        """Delete a schedule with its runs, if it exists."""
+        self._on_commit(partial(self._of_job.remove_sync, key))
+
+    def get(self, key: Key, /) -> JobSchedule | None:
+        """Return the stored schedule with this key, or None."""
+        return self._of_job.get_sync(key)
+
+    def list(self) -> builtins.list[JobSchedule]:
+        """Return all stored schedules of the function, oldest first."""
+        return self._of_job.list_sync()
+
+    aset = sync_to_async(set)  # noqa: A003
+    apause = sync_to_async(pause)
+    aresume = sync_to_async(resume)
+    aremove = sync_to_async(remove)
+    aget = sync_to_async(get)
+    alist = sync_to_async(list)  # noqa: A003
+
+
+def schedules(job: Any, *, using: str | None = None) -> ProjectSchedules:
+    """Return the schedules of a function with ``@scheduled``, or of the job with this name.
+
+    Changes follow the transactions of the database ``using``. Raises NotFoundError.
+    """
+    from everbell.django.calls import target
+    from everbell.django.registry import close_to, project_jobs
+
+    project = project_jobs()
+    name = job if isinstance(job, str) else project.names.get(target(job), "")
+    if name not in project.jobs:
+        hint = "declare it with @scheduled in the schedules.py or tasks.py of an application"
+        message = f"{getattr(job, '__name__', job)!r:.80} is not a scheduled job"
+        raise NotFoundError(message, hint=close_to(name, project.jobs) or hint)
+    return ProjectSchedules(project.jobs[name].schedules, using)

@@ -1,0 +1,240 @@
+"""Keeps the stored jobs right while several versions of a program run side by side.
+
+A start stores the jobs of its version. When the last node of some version has gone, the newest
+version stores its jobs again. A job is retired only while all nodes declare the same names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+import re
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from everbell.domain.errors import NotFoundError, StoreError, UserError
+from everbell.domain.job import US, Job
+from everbell.domain.machines.machines import PROGRAM_LABEL, matches
+from everbell.domain.records import LIVING, Node
+from everbell.integrations.host import Host
+from everbell.integrations.schedules import following
+from everbell.integrations.sync import Report, StoredJobs, action_of, differs
+from everbell.usecases.context import Services
+
+if TYPE_CHECKING:
+    from everbell.engine.node import NodeEngine
+
+log = logging.getLogger(__name__)
+
+ANNOUNCES_PROGRAM = 4
+"""The first format whose nodes say which program they run."""
+TOGETHER = 8
+"""How many schedules are updated at the same time."""
+
+
+class Version(NamedTuple):
+    """Hashes of the names, and of the definitions, of the jobs that a node declares."""
+
+    names: str
+    definitions: str
+
+
+UNKNOWN = Version("", "")
+"""The version of a worker with an older Everbell, which may declare anything."""
+
+Peers = Sequence[tuple[Node, Version]]
+"""The live nodes that may run the program, with the newest last."""
+
+
+class Deployment:
+    """This process's version of a program. ``may_retire`` receives the name of a job."""
+
+    def __init__(self, app: Host, may_retire: Callable[[str], bool]) -> None:
+        self._app = app
+        self._may_retire = may_retire
+        self._version: Version | None = None
+        self._seen: set[Version] = set()
+        self._seen_as = ""
+        # What `_step` still has to do.
+        self._must_store = self._must_restore = self._must_retire = self._must_follow = False
+
+    def on_added(self) -> None:
+        """Note that the program has declared another job."""
+        self._seen -= {self._version}
+        self._version = None
+
+    @property
+    def version(self) -> Version:
+        """The version of this process."""
+        if self._version is None:
+            drafts = sorted(self._app.drafts.items())
+            definitions = [draft.definition for _, draft in drafts]
+            self._version = Version(_hash([name for name, _ in drafts]), _hash(definitions))
+        return self._version
+
+    @property
+    def _prefix(self) -> str:
+        readable = re.sub(r"[^A-Za-z0-9_.-]", "_", self._app.name)[:60]
+        return f"{PROGRAM_LABEL}={readable}:{_hash((self._app.name, self._app.project))}/"
+
+    def labels(self) -> tuple[str, ...]:
+        """Return the label with which a node announces this version."""
+        return (self._prefix + "/".join(self.version),)
+
+    async def compare(self, services: Services) -> Report:
+        """Return what ``start`` would do, without doing it. Raises NameTaken."""
+        gone, _ = await self._undeclared(services, await self._peers(services), is_node=False)
+        report = await self._stored(services).compare(self._app.drafts)
+        return msgspec.structs.replace(report, retired=tuple(job.name for job in gone))
+
+    async def start(self, services: Services, *, is_node: bool) -> Report:
+        """Store the jobs of the code. Raises as ``StoredJobs.store``.
+
+        Schedules from run time are left to ``watch``, so that their number doesn't delay a start.
+        """
+        self._version = None
+        peers = await self._peers(services)
+        gone, kept = await self._undeclared(services, peers, is_node=is_node)
+        for job in kept:
+            log.info("job %s is not in this code, but another node may declare it", job.name)
+        self._seen, self._must_retire = {version for _, version in peers}, bool(kept)
+        return await self._stored(services).store(self._app.drafts, gone)
+
+    async def watch(self, engine: NodeEngine, services: Services) -> None:
+        """Follow the nodes that come and go, until cancelled."""
+        problem = ""
+        while True:
+            await services.clock.sleep(services.settings.node.heartbeat)
+            try:
+                await self._step(services, engine.node_id)
+            except (StoreError, UserError) as error:
+                if error.message != problem:
+                    problem = error.message
+                    log.warning(
+                        "can't update the jobs of %s, retrying: %s", self._app.name, problem
+                    )
+            else:
+                problem = ""
+                if not self._must_retire:
+                    await engine.rest.ended()
+
+    async def _step(self, services: Services, node_id: str) -> None:
+        stored, peers = self._stored(services), await self._peers(services)
+        alike = [node.id for node, version in peers if version == self.version]
+        if node_id not in alike:
+            return
+        # 1. Note what has changed.
+        versions = {version for _, version in peers}
+        is_newest = [version for _, version in peers if version != UNKNOWN][-1] == self.version
+        if self._seen - versions:
+            self._must_store |= is_newest
+            self._must_retire = True
+        if (versions, node_id) != (self._seen, self._seen_as):
+            self._must_restore = self._must_follow = True
+        self._seen, self._seen_as = versions, node_id
+        # 2. Store the jobs. Another node may have retired some while it couldn't see this one.
+        drafts = self._app.drafts
+        if self._must_store and is_newest:
+            await stored.store(drafts)
+        elif self._must_restore:
+            named = await stored.named(drafts)
+            retired = [name for name, job in named.items() if action_of(job).retired]
+            await stored.store({name: drafts[name] for name in retired})
+        self._must_store = self._must_restore = False
+        # 3. Retire what no node declares.
+        if self._must_retire and self._agree(versions - {UNKNOWN}):
+            gone, kept = await self._undeclared(services, peers, is_node=True)
+            await stored.store({}, gone)
+            self._must_retire = bool(kept) and UNKNOWN not in versions
+            self._must_follow |= not self._must_retire
+        # 4. One node of each version lets the schedules follow their jobs.
+        if self._must_follow and alike[-1] == node_id:
+            await self._follow_all(services, versions, is_newest=is_newest)
+
+    async def _follow_all(
+        self, services: Services, versions: set[Version], *, is_newest: bool
+    ) -> None:
+        stored = self._stored(services)
+        outdated = await self._outdated(stored, updates=is_newest, retires=self._agree(versions))
+        for first in range(0, len(outdated), TOGETHER):
+            if {version for _, version in await self._peers(services)} != versions:
+                return  # thousands take a while, and a rollback may have begun
+            batch = outdated[first : first + TOGETHER]
+            await asyncio.gather(*(self._follow(stored, job) for job in batch))
+        self._must_follow = False
+
+    def _stored(self, services: Services) -> StoredJobs:
+        return StoredJobs(services, self._app.name, self._app.project)
+
+    def _agree(self, versions: Iterable[Version]) -> bool:
+        return all(version.names == self.version.names for version in versions)
+
+    async def _peers(self, services: Services) -> Peers:
+        # Its state decides whether a node lives: after an outage, every lease has expired.
+        nodes = [node for node in await services.store.list_nodes() if node.state in LIVING]
+        peers, prefix = [], self._prefix
+        for node in sorted(nodes, key=lambda node: (node.started_us, node.id)):
+            if node.is_agent:
+                continue
+            if node.format < ANNOUNCES_PROGRAM and "worker" in node.roles:
+                peers.append((node, UNKNOWN))
+            for label in node.labels:
+                if label.startswith(prefix):
+                    names, _, definitions = label.removeprefix(prefix).partition("/")
+                    peers.append((node, Version(names, definitions)))
+        return peers
+
+    async def _undeclared(
+        self, services: Services, peers: Peers, *, is_node: bool
+    ) -> tuple[list[Job], list[Job]]:
+        """Return the jobs that aren't in this code: those to retire, and those to keep for now."""
+        gone: list[Job] = []
+        kept: list[Job] = []
+        # A node stores its jobs just before it announces itself. Only a node can check later.
+        recent_us = services.clock.now_us() - services.settings.node.lease * US
+        drafts = self._app.drafts
+        async for job in self._stored(services).all(of=""):
+            if job.name in drafts or action_of(job).retired or not self._may_retire(job.name):
+                continue
+            versions = [
+                version
+                for node, version in peers
+                if version != UNKNOWN or matches(job.definition.run_on, node.labels)
+            ]
+            is_recent = is_node and job.updated_us > recent_us
+            may_be_declared = not self._agree(versions) or (versions and is_recent)
+            (kept if may_be_declared else gone).append(job)
+        return gone, kept
+
+    async def _outdated(self, stored: StoredJobs, *, updates: bool, retires: bool) -> list[Job]:
+        """Return the schedules from run time whose job was changed, restored or retired."""
+        drafts = self._app.drafts
+        active = {job.name async for job in stored.all(of="") if not action_of(job).retired}
+        outdated = []
+        async for job in stored.all(of=None):
+            parent, is_retired = action_of(job).of, bool(action_of(job).retired)
+            if parent in drafts:
+                if is_retired or (updates and differs(job, following(drafts[parent], job))):
+                    outdated.append(job)
+            elif parent and retires and not is_retired and parent not in active:
+                outdated += [job] if self._may_retire(parent) else []
+        return outdated
+
+    async def _follow(self, stored: StoredJobs, job: Job) -> None:
+        try:
+            if (parent := self._app.drafts.get(action_of(job).of)) is None:
+                await stored.retire(job)
+            else:
+                with contextlib.suppress(NotFoundError):
+                    await stored.update(job, partial(following, parent))
+        except UserError as error:
+            log.warning("job %s keeps its earlier options: %s", job.name, error.message)
+
+
+def _hash(value: object) -> str:
+    return hashlib.sha256(msgspec.json.encode(value)).hexdigest()[:8]

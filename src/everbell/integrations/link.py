@@ -1,0 +1,130 @@
+"""Carries a program's calls to the database, from any thread, event loop or process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextvars import ContextVar
+from typing import Any, NamedTuple, TypeVar, cast
+
+from everbell.bootstrap.loops import run_in_new_loop
+from everbell.domain.errors import ConflictError
+from everbell.usecases.context import Services
+
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+
+class Attached(NamedTuple):
+    """Services, and the loop to which their connections belong.
+
+    ``drive`` runs a coroutine on a loop that stands still between calls, as in the test kit.
+    """
+
+    services: Services
+    loop: asyncio.AbstractEventLoop
+    drive: Callable[[Coroutine[Any, Any, Any]], Any] | None = None
+
+
+class Link:
+    """Uses the node of this process. A process that is no node opens the database for each call.
+
+    ``wait_for_node`` blocks while a node is starting. It raises ConflictError if this process has
+    no node, and must not do without one.
+    """
+
+    def __init__(
+        self,
+        wait_for_node: Callable[[], None],
+        open_services: Callable[[], contextlib.AbstractAsyncContextManager[Services]],
+    ) -> None:
+        self.node: Attached | None = None
+        self._wait_for_node = wait_for_node
+        self._open_services = open_services
+        self._opened: ContextVar[Attached | None] = ContextVar("everbell_opened", default=None)
+
+    @property
+    def current(self) -> Attached | None:
+        """What the calling code can use now."""
+        return self._opened.get() or self.node
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether the test kit runs the program."""
+        return self.node is not None and self.node.drive is not None
+
+    @contextlib.asynccontextmanager
+    async def opened(self) -> AsyncIterator[None]:
+        """Open the database, without a node, for the calls in the block."""
+        async with self._open_services() as services:
+            token = self._opened.set(Attached(services, asyncio.get_running_loop()))
+            try:
+                yield
+            finally:
+                self._opened.reset(token)
+
+    def call(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine that uses the services, and block until it ends."""
+        loop = running_loop()
+        with _closed_on_error(work):
+            if self.current is None:
+                self._wait_for_node()
+            attached = self.current
+            if loop is not None and (attached is None or attached.loop is loop):
+                raise ConflictError(
+                    "a synchronous call from the event loop would block it",
+                    hint="await the async method instead",
+                )
+        if attached is None:
+            return run_in_new_loop(self._without_node(work))
+        if attached.drive is not None:
+            return cast("T", attached.drive(work))
+        return asyncio.run_coroutine_threadsafe(work, attached.loop).result()
+
+    async def perform(self, work: Coroutine[Any, Any, T]) -> T:
+        """Await a coroutine that uses the services, from any event loop."""
+        if self.current is None:
+            with _closed_on_error(work):
+                await asyncio.to_thread(self._wait_for_node)
+        if (attached := self.current) is None:
+            return await self._without_node(work)
+        if attached.loop is asyncio.get_running_loop():
+            return await work
+        if attached.drive is not None:
+            return cast("T", attached.drive(work))
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, attached.loop))
+
+    async def _without_node(self, work: Coroutine[Any, Any, T]) -> T:
+        with contextlib.closing(work):
+            async with self.opened():
+                return await work
+
+
+def with_services(method: F) -> F:
+    """Let an async method use ``self.app.services``, wherever it is awaited."""
+
+    @functools.wraps(method)
+    async def perform(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        return await self.app.link.perform(method(self, *args, **kwargs))
+
+    return cast("F", perform)
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that runs the calling code, if there is one."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+@contextlib.contextmanager
+def _closed_on_error(work: Coroutine[Any, Any, Any]) -> Iterator[None]:
+    """Avoid Python's warning that the coroutine was never awaited."""
+    try:
+        yield
+    except BaseException:
+        work.close()
+        raise

@@ -1,0 +1,202 @@
+"""Schedules that a program adds to one of its jobs at run time, such as one for each user.
+
+Each is an ordinary job, ``JOB:KEY``, with the options of the declared job.
+"""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import inspect
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+import msgspec
+from msgspec.structs import replace
+
+from everbell.core.attempts.functions import instant
+from everbell.domain.errors import NotFoundError, ValidationError
+from everbell.domain.job import Job
+from everbell.domain.secrets.references import as_plain_text, unescaped
+from everbell.integrations import declare
+from everbell.integrations.host import Host
+from everbell.integrations.link import with_services
+from everbell.integrations.sync import StoredJobs, action_of
+from everbell.shapes.job import Draft
+from everbell.usecases.jobs import jobs
+
+Key = str | int | UUID
+
+
+class JobSchedule(msgspec.Struct, frozen=True, kw_only=True):
+    """A schedule from run time. ``name`` is that of its job; ``next_run`` is in UTC."""
+
+    key: str
+    name: str
+    schedule: str
+    timezone: str
+    kwargs: dict[str, Any]
+    next_run: datetime | None
+    paused: bool
+
+
+class Schedules:
+    """The schedules of one declared job. Each call is safe to repeat, from any process."""
+
+    def __init__(self, app: Host, job: str) -> None:
+        self.app = app
+        self._job = job
+
+    @with_services
+    async def set(self, key: Key, schedule: declare.ScheduleLike, /, **kwargs: Any) -> JobSchedule:
+        """Add a schedule, or replace the one with this key; a paused one stays paused.
+
+        The function receives ``kwargs``. Raises ScheduleError, ValidationError, LimitError, and
+        ConflictError if another job has the name or a node runs an older Everbell.
+        """
+        draft = self.check(key, schedule, **kwargs)
+        while True:
+            await self._stored().store({draft.definition.name: draft})
+            if (stored := await self.get(key)) is not None:  # else it was removed meanwhile
+                return stored
+
+    def check(self, key: Key, schedule: declare.ScheduleLike, /, **kwargs: Any) -> Draft:
+        """Return the job that ``set`` would store. Raises ScheduleError, ValidationError."""
+        fields = declare.schedule_fields(schedule)
+        if not fields["schedule"] or not isinstance(fields["schedule"], str):
+            hint = 'such as "0 8 * * mon", or on.monday.at("08:00")'
+            raise ValidationError(f"{schedule!r:.80} is not a schedule", hint=hint)
+        own = as_plain_text(declare.as_json(kwargs))
+        declare.warn_of_changed_types(self._job, kwargs)
+        draft = _derived(self.app.drafts[self._job], own, name=self._name(key), **fields)
+        declare.check(draft)
+        self._check_call(draft)
+        return replace(draft, may_have_ended=False)
+
+    @with_services
+    async def get(self, key: Key, /) -> JobSchedule | None:
+        """Return the schedule with this key, or None."""
+        job = await self._find(key)
+        return None if job is None else _shown(job)
+
+    @with_services
+    async def list(self) -> builtins.list[JobSchedule]:
+        """Return all schedules of the job, oldest first."""
+        return [_shown(job) async for job in self._stored().all(of=self._job)]
+
+    async def pause(self, key: Key, /) -> None:
+        """Plan no runs until ``resume``. Raises NotFoundError."""
+        await self._switch(key, enabled=False)
+
+    async def resume(self, key: Key, /) -> None:
+        """Plan runs from now on; those of the pause aren't caught up. Raises NotFoundError."""
+        await self._switch(key, enabled=True)
+
+    @with_services
+    async def remove(self, key: Key, /) -> bool:
+        """Delete a schedule with its runs; return whether it existed."""
+        with contextlib.suppress(NotFoundError):
+            if (job := await self._find(key)) is not None:
+                await jobs.delete(self.app.services, self.app.actor, job.id)
+                return True
+        return False
+
+    def set_sync(self, key: Key, schedule: declare.ScheduleLike, /, **kwargs: Any) -> JobSchedule:
+        """Like ``set``, for synchronous code."""
+        return self.app.call(self.set(key, schedule, **kwargs))
+
+    def get_sync(self, key: Key, /) -> JobSchedule | None:
+        """Like ``get``, for synchronous code."""
+        return self.app.call(self.get(key))
+
+    def list_sync(self) -> builtins.list[JobSchedule]:
+        """Like ``list``, for synchronous code."""
+        return self.app.call(self.list())
+
+    def pause_sync(self, key: Key, /) -> None:
+        """Like ``pause``, for synchronous code."""
+        self.app.call(self.pause(key))
+
+    def resume_sync(self, key: Key, /) -> None:
+        """Like ``resume``, for synchronous code."""
+        self.app.call(self.resume(key))
+
+    def remove_sync(self, key: Key, /) -> bool:
+        """Like ``remove``, for synchronous code."""
+        return self.app.call(self.remove(key))
+
+    @with_services
+    async def _switch(self, key: Key, *, enabled: bool) -> None:
+        if (job := await self._find(key)) is None:
+            message = f"job {self._job!r} has no schedule with the key {key!r:.80}"
+            raise NotFoundError(message, hint="add it with `set`")
+        if action_of(job).retired:  # otherwise its return would undo this change
+            parent = self.app.drafts[self._job]
+            await self._stored().update(job, lambda latest: following(parent, latest))
+        await jobs.set_enabled(self.app.services, self.app.actor, job.id, enabled)
+
+    async def _find(self, key: Key) -> Job | None:
+        name = self._name(key)
+        job = (await self._stored().named([name])).get(name) if name.isprintable() else None
+        if job is None or (action_of(job).app, action_of(job).of) != (self.app.name, self._job):
+            return None
+        return job
+
+    def _check_call(self, draft: Draft) -> None:
+        """Raise ValidationError for an argument that would fail each run, perhaps in a week."""
+        action = action_of(draft)
+        function = self.app.functions.find(action)
+        assert function is not None
+        try:
+            # Only unknown names: a decorator of the function may supply missing ones.
+            inspect.signature(function.call, follow_wrapped=False).bind_partial(**action.kwargs)
+        except ValueError:
+            return  # a built-in function without a signature
+        except TypeError as error:
+            raise ValidationError(f"job {self._job!r} {error}") from None
+
+    def _name(self, key: object) -> str:
+        if not isinstance(key, Key) or key == "":
+            hint = "use a text, a whole number or a UUID, such as the id of a user"
+            raise ValidationError(f"{key!r:.80} is not a valid key of a schedule", hint=hint)
+        return f"{self._job}:{key}"
+
+    def _stored(self) -> StoredJobs:
+        return StoredJobs(self.app.services, self.app.name, self.app.project)
+
+
+def following(parent: Draft, job: Job) -> Draft:
+    """Return a stored schedule with the options that its declared job has now."""
+    fields = {name: getattr(job.definition, name) for name in ("name", "schedule", "timezone")}
+    return _derived(parent, _own_kwargs(job), **fields)
+
+
+def _derived(parent: Draft, kwargs: dict[str, Any], **fields: Any) -> Draft:
+    action = action_of(parent)
+    action = replace(
+        action,
+        kwargs=action.kwargs | kwargs,
+        of=parent.definition.name,
+        own_kwargs=tuple(sorted(kwargs)),
+    )
+    definition = replace(parent.definition, action=action, override=None, **fields)
+    return replace(parent, definition=definition, enabled=True)
+
+
+def _own_kwargs(job: Job) -> dict[str, Any]:
+    action = action_of(job)
+    return {name: value for name, value in action.kwargs.items() if name in action.own_kwargs}
+
+
+def _shown(job: Job) -> JobSchedule:
+    next_us = job.next_slot_us if job.enabled else None
+    return JobSchedule(
+        key=job.name.removeprefix(f"{action_of(job).of}:"),
+        name=job.name,
+        schedule=job.definition.override or job.definition.schedule or "",
+        timezone=job.definition.timezone,
+        kwargs=unescaped(_own_kwargs(job)),
+        next_run=None if next_us is None else instant(next_us),
+        paused=not job.enabled,
+    )

@@ -1,0 +1,127 @@
+"""All that Everbell knows about web servers: which of their processes should be nodes.
+
+A server imports the application in its master, in its workers, or in both. The modules on the call
+stack show which process this is.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import multiprocessing
+import os
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from types import FrameType
+from typing import Any, Literal, NamedTuple
+
+FORCE = "to run jobs here, call start_background(force=True)"
+RELOADER = "it only restarts Flask when the code changes, and its child runs them"
+_SPAWNING_SERVERS = {"granian", "hypercorn", "uvicorn"}
+"""Their workers are processes of ``multiprocessing``."""
+_FLASK_COMMANDS = {"db", "routes", "shell"}
+"""They end soon. An application's own command may be meant to run jobs."""
+
+Start = Callable[[], None]
+
+
+class Process(NamedTuple):
+    """What a process is. An ``unknown`` one is a node, unless it forks at once, as masters do.
+
+    ``why`` a ``helper`` runs no jobs, and how to change that. ``in_workers`` makes each worker of
+    a ``master`` call a function.
+    """
+
+    role: Literal["worker", "master", "helper", "unknown"]
+    why: str = ""
+    in_workers: Callable[[Start], None] = lambda _: None
+
+
+def this_process(*, force: bool) -> Process:
+    """Return the role of the calling process. ``force``: the program says that it is a worker."""
+    uwsgi, eventlet = _uwsgi(), sys.modules.get("eventlet.patcher")
+    if eventlet is not None and eventlet.is_monkey_patched("thread"):
+        return Process("helper", "eventlet is not supported; use `--worker-class gevent`")
+    if uwsgi is not None and not uwsgi.has_threads:
+        return Process("helper", "uWSGI has disabled threads; add `enable-threads = true`")
+    modules = _modules(sys._getframe())  # noqa: SLF001
+    if force or "gunicorn.workers.base" in modules:
+        return Process("worker")
+    if "gunicorn.arbiter" in modules:
+        return _gunicorn_master()
+    if uwsgi is not None:
+        is_forked = uwsgi.worker_id() or uwsgi.mule_id()
+        return Process("worker") if is_forked else Process("master", in_workers=_after_uwsgi_fork)
+    if multiprocessing.parent_process() is not None or "multiprocessing.spawn" in modules:
+        if _SPAWNING_SERVERS & {name.partition(".")[0] for name in modules}:
+            return Process("worker")
+        return Process("helper", f"it is a child process of multiprocessing; {FORCE}")
+    if "flask.cli" in modules and "run" not in sys.argv and _FLASK_COMMANDS & set(sys.argv):
+        return Process("helper", f"it is a command of Flask; {FORCE}")
+    return Process("unknown")
+
+
+def only_reloads() -> bool:
+    """Return whether this process has become Flask's reloader, which keeps the old code."""
+    if "werkzeug._reloader" not in sys.modules or "WERKZEUG_RUN_MAIN" in os.environ:
+        return False
+    frames = sys._current_frames()  # noqa: SLF001
+    return "werkzeug._reloader" in _modules(frames.get(threading.main_thread().ident or 0))
+
+
+def forks_helper() -> bool:
+    """Return, during a fork, whether the child is a program or a pool's process, not a worker."""
+    helpers = {"subprocess", "gevent.subprocess", "multiprocessing.process"}
+    modules = _modules(sys._getframe())  # noqa: SLF001
+    return not helpers.isdisjoint(modules)
+
+
+def announces_forks() -> bool:
+    """Return whether Python learns of a fork before it happens. uWSGI forks in C."""
+    return _uwsgi() is None
+
+
+def at_exit(stop: Callable[[], None]) -> None:
+    """Call ``stop`` when a server ends this worker without waiting for Python's threads."""
+    if (uwsgi := _uwsgi()) is not None:
+        _chain(uwsgi, "atexit", stop)
+
+
+def _gunicorn_master() -> Process:
+    worker = importlib.import_module("gunicorn.workers.base").Worker
+    if not hasattr(worker, "load_wsgi"):
+        line = "def post_worker_init(worker): app.start_background(force=True)"
+        return Process("helper", f"it is gunicorn's master; add `{line}` to gunicorn.conf.py")
+    # At the fork, gevent hasn't patched the worker yet. A hook in the settings is lost at SIGHUP.
+    return Process("master", in_workers=lambda start: _chain(worker, "load_wsgi", start))
+
+
+def _after_uwsgi_fork(start: Start) -> None:
+    uwsgi = _uwsgi()
+    if uwsgi.masterpid() and not {"post_fork_hook", "spooler", "mule_msg_hook"} & set(vars(uwsgi)):
+        with contextlib.suppress(ImportError):  # a later import would replace the hook
+            importlib.import_module("uwsgidecorators")
+    _chain(uwsgi, "post_fork_hook", lambda: start() if uwsgi.worker_id() else None)
+
+
+def _uwsgi() -> Any:
+    module = sys.modules.get("uwsgi")
+    return module if hasattr(module, "worker_id") else None
+
+
+def _chain(owner: Any, name: str, after: Callable[[], None]) -> None:
+    earlier = getattr(owner, name, lambda: None)
+
+    def both(*args: Any) -> Any:
+        result = earlier(*args)
+        after()
+        return result
+
+    setattr(owner, name, both)
+
+
+def _modules(innermost: FrameType | None) -> set[str]:
+    frames = () if innermost is None else traceback.walk_stack(innermost)
+    return {str(frame.f_globals.get("__name__")) for frame, _ in frames}
