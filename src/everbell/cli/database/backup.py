@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -10,7 +14,8 @@ import click
 import msgspec
 
 from everbell.cli.base import Command, state, yes_option
-from everbell.cli.messages import UsageError, confirm, note, say
+from everbell.cli.connection import get_job
+from everbell.cli.messages import UsageError, confirm, note, plain, say
 from everbell.cli.output import Column, count, local_time, print_record
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.server.config import open_api
@@ -29,9 +34,10 @@ from everbell.config.service import installed_config
 from everbell.domain.errors import ConfigError, ConflictError
 from everbell.domain.secrets.secrets import key_check
 from everbell.shapes.times import iso
-from everbell.telemetry.clock import SystemClock
+from everbell.telemetry.clock import SystemClock, SystemEntropy
 
 if TYPE_CHECKING:
+    from everbell.bootstrap.restoring import Restarts
     from everbell.bootstrap.storage import database_copies
 
 BACKUP: list[Column] = [
@@ -66,6 +72,7 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     """
     from everbell.bootstrap.copies import database_copy
     from everbell.bootstrap.storage import database_copies
+    from everbell.core.secrets.answers import sealed
 
     loaded = state().load_here("backup")
     target = Path(file).expanduser().absolute()
@@ -88,12 +95,19 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
     if existing:
         raise ConflictError(f"{existing[0]} exists", hint="--force replaces it")
     now_us = SystemClock().now_us()
+    run_id = os.environ.get("EVERBELL_RUN_ID", "")
+    seal = None
+    with suppress(ConfigError):  # a backup needs no right to read the secrets
+        if keys := load_secrets(loaded.directory, os.environ):
+            seal = partial(sealed, keys.keys_of_values, SystemEntropy())
     with (
         interruptible(),
         progress("copying and checking"),
         database_copy(loaded, target.parent) as source,
     ):
-        content = database_copies.back_up(source, target, force=force, now_us=now_us)
+        content = database_copies.back_up(
+            source, target, force=force, now_us=now_us, run_id=run_id, seal=seal
+        )
     for copy, source in copies.items():
         write_private(copy, source.read_bytes(), replace=force)
     shown: dict[str, Any] = {
@@ -108,6 +122,9 @@ def backup(file: str, *, force: bool, with_secrets: bool) -> None:
         "secrets": str(secrets) if secrets else None,
     }
     print_record({"data": shown}, BACKUP)
+    if content.has_plain_answers:
+        note("the backup has responses that an earlier version stored without encryption,")
+        say("      and they may contain secret URLs; backups after the upgrade won't")
     if not with_secrets:
         note("the backup is useless without .everbell: copy it to a safe place, or add")
         say("      --with-secrets")
@@ -125,16 +142,62 @@ _POLICIES = {
 
 
 @click.command(cls=Command)
-@click.argument("file")
+@click.argument("file", required=False)
+@click.option(
+    "--after-pg-restore",
+    is_flag=True,
+    help="Instead of FILE: prepare a PostgreSQL database that you have restored.",
+)
+@click.option(
+    "--skip",
+    metavar="JOB",
+    multiple=True,
+    help="Neither repeat nor catch up runs of this job. Repeatable.",
+)
 @click.option("--hold", "held", is_flag=True, help="Start no runs until you release the hold.")
 @click.option("--with-secrets", is_flag=True, help="Also restore FILE.everbell.")
 @click.option("--dry-run", is_flag=True, help="Check FILE and show what would happen.")
 @yes_option
-def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bool) -> None:
+def restore(
+    file: str | None, *, after_pg_restore: bool, with_secrets: bool, **options: Any
+) -> None:
     """Replace the database with the backup FILE. Stop all nodes first, except those of a cluster.
 
-    The old database is kept in the same directory.
+    The old database is kept in the same directory. The job that made the backup is skipped.
     """
+    if (file is None) != after_pg_restore:
+        raise UsageError("give either FILE or --after-pg-restore")
+    if file is not None:
+        _restore_file(file, with_secrets=with_secrets, **options)
+    elif with_secrets:
+        raise UsageError("--with-secrets needs FILE", hint="copy .everbell here yourself")
+    else:
+        _prepare_postgres(**options)
+
+
+def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bool) -> None:
+    from everbell.bootstrap import restoring
+
+    loaded = state().load_here("restore", own=True)
+    if not loaded.settings.database.url.startswith("postgres"):
+        raise UsageError("the database isn't PostgreSQL", hint="use `everbell restore FILE`")
+    secrets = require_secrets(loaded.directory, os.environ)
+    with progress("checking that no node is running"):
+        restarts = asyncio.run(restoring.examine_postgres(loaded, secrets))
+    _show_restarts(restarts, skip, held=held)
+    if dry_run:
+        return
+    confirm("Raise the fencing token and the ids of new jobs, and prepare the database?", yes=yes)
+    _open_once(loaded, secrets, restarts, skip, held=held)
+    asyncio.run(restoring.settle_postgres(loaded, secrets))
+    if state().form != "table":
+        print_record({"data": {"held": held}}, RESTORED[-1:])
+    say("next: everbell start" + (", then `everbell hold list`" if held else ""))
+
+
+def _restore_file(
+    file: str, *, held: bool, skip: Sequence[str], with_secrets: bool, dry_run: bool, yes: bool
+) -> None:
     from everbell.bootstrap.copies import restore_target
     from everbell.bootstrap.storage import database_copies
 
@@ -148,6 +211,7 @@ def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bo
     released = database.release()
     old = _free_name(target, now_us)
     _show_plan(content, held=held)
+    _show_restarts(content.restarts, skip, held=held)
     kept = database.exists()
     if kept:
         say(f"{database.name} will be kept as {old.name}")
@@ -158,7 +222,7 @@ def restore(file: str, *, held: bool, with_secrets: bool, dry_run: bool, yes: bo
         try:
             with progress("copying the backup"):
                 staged = database_copies.stage(backup, target, released)
-            _open_once(loaded, secrets, staged, held=held)
+            _open_once(_with_file(loaded, staged), secrets, content.restarts, skip, held=held)
         except KeyboardInterrupt:
             say(f"{database.name} was not replaced")
             raise
@@ -233,28 +297,50 @@ def _show_plan(content: database_copies.Content, *, held: bool) -> None:
         then = _POLICIES.get(policy, f"misfire `{policy}` decides")
         then = "you decide when you release the hold" if held else f"when a node starts, {then}"
         say(f"  {count(jobs, 'job')} with runs missed since then: {then}")
-    if content.active:
+    if content.restarts.active.keys() - content.restarts.makers.keys():
         say(f"  {count(content.active, 'active run')}: restarted, or lost if `at_most_once`")
     if content.requested:
         waiting = f"{count(content.requested, 'requested run')} that hadn't started"
         say(f"  {waiting}: each starts, even if it has run or was cancelled since")
         say("hint: with --hold, you can cancel them first: `everbell run list --state queued`")
+
+
+def _show_restarts(restarts: Restarts, skip: Sequence[str], *, held: bool) -> None:
+    def names(jobs: dict[int, str]) -> list[str]:
+        skipped = {*skip, *map(str, restarts.makers)}
+        return [f"`{plain(name)}`" for key, name in jobs.items() if not skipped & {name, str(key)}]
+
+    for name in restarts.makers.values():
+        say(f"job `{plain(name)}` was making a backup: it won't be repeated or caught up")
+    if active := names(restarts.active):
+        say(f"jobs whose active run is repeated, or lost if `at_most_once`: {', '.join(active)}")
+    if late := names(restarts.late):
+        unnamed = restarts.late_count - len(restarts.late)
+        say(f"jobs that may catch up: {', '.join(late)}" + f" and {unnamed:,} more" * (unnamed > 0))
     say("keys, people, sessions and URLs return to their state in the backup, also revoked ones")
-    if content.waiting and not held:
-        say("hint: with --hold, nothing starts until you release it")
+    if active or late:
+        say("hint: if one of these jobs would overwrite a newer backup, add --skip JOB")
+        if not held:
+            say("hint: with --hold, nothing starts until you release it")
 
 
-def _open_once(loaded: Loaded, secrets: Secrets, staged: Path, *, held: bool) -> None:
-    """Open the copy as a node would, which upgrades its schema; put everything on hold."""
-    database = msgspec.structs.replace(loaded.settings.database, url=f"sqlite:///{staged}")
+def _with_file(loaded: Loaded, path: Path) -> Loaded:
+    database = msgspec.structs.replace(loaded.settings.database, url=f"sqlite:///{path}")
     settings = msgspec.structs.replace(loaded.settings, database=database)
-    api = open_api(msgspec.structs.replace(loaded, settings=settings), secrets)
-    try:
+    return msgspec.structs.replace(loaded, settings=settings)
+
+
+def _open_once(
+    loaded: Loaded, secrets: Secrets, restarts: Restarts, skip: Sequence[str], *, held: bool
+) -> None:
+    """Open the database as a node would, which upgrades its schema; skip jobs, and hold all."""
+    from everbell.bootstrap.restoring import skip_jobs
+
+    with closing(open_api(loaded, secrets)) as api:
         api.call("holds_list")
+        skipped = {*restarts.makers, *(get_job(api, key, None)["id"] for key in skip)}
         if held:
-            body = {"scope": "all", "reason": "restored from a backup"}
-            api.call("holds_create", body=body)
-    except Conflict:
-        pass  # it was on hold when the backup was made
-    finally:
-        api.close()
+            with suppress(Conflict):  # it was on hold when the backup was made
+                api.call("holds_create", body={"scope": "all", "reason": "restored from a backup"})
+    if skipped:
+        asyncio.run(skip_jobs(loaded, secrets, skipped))

@@ -32,6 +32,7 @@ from everbell.stores.postgres import (
     output,
     projects,
     queue,
+    restoring,
     rewind,
     secrets,
     turns,
@@ -259,6 +260,11 @@ class PostgresStore(Connected):
     pending_reports = reads(health.pending_reports)
     move_reports = writes(health.move_reports)
     end_reports = writes(health.end_reports)
+
+    # --- after a restore ---
+
+    restarts = reads(restoring.restarts)
+    settle_restored = writes(restoring.settle)
 
     # --- cluster ---
 

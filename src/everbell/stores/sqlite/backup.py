@@ -11,7 +11,7 @@ import contextlib
 import glob
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import apsw
@@ -19,26 +19,21 @@ import apsw
 from everbell.config.service import keep_owner
 from everbell.domain.errors import ConflictError, NotFoundError, StoreCorrupt
 from everbell.domain.job import Record
-from everbell.stores import rows
-from everbell.stores.sqlite import moved
+from everbell.domain.run import RunKey
+from everbell.domain.secrets.answers import PLAIN, RequestAnswer
+from everbell.stores import restoring, rows
+from everbell.stores.restoring import UNKNOWN_TOKENS, Restarts
+from everbell.stores.sqlite import answers, moved
 from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrations
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.presence import LOCK
 from everbell.stores.sqlite.scratch import scratch_directory
 
 BUSY_MS = 5000
-UNKNOWN_TOKENS = 1 << 40
-"""Added to the fencing token if the last token before the restore is unknown. No installation uses
-as many tokens, and JavaScript can still represent the sum after thousands of restores."""
-
-_BEGUN = (
-    "UPDATE runs SET state = 'running' WHERE state = 'claimed' AND job_id IN"
-    " (SELECT job_id FROM definitions WHERE definition LIKE '%\"at_most_once\"%')"
-)
-_LEFT = (
-    "UPDATE nodes SET state = 'left', lease_until_us = heartbeat_us, running = 0, queued = 0"
-    " WHERE state <> 'dead'"
-)
+_MAKER = "backup_job"
+"""In ``meta`` of a copy: the id of the job whose run made it."""
+_COMMAND = r"\beverbell( +-\S+( +[^-\s]\S*)?)* +backup\b"
+Seal = Callable[[Sequence[RequestAnswer]], Sequence[RequestAnswer]]
 
 
 class Content(Record, frozen=True):
@@ -58,6 +53,8 @@ class Content(Record, frozen=True):
     last_slot_us: int | None
     secret_check: str
     waiting: dict[str, int]
+    restarts: Restarts
+    has_plain_answers: bool
 
 
 class Marks(Record, frozen=True):
@@ -67,9 +64,18 @@ class Marks(Record, frozen=True):
     job_id: int
 
 
-def back_up(source: Path, target: Path, *, force: bool = False, now_us: int = 0) -> Content:
+def back_up(
+    source: Path,
+    target: Path,
+    *,
+    force: bool = False,
+    now_us: int = 0,
+    run_id: str = "",
+    seal: Seal | None = None,
+) -> Content:
     """Write a checked copy with mode 0600, completely or not at all, and return its content.
 
+    ``run_id``: the run that makes the copy. ``seal`` encrypts the answers that are still plain.
     Raises NotFoundError (no such database), ConflictError (the target exists and ``force`` isn't
     set, or it is the database itself), StoreCorrupt, StoreUnavailable (disk full, no right),
     OSError.
@@ -87,6 +93,11 @@ def back_up(source: Path, target: Path, *, force: bool = False, now_us: int = 0)
         with _opened(source) as db, translated(str(target)):
             moved.refuse(db, str(source))
             db.execute("VACUUM INTO ?", (str(temporary),))
+        with _opened(temporary) as db, translated(str(target)):
+            _note_maker(db, run_id)
+            # With older tables, this is the way back to a release that needs the plain answers.
+            if seal is not None and db.table_exists(None, "request_answers"):
+                _seal_answers(db, seal)
         sync_file(temporary)
         content = examine(temporary, now_us)
         if force:
@@ -95,6 +106,25 @@ def back_up(source: Path, target: Path, *, force: bool = False, now_us: int = 0)
             link_file(temporary, target)
     sync_file(target.parent)
     return content
+
+
+def _note_maker(db: apsw.Connection, run_id: str) -> None:
+    with contextlib.suppress(NotFoundError):  # it isn't made by a run
+        key = RunKey.parse(run_id)
+        db.execute(
+            "INSERT OR REPLACE INTO meta SELECT ?, CAST(job_id AS text) FROM runs"
+            f" WHERE ({rows.KEY}) = (?, ?, ?)",
+            (_MAKER, key.slot_us, key.job_id, key.trigger_id),
+        )
+
+
+def _seal_answers(db: apsw.Connection, seal: Seal) -> None:
+    sql, changes = db.cursor(), db.total_changes()
+    with db:
+        while plain := answers.answers_with_key(sql, PLAIN):
+            answers.reseal_answers(sql, seal(plain))
+    if db.total_changes() > changes:
+        db.execute("VACUUM")  # leaves no deleted bytes in the file
 
 
 def examine(path: Path, now_us: int = 0) -> Content:
@@ -122,6 +152,13 @@ def examine(path: Path, now_us: int = 0) -> Content:
             last_slot_us=db.execute(slot, (now_us or (1 << 62),)).get,
             secret_check=_meta(db, "secret_check"),
             waiting=_waiting(db, now_us),
+            restarts=restoring.restarts(
+                db.execute(restoring.ACTIVE_JOBS).fetchall(),
+                db.execute(restoring.LATE_JOBS.format(now_us)).fetchall(),
+                _COMMAND,
+                int(_meta(db, _MAKER) or 0),
+            ),
+            has_plain_answers=bool(answers.answers_with_key(db.cursor(), PLAIN)),
         )
 
 
@@ -151,9 +188,7 @@ def release_file(path: Path) -> Marks | None:
 def stage(backup: Path, target: Path, given: Marks | None) -> Path:
     """Copy a backup next to its target, and continue its numbers after those already used.
 
-    Claimed runs of ``at_most_once`` jobs count as started, because they may have run since the
-    backup. Its nodes count as shut down, not as crashed. ``given`` None = the last used numbers are
-    unknown.
+    ``given`` None = the last used numbers are unknown.
     """
     staged = target.with_name(f".{target.name}.restoring")
     remove_database(staged)
@@ -165,8 +200,9 @@ def stage(backup: Path, target: Path, given: Marks | None) -> Path:
         db.execute("UPDATE fence SET token = ?", (last,))
         last = max(own.job_id, given.job_id if given else 0)
         db.execute("UPDATE sqlite_sequence SET seq = ? WHERE name = 'jobs'", (last,))
-        db.execute(_BEGUN)
-        db.execute(_LEFT)
+        db.execute("DELETE FROM meta WHERE key = ?", (_MAKER,))
+        for statement in restoring.SETTLE:
+            db.execute(statement)
     keep_owner(staged, target)
     sync_file(staged)
     return staged

@@ -1,0 +1,76 @@
+"""What a restored database needs before nodes use it; the SQL is the same for all databases."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+from everbell.domain.database.stored import decode
+from everbell.domain.job import Record
+from everbell.stores import rows
+
+UNKNOWN_TOKENS = 1 << 40
+"""Added to the fencing token if the last token before the restore is unknown. No installation uses
+as many tokens, and JavaScript can still represent the sum after thousands of restores."""
+
+NAMED = 20
+"""How many jobs with missed runs are named."""
+
+_BEGUN = (
+    "UPDATE runs SET state = 'running' WHERE state = 'claimed' AND job_id IN"
+    " (SELECT job_id FROM definitions WHERE definition LIKE '%\"at_most_once\"%')"
+)
+_LEFT = (
+    "UPDATE nodes SET state = 'left', lease_until_us = heartbeat_us, running = 0, queued = 0"
+    " WHERE state <> 'dead'"
+)
+SETTLE = (_BEGUN, _LEFT)
+"""Claimed runs of ``at_most_once`` jobs count as started, because they may have run since the
+backup. The nodes of the backup count as shut down, not as crashed."""
+ACTIVE_JOBS = (
+    "SELECT id, name, definition FROM jobs JOIN definitions ON job_id = id"
+    f" WHERE id IN (SELECT r.job_id FROM runs r WHERE state IN {rows.ACTIVE_STATES}) ORDER BY id"
+)
+LATE_JOBS = (
+    "SELECT id, name, count(*) OVER () FROM jobs JOIN definitions ON job_id = id"
+    " WHERE next_slot_us < {:d} AND enabled AND parked = '' AND quarantined = ''"
+    f" ORDER BY id LIMIT {NAMED}"
+)
+
+
+class Restarts(Record, frozen=True):
+    """The jobs that a node would start in a restored database; each is names by id.
+
+    ``active`` had a run when the backup was made, and ``makers`` are those among them that made
+    the backup. ``late`` are the first of ``late_count`` jobs that have missed a run since.
+    """
+
+    makers: dict[int, str]
+    active: dict[int, str]
+    late: dict[int, str]
+    late_count: int
+
+
+def restarts(active: list[Any], late: Iterable[Any], command: str, noted_id: int = 0) -> Restarts:
+    """Build the record from the rows of ACTIVE_JOBS and LATE_JOBS.
+
+    ``noted_id``: the job that the backup names as its maker. Backups of earlier releases and of
+    other programs name none, so there it is any active job whose action matches ``command``.
+    """
+
+    def is_maker(job_id: int, name: str, text: str) -> bool:
+        if noted_id:
+            return job_id == noted_id
+        action = msgspec.json.encode(decode(text, name)[0].action).decode()
+        return re.search(command, action.replace('","', " ").replace("\\n", "\n")) is not None
+
+    late = list(late)
+    return Restarts(
+        makers={row[0]: row[1] for row in active if is_maker(*row)},
+        active={row[0]: row[1] for row in active},
+        late={row[0]: row[1] for row in late},
+        late_count=late[0][2] if late else 0,
+    )
