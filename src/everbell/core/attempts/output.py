@@ -19,6 +19,11 @@ def end_of_text(chunks: Iterable[OutputChunk], most_bytes: int) -> str:
     return data.decode("utf-8", "replace").lstrip("\ufffd")
 
 
+def has_invisible(output: bytes) -> bool:
+    """Return whether output has characters that ``readable`` removes."""
+    return _CONTROL.search(output.decode(errors="replace")) is not None
+
+
 def readable(output: str) -> str:
     """Return output as a terminal shows it: without color codes and overwritten progress bars."""
     return "\n".join(map(_line, _ESCAPE.sub("", output).split("\n")))

@@ -11,6 +11,7 @@ from urllib.parse import quote, unquote
 import msgspec
 from yarl import URL
 
+from everbell.core.attempts.output import has_invisible, readable
 from everbell.domain.jobs.action_rules import CHAT
 from everbell.domain.run import Outcome
 from everbell.domain.secrets.references import IN_PATH
@@ -114,6 +115,20 @@ class Redaction:
 
     def data(self, data: bytes, *, cut: bool = False) -> bytes:
         """Return whole lines without the values; ``cut``: the text may end within a value."""
+        data = self._hide(data, cut=cut)
+        if not self._forms or not has_invisible(data):
+            return data
+        # A value with color codes in it is whole again on a terminal, a page or in a message.
+        lines = data.splitlines(keepends=True)
+        for number, line in enumerate(lines, 1):
+            if has_invisible(written := line.rstrip(b"\r\n")):
+                shown = readable(written.decode(errors="replace")).encode()
+                hidden = self._hide(shown, cut=cut and number == len(lines))
+                if hidden != shown:
+                    lines[number - 1] = hidden + line[len(written) :]
+        return b"".join(lines)
+
+    def _hide(self, data: bytes, *, cut: bool) -> bytes:
         for form in self._forms:
             data = data.replace(form, MASK.encode())
         if self._lines:
