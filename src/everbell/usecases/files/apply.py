@@ -38,7 +38,7 @@ from everbell.ports.store import JobFilter
 from everbell.shapes.job import Draft
 from everbell.usecases.agents import refuse_unsupported
 from everbell.usecases.cluster.formats import refuse_new_parts
-from everbell.usecases.context import Actor, Services
+from everbell.usecases.context import Actor, Services, VersionMismatch
 from everbell.usecases.files.steps import LOAD_JOBS_MAX, Step, in_order, with_pins, with_run_times
 from everbell.usecases.ids import uuid7
 from everbell.usecases.jobs import jobs
@@ -92,27 +92,19 @@ class Planned(Record, frozen=True):
 
 async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Planned:
     """Apply the jobs. Raises the errors of ``plan``, and ConflictError if only some are applied."""
-    planned = await _plan(services, actor, wanted, is_applied=True)
-    done = 0
+    planned = await _create_new(services, actor, wanted)
     steps = in_order(planned.steps)
+    done = sum(step.what == "add" for step in steps)
     try:
-        new = [step for step in steps if step.what == "add"]
-        drafts = [step.draft for step in new if step.draft is not None]
-        await jobs.create(
-            services,
-            actor,
-            drafts,
-            [step.uuid for step in new],
-            are_checked=True,
-            checks_needs=False,
-            checks_rights=False,
-        )
-        done = len(new)
         renames: list[tuple[Job, str]] = []
         for step in steps[done:]:
             assert step.job is not None
             job = await _after_renames(services, step.job, renames)
-            await _apply_step(services, actor, job, step.draft)
+            try:
+                await _apply_step(services, actor, job, step.draft)
+            except (VersionMismatch, NotFoundError):
+                if not await _is_done(services, job, step.draft):
+                    raise
             renames += [(job, step.name)] if step.name != job.name else []
             done += 1
     except EverbellError as error:
@@ -124,6 +116,38 @@ async def apply(services: Services, actor: Actor, wanted: ApplyRequest) -> Plann
             problems=error.problems if isinstance(error, ConflictError) else (),
         ) from error
     return planned
+
+
+async def _create_new(
+    services: Services, actor: Actor, wanted: ApplyRequest, tries: int = 3
+) -> Planned:
+    """Return the plan, after creating its new jobs. Another request may create them first."""
+    planned = await _plan(services, actor, wanted, is_applied=True)
+    new = [step for step in in_order(planned.steps) if step.what == "add"]
+    try:
+        await jobs.create(
+            services,
+            actor,
+            [step.draft for step in new if step.draft is not None],
+            [step.uuid for step in new],
+            are_checked=True,
+            checks_needs=False,
+            checks_rights=False,
+        )
+    except ConflictError:
+        if tries == 1:
+            raise
+        return await _create_new(services, actor, wanted, tries - 1)
+    return planned
+
+
+async def _is_done(services: Services, job: Job, draft: Draft | None) -> bool:
+    """Return whether another request has made the same change, or has removed the job too."""
+    stored = await services.store.get_jobs([job.id])
+    if draft is None or not stored:
+        return draft is None and not stored
+    wanted = with_stored_parts(draft.definition, stored[0])
+    return (wanted, draft.enabled) == (stored[0].definition, stored[0].enabled)
 
 
 async def _after_renames(services: Services, job: Job, renames: Sequence[tuple[Job, str]]) -> Job:
