@@ -4,6 +4,7 @@
 """
 
 import json
+import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -27,7 +28,9 @@ def type_of(schema: dict[str, Any]) -> str:
         return json.dumps(schema["const"])
     kind = schema.get("type")
     if kind == ["number", "string"]:
-        return "number"  # a duration: answers have numbers, and programs send them
+        return "Duration"
+    if schema.get("format") == "everbell-time":
+        return "string | Date"  # a time in a request
     if "anyOf" in schema and kind not in WORDS:
         words = " | ".join(map(type_of, schema["anyOf"])).split(" | ")
         return " | ".join(dict.fromkeys(words))
@@ -41,17 +44,30 @@ def type_of(schema: dict[str, Any]) -> str:
     return WORDS.get(kind, "any")
 
 
-def interface(name: str, schema: dict[str, Any]) -> str:
-    """Return a component as an interface; optional fields may be left out."""
+def interface(name: str, schema: dict[str, Any], timed: set[str]) -> str:
+    """Return a component as an interface; optional fields may be left out.
+
+    The components in ``timed`` have durations. Requests may write these as text, such as "5m", but
+    responses always have numbers.
+    """
     lines = []
     if text := schema.get("description"):
         lines.append("/** {} */".format(" ".join(text.split()).replace("``", "`")))
-    lines.append(f"export interface {name} {{")
+    parameter = "<Duration = number | string>" if name in timed else ""
+    lines.append(f"export interface {name}{parameter} {{")
     required = set(schema.get("required", ()))
-    for field, shape in schema["properties"].items():
+    spellings = {
+        key.strip("^$"): shape for key, shape in schema.get("patternProperties", {}).items()
+    }
+    for field, shape in (schema["properties"] | spellings).items():
         if text := shape.get("description"):
             lines.append(f"  /** {text} */")
-        lines.append(f"  {field}{'' if field in required else '?'}: {type_of(shape)}")
+        kind = type_of(shape)
+        if name.endswith("Out"):
+            kind = re.sub(rf"\b({'|'.join(timed)})\b", r"\1<number>", kind).replace(
+                "Duration", "number"
+            )
+        lines.append(f"  {field}{'' if field in required else '?'}: {kind}")
     return "\n".join([*lines, "}"])
 
 
@@ -59,7 +75,12 @@ def main() -> int:
     """Write the types, or compare them."""
     spec = json.loads((ROOT / "docs" / "reference" / "openapi.json").read_text())
     shapes = spec["components"]["schemas"]
-    parts = [interface(name, shape) for name, shape in shapes.items()]
+    timed = {
+        name
+        for name, shape in shapes.items()
+        if "everbell-duration" in json.dumps(shape) and not name.endswith("Out")
+    }
+    parts = [interface(name, shape, timed) for name, shape in shapes.items()]
     wanted = NOTE + "\n" + "\n\n".join(parts) + "\n"
     if TARGET.exists() and TARGET.read_text() == wanted:
         return 0

@@ -85,6 +85,10 @@ MORE = {
             """Whether its state is final."""
             return self.state in FINAL_STATES
     ''',
+    "SigningSecret": """
+        def __repr__(self) -> str:
+            return f"SigningSecret(name={self.name!r}, old_until={self.old_until!r})"
+    """,
     "Credential": """
         def __repr__(self) -> str:
             return f"Credential(id={self.id}, name={self.name!r}, api_key={self.api_key!r})"
@@ -101,6 +105,8 @@ NEUTRAL = {"str": '""', "int": "0", "float": "0.0", "bool": "False", "Any": "Non
 
 def record_name(component: str) -> str:
     """Return the class for a component of the API."""
+    if component not in SENT:
+        component = component.removesuffix("Patch")
     return NAMES.get(component) or component.removesuffix("Out").removesuffix("In")
 
 
@@ -112,7 +118,7 @@ def type_of(schema: dict[str, Any], *, sent: bool = False) -> str:
         name = record_name(schema["$ref"].rpartition("/")[2])
         return f"{name} | Fields" if sent else name
     kind = schema.get("type")
-    if kind == "string" and (schema.get("format") == "date-time" or "anyOf" in schema):
+    if schema.get("format") in {"date-time", "everbell-time"}:
         return "datetime | str" if sent else "datetime"
     if "anyOf" in schema:
         inner = [type_of(one, sent=sent) for one in schema["anyOf"]]
@@ -134,8 +140,7 @@ def type_of(schema: dict[str, Any], *, sent: bool = False) -> str:
 def field(name: str, schema: dict[str, Any], *, required: bool) -> str:
     """Return a field of an answer, with a default for servers that do not know it yet."""
     kind = type_of(schema)
-    if schema.get("default") is not None:
-        value = schema["default"]
+    if (value := schema.get("default", schema.get("x-default"))) is not None:
         default = repr(tuple(value)) if isinstance(value, list) else repr(value)
     elif kind.startswith("tuple"):
         default = "()"

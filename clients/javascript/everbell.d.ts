@@ -37,7 +37,7 @@ type Instant = string | Date
 export interface InProject { project?: ProjectRef }
 export interface IfMatch { ifMatch?: string }
 export interface Repeatable { idempotencyKey?: string }
-export interface Slice { limit?: number, offset?: number }
+export interface Slice { limit?: number, cursor?: string, offset?: number }
 
 export interface Page<T> {
   items: T[]
@@ -71,6 +71,10 @@ export interface Projects {
   replace (project: ProjectRef, body: schemas.ProjectIn, options?: IfMatch): Promise<Project>
   change (project: ProjectRef, body: schemas.ProjectPatch, options?: IfMatch): Promise<Project>
   delete (project: ProjectRef, options?: IfMatch): Promise<void>
+  /** The secret that signs the project's callbacks. */
+  secret (project: ProjectRef): Promise<schemas.SigningSecretOut>
+  /** The old secret signs too, for `grace` seconds (default: a day). */
+  rotateSecret (project: ProjectRef, body?: schemas.RotateIn): Promise<schemas.SigningSecretOut>
 }
 
 export interface Credentials {
@@ -119,7 +123,8 @@ export interface Jobs {
     name?: string, enabled?: boolean, parked?: boolean, failing?: boolean,
     notifies?: boolean,
     refers_to?: Key,
-    text?: string, cursor?: string, running?: boolean, held?: boolean, last_state?: string, copy_of?: number, without_alerts?: boolean,
+    finished?: boolean, finished_before?: Instant,
+    text?: string, running?: boolean, held?: boolean, last_state?: string, copy_of?: number, without_alerts?: boolean,
     order?: 'id' | 'name' | 'next' | 'attention'
   }): Pages<Job>
   count (query?: JobFilter): Promise<schemas.JobCountsOut>
@@ -128,6 +133,10 @@ export interface Jobs {
   replace (job: JobRef, body: NewJob | schemas.JobOut, options?: InProject & IfMatch): Promise<Job>
   change (job: JobRef, body: schemas.JobPatch, options?: InProject & IfMatch): Promise<Job>
   delete (job: JobRef, options?: InProject & IfMatch): Promise<void>
+  /** Deletes all jobs of `list({ finished: true })` that no other job starts or needs. */
+  deleteFinished (query?: InProject & {
+    search?: string, tag?: string, finished_before?: Instant
+  }): Promise<schemas.DeletedJobsOut>
   enable (job: JobRef, options?: InProject & IfMatch): Promise<Job>
   disable (job: JobRef, options?: InProject & IfMatch): Promise<Job>
   resolve (job: JobRef, options?: InProject & IfMatch): Promise<Job>
@@ -149,7 +158,7 @@ export interface Jobs {
   changeMany (
     action: schemas.ChangeManyIn['action'], jobs: readonly JobRef[], options?: schemas.JobHoldIn
   ): Promise<schemas.BatchResultOut[]>
-  versions (job: JobRef, options?: InProject & { limit?: number, actions?: boolean }): Promise<schemas.VersionOut[]>
+  versions (job: JobRef, options?: InProject & { limit?: number, actions?: boolean, cursor?: number }): Promise<schemas.VersionOut[]>
   /** Brings back the name, schedule and policies of a version; `with_action`: its action, check and data too. */
   restore (job: JobRef, version: number, options?: InProject & IfMatch & { with_action?: boolean }): Promise<Job>
   eraseActions (job: JobRef, options?: InProject): Promise<void>

@@ -32,6 +32,8 @@ export const OPERATIONS = {
   projects_get: ['GET', '/projects/{id}'],
   projects_replace: ['PUT', '/projects/{id}'],
   projects_change: ['PATCH', '/projects/{id}', 'again'],
+  projects_secret: ['GET', '/projects/{id}/signing-secret'],
+  projects_rotate_secret: ['POST', '/projects/{id}/signing-secret/rotate'],
   projects_delete: ['DELETE', '/projects/{id}'],
   credentials_create: ['POST', '/credentials'],
   credentials_list: ['GET', '/credentials'],
@@ -110,6 +112,7 @@ export const OPERATIONS = {
   jobs_restore: ['POST', '/jobs/{id}/restore'],
   jobs_alerts: ['GET', '/jobs/{id}/alerts'],
   jobs_run_many: ['POST', '/batch/runs'],
+  jobs_delete_finished: ['DELETE', '/finished-jobs'],
   jobs_change_many: ['POST', '/batch/changes'],
   crontabs_preview: ['POST', '/crontabs/preview', 'again'],
   runs_lines: ['GET', '/runs/{id}/lines'],
@@ -480,6 +483,8 @@ class Projects extends Group {
   replace (id, body, { ifMatch } = {}) { return this._data('projects_replace', { id, body, ifMatch }) }
   change (id, body, { ifMatch } = {}) { return this._data('projects_change', { id, body, ifMatch }) }
   delete (id, { ifMatch } = {}) { return this._data('projects_delete', { id, ifMatch }) }
+  secret (id) { return this._data('projects_secret', { id }) }
+  rotateSecret (id, body = {}) { return this._data('projects_rotate_secret', { id, body }) }
 }
 
 class Credentials extends Group {
@@ -528,6 +533,15 @@ class Jobs extends Group {
   disable (id, options) { return this.#switch('jobs_disable', id, options) }
   resolve (id, options) { return this.#switch('jobs_resolve', id, options) }
 
+  async deleteFinished (query = {}) {
+    const total = { deleted: 0, kept: [], next: '0' }
+    while (total.next) {
+      const { deleted, kept = [], next } = await this._data('jobs_delete_finished', { query: { ...query, cursor: total.next } })
+      Object.assign(total, { deleted: total.deleted + deleted, kept: [...total.kept, ...kept], next })
+    }
+    return total
+  }
+
   skipNext (id, { project, ifMatch, ...body } = {}) {
     return this._data('jobs_skip_next', { id, query: { project }, body, ifMatch })
   }
@@ -562,8 +576,8 @@ class Jobs extends Group {
     return this._data('jobs_change_many', { body: { ...body, action, jobs: jobs.map(keyOf) } })
   }
 
-  versions (id, { project, limit, actions } = {}) {
-    return this._data('jobs_versions', { id, query: { project, limit, actions } })
+  versions (id, { project, limit, actions, cursor } = {}) {
+    return this._data('jobs_versions', { id, query: { project, limit, actions, cursor } })
   }
 
   restore (id, version, { project, ifMatch, ...body } = {}) {

@@ -58,13 +58,27 @@ export interface ProjectPatch {
   description?: string | null
 }
 
+/** The secret that signs a project's callbacks. The one before it signs until `old_until`. */
+export interface SigningSecretOut {
+  name: string
+  uuid: string
+  webhook_secret: string
+  old_until: string | null
+}
+
+/** How long the old secret stays valid, in seconds. */
+export interface RotateIn {
+  /** Seconds */
+  grace?: number
+}
+
 /** A credential to create. `expires_in` is in seconds. `api_key` and `api_secret`: those that programs use already, from another server. */
 export interface CredentialIn {
   /** Printable, no surrounding spaces */
   name?: string
   scopes?: Array<"admin" | "exec" | "execute" | "read" | "run" | "write"> | null
   project?: number | string | null
-  expires_at?: string | null
+  expires_at?: string | Date | null
   expires_in?: number | null
   api_key?: string | null
   api_secret?: string | null
@@ -90,12 +104,6 @@ export interface CredentialOut {
 export interface CredentialPatch {
   /** Default: read, run, write; and exec for a credential of all projects */
   scopes: Array<"admin" | "exec" | "execute" | "read" | "run" | "write">
-}
-
-/** How long the old secret stays valid, in seconds. */
-export interface RotateIn {
-  /** Seconds */
-  grace?: number
 }
 
 /** A link that signs in once. `path` is the part of `url` after the server's address. */
@@ -146,7 +154,7 @@ export interface PersonPatch {
 }
 
 /** A job. The field names of other schedulers are accepted too. */
-export interface JobIn {
+export interface JobIn<Duration = number | string> {
   /** Printable, no surrounding spaces, and not like an id */
   name: string
   project?: number | string | null
@@ -159,19 +167,19 @@ export interface JobIn {
   exclude?: Array<string>
   /** IANA name */
   timezone?: string
-  start_at?: string | null
-  end_at?: string | null
-  anchor_at?: string | null
+  start_at?: string | Date | null
+  end_at?: string | Date | null
+  anchor_at?: string | Date | null
   repeat?: boolean
   /** Seconds, or a string such as 5m or 1h30m */
-  jitter?: number
+  jitter?: Duration
   dst?: Dst
   week_start?: string
   misfire?: MisfireIn
   overlap?: "allow" | "queue" | "replace" | "skip"
   max_running?: number
   retry?: RetryIn | null
-  timeout?: number | null
+  timeout?: Duration | null
   on_failure?: OnFailure
   delivery?: "at_least_once" | "at_most_once"
   data?: any
@@ -289,21 +297,21 @@ export interface Dst {
 }
 
 /** What to do with slots that no node started in time. `skip` runs none of them, `latest` the latest within the window, `all` the latest `max_catch_up` within the window, oldest first. The others are recorded as `missed`. */
-export interface MisfireIn {
+export interface MisfireIn<Duration = number | string> {
   policy?: "all" | "latest" | "skip"
   /** Seconds, or a string such as 5m or 1h30m */
-  window?: number
+  window?: Duration
   max_catch_up?: number
 }
 
 /** How many times a failed run is retried, and when. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. */
-export interface RetryIn {
+export interface RetryIn<Duration = number | string> {
   max?: number
   /** Seconds, or a string such as 5m or 1h30m */
-  delay?: number
+  delay?: Duration
   multiplier?: number
   /** Seconds, or a string such as 5m or 1h30m */
-  cap?: number
+  cap?: Duration
   jitter?: number
   on?: Array<"failed" | "timed_out">
 }
@@ -314,30 +322,30 @@ export interface OnFailure {
 }
 
 /** A job to start when a run ends: a name in the same project, an id or a uuid. `on`: `success`; `failure` (failed, timed out or lost); `always`. It starts `delay` after the end. Nothing follows a run that was cancelled before its start. */
-export interface ThenIn {
+export interface ThenIn<Duration = number | string> {
   /** Printable, no surrounding spaces, and not like an id */
   job: string
   on?: "always" | "failure" | "success"
   /** Seconds, or a string such as 5m or 1h30m */
-  delay?: number
+  delay?: Duration
 }
 
 /** Names of jobs in the same project that must succeed before a slot of this job runs. Each counts with its latest slot at or before that slot. The run fails after `wait`, or after nine tenths of the time to the next slot if that is shorter. */
-export interface NeedsIn {
+export interface NeedsIn<Duration = number | string> {
   jobs: Array<string>
   /** Seconds, or a string such as 5m or 1h30m */
-  wait?: number
+  wait?: Duration
 }
 
 /** What a successful attempt looks like. One that breaks a rule fails, and isn't retried. `codes`: the exit codes that are success. A quicker attempt than `min_duration` fails. Each `text` must be in the output, and no `no_text`; they are plain, case-sensitive, on one line and up to 200 bytes long. */
-export interface ExpectIn {
+export interface ExpectIn<Duration = number | string> {
   codes?: Array<number> | null
-  min_duration?: number | null
+  min_duration?: Duration | null
   text?: Array<string> | null
   no_text?: Array<string> | null
 }
 
-/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status; `attention`, why the job needs it, or null. */
+/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status; `attention`, why the job needs it, or null; `future_run`, the time of the soonest run that was requested for later. */
 export interface JobOut {
   id: number
   uuid: string
@@ -367,6 +375,7 @@ export interface JobOut {
   held_by?: Array<HoldOut>
   overdue?: boolean
   attention?: StallOut | null
+  future_run?: string | null
   description: string
   schedule: string | null
   override: string | null
@@ -379,23 +388,23 @@ export interface JobOut {
   jitter: number
   dst: Dst
   week_start: string
-  misfire: MisfireIn
+  misfire: MisfireIn<number>
   max_running: number
-  retry: RetryIn | null
+  retry: RetryIn<number> | null
   timeout: number | null
   on_failure: OnFailure
   data: any
-  then: Array<ThenIn>
+  then: Array<ThenIn<number>>
   limits: Array<string>
   tags: Array<string>
   owner: string
   run_on: string
   start_by_url: boolean
   start_url_number: number
-  needs: NeedsIn | null
+  needs: NeedsIn<number> | null
   leftovers?: "stop" | "stop_group" | "wait" | null
   on_day_off?: "next" | "previous" | null
-  expect?: ExpectIn | null
+  expect?: ExpectIn<number> | null
   version: number
   enabled: boolean
   /** ISO 8601, UTC, ends with Z */
@@ -532,7 +541,7 @@ export interface StallOut {
 /** Why the job is on hold, and until when; `then` decides on missed runs. With `pause_retries`, retries of runs that have started wait too. */
 export interface JobHoldIn {
   reason?: string
-  until?: string | null
+  until?: string | Date | null
   then?: "each" | "once" | "skip" | null
   pause_retries?: boolean
 }
@@ -548,7 +557,7 @@ export interface SlotOut {
 
 /** Parameters for this run only; all are optional. `reason` is kept with the run. `data` replaces the job's data. `args` are added after the arguments of a command, script or Python function. `env` (commands, scripts) and `kwargs` (Python functions) are merged into those of the job. With `at`, it waits until then, and while the job is disabled or parked. */
 export interface RunNow {
-  at?: string | null
+  at?: string | Date | null
   reason?: string
   data?: any
   args?: Array<any>
@@ -695,8 +704,8 @@ export interface ExpiredWorkOut {
 export interface FailedRetryIn {
   project?: number | string | null
   job?: number | string | null
-  from?: string | null
-  to?: string | null
+  from?: string | Date | null
+  to?: string | Date | null
   cursor?: string | null
   ids?: Array<string> | null
   dry_run?: boolean
@@ -716,8 +725,8 @@ export interface FailedChangeOut {
 export interface FailedDismissIn {
   project?: number | string | null
   job?: number | string | null
-  from?: string | null
-  to?: string | null
+  from?: string | Date | null
+  to?: string | Date | null
   cursor?: string | null
   ids?: Array<string> | null
   dry_run?: boolean
@@ -727,8 +736,8 @@ export interface FailedDismissIn {
 export interface FailedScanIn {
   project?: number | string | null
   job?: number | string | null
-  from?: string | null
-  to?: string | null
+  from?: string | Date | null
+  to?: string | Date | null
   cursor?: string | null
 }
 
@@ -778,7 +787,7 @@ export interface HoldIn {
   target?: number | string | null
   project?: number | string | null
   reason?: string
-  until?: string | null
+  until?: string | Date | null
   then?: "each" | "once" | "skip" | null
   pause_retries?: boolean
 }
@@ -1093,9 +1102,9 @@ export interface FateOut {
 /** The time range to fill, including both ends, with at most `max` runs. */
 export interface BackfillIn {
   /** ISO 8601; without a zone, in the job's */
-  from: string
+  from: string | Date
   /** ISO 8601; without a zone, in the job's */
-  to: string
+  to: string | Date
   max?: number
   dry_run?: boolean
   reason?: string
@@ -1121,7 +1130,7 @@ export interface FilledSlot {
 
 /** Which planned run to skip (default: the next one), and why. */
 export interface SkipIn {
-  slot?: string | null
+  slot?: string | Date | null
   reason?: string
 }
 
@@ -1133,12 +1142,12 @@ export interface SkippedOut {
 
 /** Which planned run to skip (default: the next one), when to run instead (now), and why. */
 export interface InsteadIn {
-  slot?: string | null
-  at?: string | null
+  slot?: string | Date | null
+  at?: string | Date | null
   reason?: string
 }
 
-/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. */
+/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. */
 export interface StatusOut {
   nodes: Array<NodeOut>
   holds: Array<HoldOut>
@@ -1153,6 +1162,8 @@ export interface StatusOut {
   attention?: Array<StallOut>
   future_runs?: number
   failed_work?: FailedCountOut
+  totals?: Record<string, number>
+  has_uncounted?: boolean
 }
 
 /** The result of a check: its subject, what was found, and how to fix it. */
@@ -1264,9 +1275,16 @@ export interface ChangeManyIn {
   action: "disable" | "enable" | "hold"
   jobs: Array<number | string>
   reason?: string
-  until?: string | null
+  until?: string | Date | null
   then?: "each" | "once" | "skip" | null
   pause_retries?: boolean
+}
+
+/** How many jobs were deleted. `kept` says why others stay, and `next` is a `cursor`. */
+export interface DeletedJobsOut {
+  deleted: number
+  kept: Array<string>
+  next: string | null
 }
 
 /** A crontab of up to 100,000 characters. `system`: each line names a user. */
@@ -1309,7 +1327,7 @@ export interface AlertOut {
   error: string
 }
 
-/** A job with other schedulers' field names. */
+/** A job with other schedulers' field names; needs a callback or a script. */
 export interface OlderJobIn {
   /** Printable, no surrounding spaces, and not like an id */
   name: string
@@ -1323,8 +1341,8 @@ export interface OlderJobIn {
   callback_url?: string
   project_uuid?: number | string | null
   projectId?: number | string | null
-  startDate?: string | null
-  endDate?: string | null
+  startDate?: string | Date | null
+  endDate?: string | Date | null
   retryMax?: number
   status?: "active" | "inactive"
   /** the time zone's rules give the offset */
@@ -1332,12 +1350,18 @@ export interface OlderJobIn {
   /** Seconds between runs. */
   frequency?: number
   script?: string
-  /** it is the time at which a job was created */
-  startdate?: any
   /** Times of day, such as 02:00,14:30:15. */
   override_times?: string
   /** MM:SS or HH:MM:SS. */
   override_interval?: string
+  execution_type?: "http" | "webhook_url"
+  interpreter?: string
+  /** Times of day, such as 02:00,14:30:15. */
+  times?: string
+  /** MM:SS or HH:MM:SS. */
+  interval?: string
+  /** it is the time at which a job was created */
+  startdate?: any
   callbackUrl?: string
   projectUuid?: number | string | null
   projectUUID?: number | string | null
@@ -1345,17 +1369,57 @@ export interface OlderJobIn {
   retry_max?: number
   /** the time zone's rules give the offset */
   timezone_offset?: any
-  execution_type?: "http" | "webhook_url"
   executionType?: "http" | "webhook_url"
-  interpreter?: string
-  /** Times of day, such as 02:00,14:30:15. */
-  times?: string
-  /** MM:SS or HH:MM:SS. */
-  interval?: string
+}
+
+/** What to do when a clock change skips a local time or repeats it. */
+export interface DstPatch {
+  gap?: "run_after" | "skip" | null
+  overlap?: "both" | "first" | "second" | null
+}
+
+/** What to do with slots that no node started in time. `skip` runs none of them, `latest` the latest within the window, `all` the latest `max_catch_up` within the window, oldest first. The others are recorded as `missed`. */
+export interface MisfirePatch<Duration = number | string> {
+  policy?: "all" | "latest" | "skip" | null
+  /** Seconds, or a string such as 5m or 1h30m */
+  window?: Duration | null
+  max_catch_up?: number | null
+}
+
+/** How many times a failed run is retried, and when. There are up to `max` retries. The first waits `delay`, each further one `multiplier` times as long, up to `cap`. `jitter` (0 to 1) shortens each wait by up to that fraction, so that runs don't retry at the same time. */
+export interface RetryPatch<Duration = number | string> {
+  max?: number | null
+  /** Seconds, or a string such as 5m or 1h30m */
+  delay?: Duration | null
+  multiplier?: number | null
+  /** Seconds, or a string such as 5m or 1h30m */
+  cap?: Duration | null
+  jitter?: number | null
+  on?: Array<"failed" | "timed_out"> | null
+}
+
+/** The job is parked after `park_after` failed runs in a row; 0 = never. */
+export interface OnFailurePatch {
+  park_after?: number | null
+}
+
+/** Names of jobs in the same project that must succeed before a slot of this job runs. Each counts with its latest slot at or before that slot. The run fails after `wait`, or after nine tenths of the time to the next slot if that is shorter. */
+export interface NeedsPatch<Duration = number | string> {
+  jobs?: Array<string> | null
+  /** Seconds, or a string such as 5m or 1h30m */
+  wait?: Duration | null
+}
+
+/** What a successful attempt looks like. One that breaks a rule fails, and isn't retried. `codes`: the exit codes that are success. A quicker attempt than `min_duration` fails. Each `text` must be in the output, and no `no_text`; they are plain, case-sensitive, on one line and up to 200 bytes long. */
+export interface ExpectPatch<Duration = number | string> {
+  codes?: Array<number> | null
+  min_duration?: Duration | null
+  text?: Array<string> | null
+  no_text?: Array<string> | null
 }
 
 /** Changes to a job; null restores the default. Read-only names that a response shows are ignored. */
-export interface JobPatch {
+export interface JobPatch<Duration = number | string> {
   /** Printable, no surrounding spaces, and not like an id */
   name?: string
   enabled?: boolean | null
@@ -1364,33 +1428,42 @@ export interface JobPatch {
   description?: string | null
   schedule?: string | null
   override?: string | null
+  /** Times without runs: 2026-12-25, --12-25, --12-24..--01-06, sat,sun 22:00-06:00 */
   exclude?: Array<string> | null
+  /** IANA name */
   timezone?: string | null
-  start_at?: string | null
-  end_at?: string | null
-  anchor_at?: string | null
+  start_at?: string | Date | null
+  end_at?: string | Date | null
+  anchor_at?: string | Date | null
   repeat?: boolean | null
-  jitter?: number | null
-  dst?: Dst | null
+  /** Seconds, or a string such as 5m or 1h30m */
+  jitter?: Duration | null
+  dst?: DstPatch | null
   week_start?: string | null
-  misfire?: MisfireIn | null
+  misfire?: MisfirePatch | null
   overlap?: "allow" | "queue" | "replace" | "skip" | null
   max_running?: number | null
-  retry?: RetryIn | null
-  timeout?: number | null
-  on_failure?: OnFailure | null
+  retry?: RetryPatch | null
+  timeout?: Duration | null
+  on_failure?: OnFailurePatch | null
   delivery?: "at_least_once" | "at_most_once" | null
-  data?: any | null
+  data?: any
   check?: HttpAction | CommandAction | ScriptAction | ContainerAction | PythonAction | QueueAction | ExternalAction | NotifyAction | null
   then?: Array<ThenIn> | null
   limits?: Array<string> | null
   tags?: Array<string> | null
+  /** The file that the job comes from */
   owner?: string | null
+  /** The machines that run it: a label such as `host=web1`, or `each`, or `each role=db`; empty = any */
   run_on?: string | null
+  /** Whether a POST to its `start_url` starts it */
   start_by_url?: boolean | null
+  /** A higher one replaces that URL */
   start_url_number?: number | null
-  needs?: NeedsIn | null
+  needs?: NeedsPatch | null
+  /** What happens to the processes that a program leaves when it exits: `wait` while they work, and then stop them; `stop` them at once; `stop_group`: kill those of its process group, and leave daemons running. Null = `wait`, or `stop_group` for a job from before version 1.0 */
   leftovers?: "stop" | "stop_group" | "wait" | null
+  /** Move a slot on a weekend or an excluded day to the `next` or `previous` working day. Null = it stays on a weekend, and is dropped on an excluded day */
   on_day_off?: "next" | "previous" | null
-  expect?: ExpectIn | null
+  expect?: ExpectPatch | null
 }

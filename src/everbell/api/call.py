@@ -22,7 +22,6 @@ from everbell.serving.limits import Share
 from everbell.serving.problems import ParameterError, UnknownParameter
 from everbell.shapes.earlier_readers import reader_format
 from everbell.shapes.reading import closest
-from everbell.shapes.records import PageOut
 from everbell.shapes.times import TIME_HINT, zone_of
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.holds import End
@@ -300,12 +299,6 @@ def raw_answer(body: bytes, status: int = 200, headers: dict[str, str] | None = 
     )
 
 
-def listing(data: list[Any], page: Page, total: int) -> Response:
-    """Return one page of a list with its total. The limit is smaller if the page ended early."""
-    limit = len(data) if page.offset + len(data) < total else page.limit
-    return answer(data, page=PageOut(limit=limit, offset=page.offset, total=total))
-
-
 def no_content() -> Response:
     """Return 204."""
     return Response(status_code=204)
@@ -350,4 +343,3 @@ NAMED = {"type": "string", "minLength": 1}
 """The schema of names. An empty name is refused, because it doesn't mean "any"."""
 
 PROJECT = Param("project", "Id, uuid or name of a project.", NAMED)
-PAGED = (LIMIT, OFFSET)

@@ -12,7 +12,6 @@ import msgspec
 from everbell import __version__
 from everbell.api import openapi_shapes
 from everbell.api.call import Endpoint, Param
-from everbell.compat.earlier.routes import FORM, FORM_SCHEMA
 from everbell.shapes.records import PageOut, Problem
 
 _REASONS = {
@@ -66,6 +65,7 @@ def document(endpoints: Sequence[Endpoint]) -> bytes:
         "paths": paths,
         "components": {"schemas": components, "securitySchemes": _schemes()},
     }
+    openapi_shapes.spell_out(spec)
     return (json.dumps(spec, indent=2, ensure_ascii=False) + "\n").encode()
 
 
@@ -102,8 +102,6 @@ def _operation(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
             "required": not one.body_optional,
             "content": {"application/json": {"schema": _body(one, shapes)}},
         }
-    if one.name == "jobs_create":
-        operation["requestBody"]["content"][FORM] = {"schema": FORM_SCHEMA}
     return operation
 
 
@@ -179,7 +177,8 @@ def _success_schema(one: Endpoint, shapes: dict[str, Any]) -> dict[str, Any]:
     data = shapes[_type_key(one.answer)]
     properties: dict[str, Any] = {
         "data": {"type": "array", "items": data} if one.many else data,
-        "success": {"const": True},
+        "success": {"type": "boolean", "const": True},
+        "notes": {"type": "array", "items": {"type": "string"}},
     }
     if one.many:
         properties["page"] = shapes[_type_key(PageOut)]

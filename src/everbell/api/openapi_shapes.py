@@ -7,11 +7,11 @@ from typing import Any
 from everbell import compat
 from everbell.shapes.job import JobIn
 from everbell.shapes.ledger import ApplyIn
-from everbell.shapes.records import HoldIn
 
 OLDER_JOB = "OlderJobIn"
 JOB_PATCH = "JobPatch"
 REF = "#/components/schemas/{name}"
+_NULL = {"type": "null"}
 
 HEADER_SHAPES: dict[str, dict[str, Any]] = {
     "idempotency-key": {
@@ -38,28 +38,48 @@ EVENT: dict[str, Any] = {
 """The shape of one server-sent event."""
 
 
-def _open_durations(schema: Any) -> None:
-    """Allow texts for all durations in ``schema``, because the Python type only allows numbers."""
+def spell_out(schema: Any) -> None:
+    """Add what validators infer but generators of clients need, and remove what they can't use."""
     if isinstance(schema, list):
-        for one in schema:
-            _open_durations(one)
+        for part in schema:
+            spell_out(part)
     elif isinstance(schema, dict):
-        if schema.get("format") == "everbell-duration":
-            schema |= {"type": ["number", "string"], "pattern": r"^\d{1,6}(ms|s|m|h|d|w)$"}
-        for one in schema.values():
-            _open_durations(one)
+        if schema.get("format") == "everbell-duration":  # the Python type only allows numbers
+            schema |= {"type": ["number", "string"], "pattern": r"^(\d{1,6}(ms|s|m|h|d|w))+$"}
+            if "default" in schema:  # typed languages can't give a union a default
+                schema["x-default"] = schema.pop("default")
+        if schema.get("type") == "string" and schema.pop("anyOf", None):
+            schema["format"] = "everbell-time"  # ISO 8601, or words such as `tomorrow 09:00`
+        if schema.get("type") == "array":
+            schema.setdefault("items", {})
+        if "enum" in schema and all(isinstance(word, str) for word in schema["enum"]):
+            schema.setdefault("type", "string")
+        if isinstance(schema.get("default"), dict):
+            del schema["default"]  # its fields have their own
+        for name, part in schema.items():
+            spell_out([*part.values()] if name == "properties" else part)
 
 
 def complete(components: dict[str, Any]) -> None:
     """Add to the generated components what only this module knows."""
-    _open_durations(components)
+    job = components[JobIn.__name__]["properties"]
+    # The server's zone applies, and PUT keeps `enabled`. A generated client would send a default.
+    del job["timezone"]["default"], job["enabled"]["default"]
     components[OLDER_JOB] = {
         "title": OLDER_JOB,
         **compat.job_schema(components[JobIn.__name__]["properties"]),
     }
-    components[JOB_PATCH] = _job_patch(components[JobIn.__name__])
-    _targets(components[HoldIn.__name__])
+    _hide_other_spellings(components[OLDER_JOB])
+    components[JOB_PATCH] = _job_patch(components)
     components[ApplyIn.__name__]["properties"]["jobs"]["items"] = job_bodies()
+
+
+def _hide_other_spellings(schema: dict[str, Any]) -> None:
+    """Keep `callbackUrl` valid beside `callback_url`, but not as a field of the same class."""
+    first: dict[str, str] = {}
+    for name in list(schema["properties"]):
+        if first.setdefault(name.replace("_", "").lower(), name) != name:
+            schema.setdefault("patternProperties", {})[f"^{name}$"] = schema["properties"].pop(name)
 
 
 def job_bodies() -> dict[str, Any]:
@@ -82,9 +102,28 @@ def _ref(name: str) -> dict[str, Any]:
     return {"$ref": REF.format(name=name)}
 
 
-def _job_patch(native: dict[str, Any]) -> dict[str, Any]:
+def _patched(shape: dict[str, Any], components: dict[str, Any]) -> dict[str, Any]:
+    """Return a field as a patch has it: null is allowed, and no part of it has a default."""
+    choices = []
+    for given in shape.get("anyOf", [shape]):
+        choice = {key: part for key, part in given.items() if key not in {"default", "description"}}
+        if "$ref" in choice:
+            whole = components[choice["$ref"].rpartition("/")[2]]
+            name = whole["title"].removesuffix("In") + "Patch"
+            fields = {key: _patched(part, components) for key, part in whole["properties"].items()}
+            components[name] = {**whole, "title": name, "properties": fields, "required": []}
+            choice = _ref(name)
+        if choice != _NULL:
+            choices.append(choice)
+    described = {key: shape[key] for key in ("description",) if key in shape}
+    return described | ({"anyOf": [*choices, _NULL]} if all(choices) else {})
+
+
+def _job_patch(components: dict[str, Any]) -> dict[str, Any]:
+    native = components[JobIn.__name__]
     properties: dict[str, Any] = {
-        name: {"anyOf": [shape, {"type": "null"}]} for name, shape in native["properties"].items()
+        name: shape if name == "action" else _patched(shape, components)
+        for name, shape in native["properties"].items()
     }
     # The action is merged, so it only needs the changed fields if its kind stays the same.
     properties["action"] = {"type": "object", "description": "Merged into the action."}
@@ -99,17 +138,3 @@ def _job_patch(native: dict[str, Any]) -> dict[str, Any]:
         "properties": properties,
         "additionalProperties": False,
     }
-
-
-def _targets(hold: dict[str, Any]) -> None:
-    nothing: dict[str, Any] = {"type": "null"}
-    hold["anyOf"] = [
-        {"properties": {"scope": {"const": "all"}, "target": nothing, "project": nothing}},
-        {
-            "properties": {
-                "scope": {"enum": ["project", "job"]},
-                "target": {"type": ["integer", "string"]},
-            },
-            "required": ["target"],
-        },
-    ]

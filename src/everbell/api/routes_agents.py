@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.api.call import PAGED, Call, Endpoint, Param, answer, listing, no_content
+from everbell.api.call import Call, Endpoint, Param, answer, no_content
+from everbell.api.paging import PAGED, Paging
 from everbell.domain.agents.agents import agent_of
 from everbell.shapes.agents import AgentIn, AgentOut
 from everbell.shapes.times import iso
@@ -57,9 +58,10 @@ async def add_agent(call: Call) -> Response:
 @Endpoint("GET /agents", "agents_list", "read", query=PAGED, answer=AgentOut, many=True)
 async def list_agents(call: Call) -> Response:
     """List agents by name."""
-    page, found = call.page(), await agents.list_all(call.services, call.actor)
-    part = found[page.offset : page.offset + page.limit]
-    return listing([_shown(it) for it in part], page, len(found))
+    statuses = await agents.list_all(call.services, call.actor)
+    return await Paging(call, str).answer_part(
+        statuses, lambda status: (status.credential.name,), _shown
+    )
 
 
 @Endpoint("DELETE /agents/{id}", "agents_remove", "admin", key=Param("id", "Name of the agent."))

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
 from starlette.responses import Response
 
-from everbell.api.call import Call, Endpoint, answer
+from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, answer
+from everbell.api.routes_jobs import FILTERS, FINISHED_BEFORE, job_filter
 from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
-from everbell.shapes.overview import BatchResultOut, ChangeManyIn, RunManyIn
+from everbell.shapes.overview import BatchResultOut, ChangeManyIn, DeletedJobsOut, RunManyIn
 from everbell.usecases import views
-from everbell.usecases.jobs import batches
+from everbell.usecases.jobs import batches, finished
 
 _RESULTS = list[BatchResultOut]
 
@@ -43,6 +45,33 @@ async def change_many(call: Call) -> Response:
     )
     extra: dict[str, Any] = {"notes": call.warnings} if call.warnings else {}
     return answer([_shown(it) for it in done], **extra)
+
+
+@Endpoint(
+    "DELETE /finished-jobs",
+    "jobs_delete_finished",
+    "write",
+    query=(
+        PROJECT,
+        Param("search", "A part of the name.", NAMED),
+        *(param for param in FILTERS if param.name == "tag"),
+        FINISHED_BEFORE,
+        Param(
+            "cursor",
+            "`next` from the previous response.",
+            {"type": "integer", "minimum": 0, "maximum": 1 << 53},
+        ),
+    ),
+    answer=DeletedJobsOut,
+)
+async def delete_finished(call: Call) -> Response:
+    """Delete up to 100 finished one-time jobs, with their runs.
+
+    `GET /jobs?finished=true` lists them. Repeat the request while the response has `next`.
+    """
+    search, after = call.typed("search") or "", call.integer("cursor", 0, 0, 1 << 53)
+    where = replace(await job_filter(call), search=search, after=after)
+    return answer(await finished.delete(call.services, call.actor, where))
 
 
 def _shown(it: batches.Result) -> BatchResultOut:

@@ -10,7 +10,6 @@ from starlette.responses import Response
 
 from everbell.api.call import (
     NAMED,
-    PAGED,
     PROJECT,
     Call,
     Endpoint,
@@ -19,11 +18,11 @@ from everbell.api.call import (
     encode,
     etag,
     if_match,
-    listing,
     no_content,
     raw_answer,
     some_of,
 )
+from everbell.api.paging import PAGED, Paging
 from everbell.compat.earlier import routes as earlier_routes
 from everbell.domain.cluster.formats import FORMAT, with_hidden_choices
 from everbell.domain.database import stored
@@ -36,6 +35,7 @@ from everbell.domain.job import Job
 from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
 from everbell.domain.run import RunKey, State
 from everbell.domain.run_input import RunInput
+from everbell.ports.job_filter import KEY_TYPES
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder
 from everbell.serving.bodies import decode, read_jobs
 from everbell.shapes.earlier_readers import for_reader
@@ -43,7 +43,14 @@ from everbell.shapes.job import Draft, JobIn, JobOut, to_change, to_draft
 from everbell.shapes.ledger import RunNow
 from everbell.shapes.records import HoldOut, JobHoldIn, PageOut, RunOut, SlotOut
 from everbell.usecases import holds, idempotency, views
-from everbell.usecases.jobs import job_details, job_warnings, jobs, referrers, text_search
+from everbell.usecases.jobs import (
+    job_details,
+    job_pages,
+    job_warnings,
+    jobs,
+    referrers,
+    text_search,
+)
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, runs
 from everbell.usecases.schedule.preview import job_slots
@@ -64,6 +71,11 @@ FILTERS = (
     Param("uses_limit", "Only jobs that share the limit with this name.", NAMED),
     Param("without_copies", "Leave out the copies of jobs that run on each machine.", _BOOLEAN),
 )
+FINISHED_BEFORE = Param(
+    "finished_before",
+    "Only finished jobs whose last run ended before this time.",
+    {"type": "string", "format": "date-time"},
+)
 _LIST = (
     *PAGED,
     PROJECT,
@@ -76,16 +88,13 @@ _LIST = (
         " id and `cursor`, and may be empty.",
         NAMED,
     ),
-    Param(
-        "cursor",
-        "With `text`: page.next from the previous response.",
-        {"type": "integer", "minimum": 0, "maximum": 1 << 53},
-    ),
     Param("enabled", "Only enabled, or only disabled jobs.", _BOOLEAN),
     Param("parked", "Only parked, or only jobs that are not parked.", _BOOLEAN),
     Param("failing", "Only jobs that need attention: they failed, or are stalled.", _BOOLEAN),
     Param("running", "Only jobs with a run in that state.", _BOOLEAN),
     Param("held", "Only jobs under a hold.", _BOOLEAN),
+    Param("finished", "Only one-time jobs that have nothing left to do.", _BOOLEAN),
+    FINISHED_BEFORE,
     Param("last_state", "The state of the newest slot's run.", {"enum": list(get_args(State))}),
     Param(
         "copy_of",
@@ -191,26 +200,36 @@ async def _planned(call: Call, plan: idempotency.Plan) -> list[Job] | None:
 @Endpoint("GET /jobs", "jobs_list", "read", query=_LIST, answer=JobOut, many=True, large=True)
 async def list_jobs(call: Call) -> Response:
     """List jobs."""
-    page = replace(call.page(), max_bytes=PAGE_BYTES)
-    where = await job_filter(call)
-    if (key := call.typed("refers_to")) is not None:
-        owner = call.typed("project") or call.typed("projectId")
-        target = await jobs.get(call.services, call.actor, key, owner)
-        named = await referrers.of_job(call.services, call.actor, target)
-        part = stored.fitting(named[page.offset :][: page.limit], _stored_bytes, PAGE_BYTES)
-        return listing(await _detailed(call, part), page, len(named))
-    after = call.integer("cursor", 0, 0, 1 << 53)
+    where, key = await job_filter(call), call.typed("refers_to")
+    if key is not None:
+        return await _list_referrers(call, key)
     if text := call.typed("text"):
-        where = replace(where, after=after)
-        with_lines, rest = await text_search.jobs_with(
-            call.services, call.actor, where, text, page.limit
-        )
-        part = stored.fitting([job for job, _ in with_lines], _stored_bytes, PAGE_BYTES)
-        rest = part[-1].id if len(part) < len(with_lines) else rest
-        following = PageOut(limit=page.limit, next=str(rest) if rest else None)
-        return answer(await _detailed(call, part), page=following)
-    found, total = await jobs.list_all(call.services, call.actor, where, page)
-    return listing(await _detailed(call, found), page, total)
+        return await _list_with_text(call, where, text)
+    paging = Paging(call, *KEY_TYPES[where.order])
+    page = paging.page
+    if where.order == "next" and page.after and int(page.after[0]) <= call.services.clock.now_us():
+        page = paging.by_position()  # the jobs so far have run, and would be listed without end
+    part = await job_pages.read(call.services, call.actor, where, page)
+    extra = {"notes": [job_pages.UNCOUNTED]} if part.is_count_cut else {}
+    return await paging.answer(await _detailed(call, part.jobs), part.total, part.keys, **extra)
+
+
+async def _list_referrers(call: Call, key: str) -> Response:
+    paging, owner = Paging(call, int), call.typed("project") or call.typed("projectId")
+    target = await jobs.get(call.services, call.actor, key, owner)
+    named = await referrers.of_job(call.services, call.actor, target)
+    part, count = paging.part(named, lambda job: (job.id,))
+    part = stored.fitting(part, _stored_bytes, PAGE_BYTES)
+    return await paging.answer(await _detailed(call, part), count, [(job.id,) for job in part])
+
+
+async def _list_with_text(call: Call, where: JobFilter, text: str) -> Response:
+    where, limit = replace(where, after=call.integer("cursor", 0, 0, 1 << 53)), call.page().limit
+    with_lines, rest = await text_search.jobs_with(call.services, call.actor, where, text, limit)
+    part = stored.fitting([job for job, _ in with_lines], _stored_bytes, PAGE_BYTES)
+    rest = part[-1].id if len(part) < len(with_lines) else rest
+    following = PageOut(limit=limit, next=str(rest) if rest else None)
+    return answer(await _detailed(call, part), page=following)
 
 
 async def job_filter(call: Call) -> JobFilter:
@@ -218,6 +237,7 @@ async def job_filter(call: Call) -> JobFilter:
     owner = call.typed("project") or call.typed("projectId")
     ids = None if owner is None else ((await projects.get(call.services, call.actor, owner)).id,)
     tag = call.typed("tag") or ""
+    before_us = call.instant("finished_before", past=True)
     return JobFilter(
         project_ids=ids,
         search=call.query("search") or "",
@@ -227,6 +247,8 @@ async def job_filter(call: Call) -> JobFilter:
         failing=call.flag("failing") or False,
         running=call.flag("running") or False,
         held=call.flag("held") or False,
+        finished=call.flag("finished") or before_us is not None,
+        finished_before_us=before_us,
         last_state=call.word("last_state", get_args(State)),
         tag=None if tag.startswith("!") else tag or None,
         without_tag=tag[1:] if tag.startswith("!") else None,
@@ -434,7 +456,9 @@ async def run_job(call: Call) -> Response:
     given = await call.body(RunNow, optional=True)
     job = await _found(call)
     keyed = call.keyed_request(f"POST /jobs/{job.id}/runs")
-    plan = await idempotency.plan(call.services, call.actor, keyed, raw, 0)
+    plan = await idempotency.plan(
+        call.services, call.actor, keyed, raw, 0, is_later=given.at is not None
+    )
     run_key = RunKey(plan.slot_us, job.id, plan.trigger_id)
     received = RunInput(data=given.data, args=given.args, kwargs=given.kwargs, env=given.env)
     if given.at is None:

@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Annotated
 
 from msgspec import Meta
 from starlette.responses import Response
 
 from everbell.api.call import (
-    LIMIT,
-    OFFSET,
     PROJECT,
     Call,
     Endpoint,
     Param,
     answer,
-    listing,
     no_content,
 )
+from everbell.api.paging import PAGED, Paging
 from everbell.domain.fields import MAX_SHARED_LIMIT
 from everbell.domain.records import Limit
+from everbell.ports.job_filter import WHOLE
 from everbell.shapes.forms import In, Out
 from everbell.usecases.context import Services
 from everbell.usecases.projects import limits
@@ -61,17 +61,16 @@ async def _shown(services: Services, found: list[Limit]) -> list[LimitOut]:
 _NAME = Param("id", "The limit's name.", {"type": "string", "pattern": "^[A-Za-z0-9._-]{1,64}$"})
 
 
-@Endpoint(
-    "GET /limits", "limits_list", "read", query=(PROJECT, LIMIT, OFFSET), answer=LimitOut, many=True
-)
+@Endpoint("GET /limits", "limits_list", "read", query=(PROJECT, *PAGED), answer=LimitOut, many=True)
 async def list_limits(call: Call) -> Response:
     """List limits.
 
     This includes limits that are only used by jobs; they allow one run.
     """
-    page = call.page()
-    found, total = await limits.list_all(call.services, call.actor, page, call.typed("project"))
-    return listing(await _shown(call.services, found), page, total)
+    paging, key = Paging(call, int, str), attrgetter("project_id", "name")
+    whole, _ = await limits.list_all(call.services, call.actor, WHOLE, call.typed("project"))
+    part, count = paging.part(whole, key)
+    return await paging.answer(await _shown(call.services, part), count, [*map(key, part)])
 
 
 @Endpoint("GET /limits/{id}", "limits_get", "read", query=(PROJECT,), answer=LimitOut, key=_NAME)

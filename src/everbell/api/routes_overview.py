@@ -11,7 +11,8 @@ from typing import get_args
 from msgspec.structs import replace
 from starlette.responses import Response, StreamingResponse
 
-from everbell.api.call import NAMED, PAGED, PROJECT, Call, Endpoint, Param, answer, listing
+from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, answer
+from everbell.api.paging import PAGED, Paging
 from everbell.api.routes_jobs import FILTERS, job_filter
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import US, Job
@@ -126,8 +127,12 @@ async def get_ledger(call: Call) -> Response:
     to_us = _or(call.instant("to"), now_us)
     from_us = _or(call.instant("from"), to_us - DAY_US)
     step_us = _step(call, from_us, to_us)
-    page = replace(call.page(), limit=min(call.limit(), MAX_ROWS), max_bytes=PAGE_BYTES)
+    paging = Paging(call, int)
+    page = paging.page = replace(
+        paging.page, limit=min(call.limit(), MAX_ROWS), max_bytes=PAGE_BYTES
+    )
     if (named := await _named(call)) is not None:
+        page = paging.by_position()
         found, total = named[page.offset :][: page.limit], len(named)
     else:
         where = JobFilter(project_ids=(await job_filter(call)).project_ids, without_alerts=True)
@@ -138,7 +143,7 @@ async def get_ledger(call: Call) -> Response:
         times = (from_us, now_us, to_us)
         slots += await services.offload.run(timeline.undecided, job, held, times, step_us)
         rows.append(_row(job, slots))
-    return listing(rows, page, total)
+    return await paging.answer(rows, total, [(job.id,) for job in found])
 
 
 async def _named(call: Call) -> list[Job] | None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.api.call import PAGED, Call, Endpoint, Param, answer, listing, no_content
+from everbell.api.call import Call, Endpoint, Param, answer, no_content
+from everbell.api.paging import PAGED, Paging
 from everbell.domain.records import Credential
 from everbell.shapes.sessions import PersonIn, PersonOut, PersonPatch, SignInLinkOut
 from everbell.shapes.times import iso
@@ -50,9 +51,11 @@ async def invite_person(call: Call) -> Response:
 @Endpoint("GET /people", "people_list", "admin", query=PAGED, answer=PersonOut, many=True)
 async def list_people(call: Call) -> Response:
     """List people by name."""
-    page, found = call.page(), await people.list_all(call.services, call.actor)
-    part = found[page.offset : page.offset + page.limit]
-    return listing([_shown(it) for it in part], page, len(found))
+    everyone = await people.list_all(call.services, call.actor)
+    paging = Paging(call, str, int)
+    return await paging.answer_part(
+        everyone, lambda person: (person.name.casefold(), person.id), _shown
+    )
 
 
 @Endpoint(

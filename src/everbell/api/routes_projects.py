@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import hashlib
+from typing import Any
 
 import msgspec
 from starlette.responses import Response
 
 from everbell import compat
 from everbell.api.call import (
-    PAGED,
     Call,
     Endpoint,
     answer,
     encode,
-    listing,
     no_content,
     raw_answer,
     tag_of,
 )
+from everbell.api.paging import PAGED, Paging
 from everbell.domain.errors import ConflictError, FieldProblem, NotFoundError, ValidationError
 from everbell.domain.fields import YEAR_S
 from everbell.domain.job import US
@@ -34,11 +34,12 @@ from everbell.shapes.records import (
     ProjectOut,
     ProjectPatch,
     RotateIn,
+    SigningSecretOut,
 )
 from everbell.shapes.times import TIME_HINT
 from everbell.usecases import idempotency, views
 from everbell.usecases.context import VersionMismatch
-from everbell.usecases.projects import projects
+from everbell.usecases.projects import projects, signing
 from everbell.usecases.rights import credentials
 
 REPLAYED = {"idempotent-replayed": "true"}
@@ -92,9 +93,10 @@ async def _make(call: Call, given: ProjectIn, plan: idempotency.Plan) -> tuple[P
 @Endpoint("GET /projects", "projects_list", "read", query=PAGED, answer=ProjectOut, many=True)
 async def list_projects(call: Call) -> Response:
     """List projects."""
-    page = call.page()
-    found, total = await projects.list_all(call.services, call.actor, page)
-    return listing([views.project(one) for one in found], page, total)
+    paging = Paging(call, int)
+    part, count = await projects.list_all(call.services, call.actor, paging.page)
+    keys = [(project.id,) for project in part]
+    return await paging.answer([*map(views.project, part)], count, keys)
 
 
 @Endpoint("GET /projects/{id}", "projects_get", "read", answer=ProjectOut)
@@ -148,6 +150,32 @@ async def delete_project(call: Call) -> Response:
     """Delete an empty project."""
     await projects.delete(call.services, call.actor, call.key, await _expected(call))
     return no_content()
+
+
+@Endpoint("GET /projects/{id}/signing-secret", "projects_secret", "admin", answer=SigningSecretOut)
+async def get_signing_secret(call: Call) -> Response:
+    """Show the secret that signs a project's callbacks."""
+    return answer(await signing.get(call.services, call.actor, call.key))
+
+
+@Endpoint(
+    "POST /projects/{id}/signing-secret/rotate",
+    "projects_rotate_secret",
+    "admin",
+    body=RotateIn,
+    body_optional=True,
+    answer=SigningSecretOut,
+    errors=(409,),
+)
+async def rotate_signing_secret(call: Call) -> Response:
+    """Give a project a new signing secret.
+
+    During the grace period, callbacks have both signatures.
+    """
+    given = await call.body(RotateIn, optional=True)
+    secret = await signing.rotate(call.services, call.actor, call.key, given.grace)
+    extra: dict[str, Any] = {"notes": call.warnings} if call.warnings else {}
+    return answer(secret, **extra)
 
 
 def _shown(it: Project, _: Call) -> Response:
@@ -234,9 +262,10 @@ def _expiry(call: Call, given: CredentialIn) -> int | None:
 )
 async def list_credentials(call: Call) -> Response:
     """List credentials without their secrets."""
-    page = call.page()
-    found, total = await credentials.list_all(call.services, call.actor, page)
-    return listing([views.credential(one) for one in found], page, total)
+    paging = Paging(call, int)
+    part, count = await credentials.list_all(call.services, call.actor, paging.page)
+    keys = [(credential.id,) for credential in part]
+    return await paging.answer([*map(views.credential, part)], count, keys)
 
 
 @Endpoint("GET /credentials/{id}", "credentials_get", "admin", answer=CredentialOut)

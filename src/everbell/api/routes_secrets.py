@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Annotated
 
 from msgspec import UNSET, Meta, UnsetType
@@ -9,18 +10,17 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.api.call import (
-    LIMIT,
-    OFFSET,
     PROJECT,
     Call,
     Endpoint,
     Param,
     answer,
-    listing,
     no_content,
     some_of,
 )
+from everbell.api.paging import PAGED, Paging
 from everbell.domain.records import Secret
+from everbell.ports.job_filter import WHOLE
 from everbell.shapes.forms import In, Out, Time
 from everbell.shapes.times import iso
 from everbell.usecases import secrets
@@ -103,15 +103,16 @@ _NAME = Param("id", "The secret's name.", {"type": "string", "pattern": "^[A-Za-
     "GET /secrets",
     "secrets_list",
     "read",
-    query=(PROJECT, LIMIT, OFFSET, _INCLUDE),
+    query=(PROJECT, *PAGED, _INCLUDE),
     answer=SecretOut,
     many=True,
 )
 async def list_secrets(call: Call) -> Response:
     """List secrets without their values."""
-    page = call.page()
-    found, total = await secrets.list_all(call.services, call.actor, page, call.typed("project"))
-    return listing(await _detailed(call, found), page, total)
+    paging, key = Paging(call, int, str), attrgetter("project_id", "name")
+    whole, _ = await secrets.list_all(call.services, call.actor, WHOLE, call.typed("project"))
+    part, count = paging.part(whole, key)
+    return await paging.answer(await _detailed(call, part), count, [*map(key, part)])
 
 
 @Endpoint("GET /secrets/{id}", "secrets_get", "read", query=(PROJECT,), answer=SecretOut, key=_NAME)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.api.call import PAGED, Call, Endpoint, answer, listing, no_content
+from everbell.api.call import Call, Endpoint, answer, no_content
+from everbell.api.paging import PAGED, Paging
 from everbell.domain.job import US
 from everbell.shapes.forms import show
 from everbell.shapes.sessions import SessionOut, SignInLinkOut
@@ -25,10 +26,11 @@ async def create_link(call: Call) -> Response:
 @Endpoint("GET /sessions", "sessions_list", "admin", query=PAGED, answer=SessionOut, many=True)
 async def list_sessions(call: Call) -> Response:
     """List the sessions of the dashboard and unused links, newest first."""
-    page, found = call.page(), await sessions.list_all(call.services, call.actor)
-    part = found[page.offset : page.offset + page.limit]
-    shown = [show(SessionOut, it, method=sessions.method_of(it)) for it in part]
-    return listing(shown, page, len(found))
+    return await Paging(call, int).answer_part(
+        await sessions.list_all(call.services, call.actor),
+        lambda session: (-session.id,),
+        lambda session: show(SessionOut, session, method=sessions.method_of(session)),
+    )
 
 
 @Endpoint("DELETE /sessions/{id}", "sessions_revoke", "admin")

@@ -9,25 +9,35 @@ from everbell.api.routes_jobs import job_answer
 from everbell.shapes.changes import field_out
 from everbell.shapes.job import JobOut
 from everbell.shapes.overview import RestoreIn, VersionOut
+from everbell.shapes.records import PageOut
 from everbell.shapes.times import iso
 from everbell.usecases.history import earlier_actions, versions
 from everbell.usecases.jobs import jobs
 
 _ACTIONS = Param("actions", "Add changes of the action, and authors.", {"type": "boolean"})
+_CURSOR = Param(
+    "cursor",
+    "Only versions before this one, such as page.next.",
+    {"type": "integer", "minimum": 1, "maximum": 1 << 53},
+)
 
 
 @Endpoint(
     "GET /jobs/{id}/versions",
     "jobs_versions",
     "read",
-    query=(PROJECT, LIMIT, _ACTIONS),
-    answer=list[VersionOut],
+    query=(PROJECT, LIMIT, _CURSOR, _ACTIONS),
+    answer=VersionOut,
+    many=True,
 )
 async def list_versions(call: Call) -> Response:
     """List the latest versions of a job, newest first."""
     job = await jobs.get(call.services, call.actor, call.key, call.typed("project"))
     actions = bool(call.flag("actions"))
-    found = await versions.entries(call.services, call.actor, job, call.limit(), actions=actions)
+    limit, before = call.limit(), call.integer("cursor", 0, 1, 1 << 53)
+    found = await versions.entries(
+        call.services, call.actor, job, limit + 1, actions=actions, before=before
+    )
     shown = [
         VersionOut(
             version=it.stored.version,
@@ -38,9 +48,10 @@ async def list_versions(call: Call) -> Response:
             by_key=it.by_key,
             has_action=it.has_action,
         )
-        for it in found
+        for it in found[:limit]
     ]
-    return answer(shown)
+    rest = str(shown[-1].version) if len(found) > limit else None
+    return answer(shown, page=PageOut(limit=limit, next=rest))
 
 
 @Endpoint(

@@ -9,7 +9,7 @@ import click
 
 from everbell.cli.base import LazyGroup, state, yes_option
 from everbell.cli.messages import confirm, note, say
-from everbell.domain.agents.agents import MAX_AGENTS, Token, address_warning
+from everbell.domain.agents.agents import Token, address_warning
 
 JOIN = "EVERBELL_JOIN"
 COLUMNS = [
@@ -81,7 +81,7 @@ def list_() -> None:
     from everbell.cli.connection import connect
     from everbell.cli.output import print_answer
 
-    print_answer(connect(state(), reads=True).pages("agents_list", {}, MAX_AGENTS), COLUMNS)
+    print_answer(connect(state(), reads=True).pages("agents_list", {}), COLUMNS)
 
 
 @agent.command("remove")
@@ -92,7 +92,7 @@ def remove(name: str, *, yes: bool) -> None:
     from everbell.cli.connection import connect
 
     api = connect(state(), changes=True)
-    for found in api.pages("agents_list", {}, MAX_AGENTS)["data"]:
+    for found in api.pages("agents_list", {})["data"]:
         if found["name"] == name and found["state"] not in {"invited", "expired"}:
             confirm(f"Remove agent {name}, and kill the commands that it is running?", yes=yes)
     api.call("agents_remove", name)

@@ -164,7 +164,7 @@ def edit(key: str, project: str | None, **given: Any) -> None:
 def list_(project: str | None) -> None:
     """List alerts."""
     query = {"project": project, "notifies": True}
-    print_answer(connect(state(), reads=True).pages("jobs_list", query, 1000), COLUMNS)
+    print_answer(connect(state(), reads=True).pages("jobs_list", query), COLUMNS)
 
 
 @alert.command("test")

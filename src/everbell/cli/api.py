@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import sys
 from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractAsyncContextManager, closing
 from pathlib import Path
@@ -85,20 +86,32 @@ class Api:
             raise AnswerUnreadable(message, hint="check --server") from None
         return answer
 
-    def pages(self, operation: str, query: Mapping[str, Any], limit: int) -> dict[str, Any]:
+    def pages(
+        self,
+        operation: str,
+        query: Mapping[str, Any],
+        limit: int = sys.maxsize,
+        *,
+        key: object = None,
+    ) -> dict[str, Any]:
         """Return up to ``limit`` items of a list, collected page by page into one response."""
-        pages = list(self.each_page(operation, query, limit))
+        pages = list(self.each_page(operation, query, limit, key=key))
         items = [item for page in pages for item in page["data"]]
         return {**(pages[-1] if pages else {}), "data": items}
 
     def each_page(
-        self, operation: str, query: Mapping[str, Any], limit: int
+        self,
+        operation: str,
+        query: Mapping[str, Any],
+        limit: int = sys.maxsize,
+        *,
+        key: object = None,
     ) -> Generator[dict[str, Any]]:
         """Yield the responses for up to ``limit`` items of a list."""
         following: Mapping[str, Any] | None = query
         while following is not None and limit > 0:
             page_query = {**following, "limit": min(limit, 200)}
-            answer = self.call(operation, query=page_query)
+            answer = self.call(operation, key, query=page_query)
             page = answer.get("page") or {}
             got = Page(
                 items=answer["data"],

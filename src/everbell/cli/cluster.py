@@ -170,24 +170,35 @@ def status() -> None:
     if state().form == "json":
         print_json({"data": data})
         return
+    totals, has_uncounted = data.pop("totals"), data.pop("has_uncounted")
+
+    def show(
+        name: str, lines: list[str], number: int, command: str, most: int | None = None
+    ) -> None:
+        """Print a section; if it lacks some items, with their total and where to find them."""
+        total = totals.get(name, len(data[name]))
+        if total > len(data[name][:most]):
+            lines, number = [*lines, f"and more; `everbell {command}` lists them"], total
+        _show_section(name, lines, number, always=name == "running")
+
     nodes, holds, running, waiting, long, stalled, failing, parked, attention, future, undone = (
         data.values()
     )
     _show_nodes([one for one in nodes if "agent" not in one["roles"]])
     _show_agents([one for one in nodes if "agent" in one["roles"]])
-    _show_section(
+    show(
         "running",
         [
             f"{one['id']}  {one['job']}  since {local_time(one['started_at'], one['timezone'])}"
             for one in running
         ],
-        always=True,
+        len(running),
+        "run list --state running",
     )
     lines = []
     for one in waiting[:SHOWN]:
         lines += [f"{one['id']}  {one['job']}", f"  {one['why'] or 'starts now'}"]
-    more = "`everbell run list --state queued` shows all"
-    _show_section("waiting", [*lines, *([more] if len(waiting) > SHOWN else [])], len(waiting))
+    show("waiting", lines, len(waiting), "run list --state queued", SHOWN)
     _show_section("future", ["`everbell run list --future` shows them"] if future else [], future)
     lines = []
     for one in long:
@@ -195,7 +206,7 @@ def status() -> None:
         lines.append(f"  cancel it: everbell run cancel {one['run']}")
     _show_section("long", lines, len(long))
     lines = [line for one in stalled for line in (stall_text(one), f"  try: {one['hint']}")]
-    _show_section("stalled", lines, len(stalled))
+    show("stalled", lines, len(stalled), "job list --failing")
     lines, causes = [], {one["job_id"]: one for one in attention}
     for one in parked:
         said = _last_line(causes.get(one.get("id")))
@@ -205,10 +216,13 @@ def status() -> None:
             lines.append(f"  fix it (see everbell logs {name}), then: everbell job resolve {name}")
         else:
             lines.append("  it runs on any node that can read it; upgrade Everbell or tzdata")
-    _show_section("parked", lines, len(parked))
+    show("parked", lines, len(parked), "job list --parked")
     shown = {one["job_id"] for one in stalled}
     failed = [one for one in failing if one not in parked and one.get("id") not in shown]
-    _show_section("failing", [_failure_text(one, causes.get(one.get("id"))) for one in failed])
+    lines = [_failure_text(one, causes.get(one.get("id"))) for one in failed]
+    show("failing", lines, len(failed), "job list --failing")
+    if has_uncounted:
+        click.echo("  not all jobs were checked, so more may be stalled or failing")
     if lines := summary_lines(undone, SHOWN):
         total = undone["failed"] + undone["retrying"] + undone["expired"]
         _show_section("undone", [*lines, "`everbell failed list` shows them"], total)
@@ -241,6 +255,8 @@ def _read_status(api: Api) -> dict[str, Any]:
     return sections | {
         "future_runs": data.get("future_runs", 0),
         "failed_work": data.get("failed_work", {}),
+        "totals": data.get("totals", {}),
+        "has_uncounted": data.get("has_uncounted", False),
     }
 
 

@@ -49,7 +49,7 @@ def refuse_ambiguous_project(api: Api, context: click.Context) -> None:
     key = next((context.params.get(str(one.name)) for one in options), None)
     if not key or not key.isdigit():
         return
-    found = api.pages("projects_list", {}, 10_000)["data"]
+    found = api.pages("projects_list", {})["data"]
     meant = [one for one in found if key in {one["name"], str(one["id"])}]
     if len(meant) > 1:
         uuids = " or ".join(f"{one['uuid']} (`{one['name']}`)" for one in meant)
@@ -91,7 +91,7 @@ def get_project(api: Api, key: str) -> dict[str, Any]:
     """Return a project. Raises NotFound."""
     if key.isdigit():
         # The API reads digits as an id. Earlier versions allowed them as a name, too.
-        for one in api.pages("projects_list", {}, 10_000)["data"]:
+        for one in api.pages("projects_list", {})["data"]:
             if one["name"] == key:
                 return dict(one)
     return dict(api.call("projects_get", key)["data"])
@@ -102,7 +102,7 @@ def get_credential(api: Api, key: str) -> dict[str, Any]:
 
     Raises NotFound, and UsageError if several that are not revoked have the name.
     """
-    listed = api.pages("credentials_list", {}, 10_000)["data"]
+    listed = api.pages("credentials_list", {})["data"]
     named = [one for one in listed if one["name"] == key and not one["archived"]]
     if len(named) > 1:
         ids = " or ".join(one["api_key"] for one in named[:5])

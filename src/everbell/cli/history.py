@@ -8,7 +8,7 @@ from everbell.cli.base import Command, job_argument, project_option, state, yes_
 from everbell.cli.connection import connect, get_job
 from everbell.cli.jobs.job import show_changed
 from everbell.cli.messages import confirm, for_terminal, say
-from everbell.cli.output import Column, local_time, print_answer
+from everbell.cli.output import Column, local_time, note_rest, print_answer
 from everbell.domain.jobs.changes import difference
 
 COLUMNS: list[Column] = [("VERSION", "version"), ("SINCE", "since"), ("WHO", "who")]
@@ -18,7 +18,7 @@ _UNKNOWN = "action not available"
 @click.command(cls=Command)
 @job_argument
 @project_option
-@click.option("--limit", metavar="N", type=click.IntRange(1, 1000), default=10, show_default=True)
+@click.option("--limit", metavar="N", type=click.IntRange(1), default=10, show_default=True)
 def history(key: str, project: str | None, limit: int) -> None:
     """Show who changed a job, and what.
 
@@ -26,7 +26,7 @@ def history(key: str, project: str | None, limit: int) -> None:
     """
     api = connect(state(), reads=True)
     job = get_job(api, key, project)
-    answer = api.call("jobs_versions", job["id"], query={"limit": limit, "actions": True})
+    answer = api.pages("jobs_versions", {"actions": True}, limit, key=job["id"])
     if state().form != "table":
         print_answer(answer, COLUMNS)
         return
@@ -43,6 +43,7 @@ def history(key: str, project: str | None, limit: int) -> None:
             lines += (f"    {row}" for row in difference(one["field"], one["before"], one["after"]))
         for line in lines:
             click.echo(for_terminal(line))
+    note_rest(answer)
 
 
 @click.command(cls=Command)

@@ -78,6 +78,18 @@ def print_answer(
         _print_table(columns, [for_people(row) for row in rows])
     else:
         click.echo("none", err=True)
+    note_rest(body)
+
+
+def note_rest(body: dict[str, Any]) -> None:
+    """Say on stderr that a list has more items than this response."""
+    page = body.get("page") or {}
+    if page and (page.get("next") or page.get("total", 0) > len(body["data"])):
+        total = f" of {page['total']:,}" if "total" in page and not body.get("notes") else ""
+        click.echo(
+            f"note: the list stops after {len(body['data']):,}{total}; raise --limit to see more",
+            err=True,
+        )
 
 
 def _print_csv(columns: Sequence[Column], rows: Iterable[Any]) -> None:

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-import os
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_project
-from everbell.cli.messages import UsageError, confirm, note, say
-from everbell.cli.output import Column, print_answer, print_record
+from everbell.cli.messages import confirm, note, say
+from everbell.cli.output import Column, local_time, print_answer, print_record
+from everbell.cli.values import DURATION
 from everbell.domain.fields import MAX_SHARED_LIMIT
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ def _keys_and_agents(api: Api, project_id: int) -> Iterator[str]:
 
     with contextlib.suppress(Forbidden, NotFound):  # an older server has no agents
         for kind, operation in (("key", "credentials_list"), ("agent", "agents_list")):
-            for it in api.pages(operation, {}, 10_000)["data"]:
+            for it in api.pages(operation, {})["data"]:
                 if it["project_id"] == project_id and not it.get("archived"):
                     yield f"{kind} `{it['name'] or it['api_key']}`"
 
@@ -93,25 +93,29 @@ def _keys_and_agents(api: Api, project_id: int) -> Iterator[str]:
 @project.command("secret")
 @click.argument("key", metavar="PROJECT")
 def secret(key: str) -> None:
-    """Print the secret that signs a project's HTTP callbacks (whsec_...).
+    """Print the secret that signs a project's HTTP callbacks (whsec_...)."""
+    api = connect(state())
+    _print_secret(api.call("projects_secret", get_project(api, key)["id"]))
 
-    It is derived from the secret key in .everbell, so this works only on a node's machine.
-    """
-    from everbell.config.secrets import require_secrets
-    from everbell.domain.secrets.secrets import derive_webhook_secret, webhook_secret_text
 
-    at = state()
-    if at.server or os.environ.get("EVERBELL_SERVER"):
-        message = "a server never sends its signing secrets"
-        raise UsageError(message, hint="run this in the node's directory, without --server")
-    secrets = require_secrets(at.load().directory, os.environ)
-    found = get_project(connect(at), key)
-    text = webhook_secret_text(derive_webhook_secret(secrets.key, found["uuid"]))
-    if at.form == "table":
-        click.echo(text)
+@project.command("rotate-secret")
+@click.argument("key", metavar="PROJECT")
+@click.option("--grace", type=DURATION, help="How long the old secret signs too (default: 1d).")
+def rotate_secret(key: str, grace: float | None) -> None:
+    """Replace the secret that signs a project's HTTP callbacks, and print the new one."""
+    api, body = connect(state(), changes=True), {} if grace is None else {"grace": grace}
+    _print_secret(api.call("projects_rotate_secret", get_project(api, key)["id"], body=body))
+
+
+def _print_secret(answer: dict[str, Any]) -> None:
+    if state().form == "table":
+        click.echo(answer["data"]["webhook_secret"])
     else:
-        data = {"name": found["name"], "uuid": found["uuid"], "webhook_secret": text}
-        print_answer({"data": data, "success": True}, [("SECRET", "webhook_secret")])
+        print_answer(answer, [("SECRET", "webhook_secret")])
+    for text in answer.get("notes") or ():
+        note(text)
+    if until := answer["data"]["old_until"]:
+        note(f"the old secret also signs callbacks until {local_time(until, None)}")
 
 
 @click.group(cls=LazyGroup)
@@ -124,7 +128,7 @@ def limit() -> None:
 def list_limits(project: str | None) -> None:
     """List limits. A limit that is not set allows one run at a time."""
     api = connect(state(), reads=True)
-    print_answer(api.pages("limits_list", {"project": project}, 10_000), LIMITS)
+    print_answer(api.pages("limits_list", {"project": project}), LIMITS)
 
 
 @limit.command("get")

@@ -38,6 +38,18 @@ class Project(Record, frozen=True, kw_only=True):
     """Its version, to be given as ``if_match``; empty in lists."""
 
 
+class SigningSecret(Record, frozen=True, kw_only=True):
+    """The secret that signs a project's callbacks. The one before it signs until ``old_until``."""
+
+    name: str = ""
+    uuid: str = ""
+    webhook_secret: str = ""
+    old_until: datetime | None = None
+
+    def __repr__(self) -> str:
+        return f"SigningSecret(name={self.name!r}, old_until={self.old_until!r})"
+
+
 class Credential(Record, frozen=True, kw_only=True):
     """A credential. ``api_secret`` is only in the response that creates or rotates it."""
 
@@ -378,7 +390,8 @@ class Job(Record, frozen=True, kw_only=True):
 
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
     median of the last ten successful runs; ``held_by``; ``overdue``, as in the status;
-    ``attention``, why the job needs it, or null.
+    ``attention``, why the job needs it, or null; ``future_run``, the time of the soonest run
+    that was requested for later.
     """
 
     id: int
@@ -408,6 +421,7 @@ class Job(Record, frozen=True, kw_only=True):
     held_by: tuple[Hold, ...] = ()
     overdue: bool | None = None
     attention: Stall | None = None
+    future_run: datetime | None = None
     description: str = ""
     schedule: str | None = None
     override: str | None = None
@@ -1170,7 +1184,9 @@ class Status(Record, frozen=True, kw_only=True):
     ``timezone``: that of jobs that are created without one. ``attention``: why enabled jobs
     need attention, for up to 100; ``failing`` lists these jobs, and ``stalled`` those with
     overdue work. ``future_runs``: how many runs are requested for a later time; they aren't
-    ``waiting``.
+    ``waiting``. ``totals``: the whole length of each list that can be cut, by its name.
+    ``has_uncounted``: only 1,000 jobs were checked for overdue work, so more may be stalled and
+    failing.
     """
 
     nodes: tuple[Node, ...] = ()
@@ -1186,6 +1202,8 @@ class Status(Record, frozen=True, kw_only=True):
     attention: tuple[Stall, ...] = ()
     future_runs: int = 0
     failed_work: FailedCount | None = None
+    totals: dict[str, int] = {}
+    has_uncounted: bool = False
 
 
 class Diagnosis(Record, frozen=True, kw_only=True):
@@ -1303,6 +1321,14 @@ class BatchResult(Record, frozen=True, kw_only=True):
     hold: Hold | None = None
     code: str | None = None
     error: str | None = None
+
+
+class DeletedJobs(Record, frozen=True, kw_only=True):
+    """How many jobs were deleted. ``kept`` says why others stay, and ``next`` is a ``cursor``."""
+
+    deleted: int = 0
+    kept: tuple[str, ...] = ()
+    next: str | None = None
 
 
 class Crontab(Record, frozen=True, kw_only=True):

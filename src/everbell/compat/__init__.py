@@ -83,7 +83,7 @@ def job_schema(own: Mapping[str, Any]) -> dict[str, Any]:
     """
     kept = ("name", "description", "timezone", "repeat", "data", "tags")
     return {
-        "description": "A job with other schedulers' field names.",
+        "description": "A job with other schedulers' field names; needs a callback or a script.",
         "type": "object",
         "deprecated": True,
         "properties": {
@@ -95,5 +95,4 @@ def job_schema(own: Mapping[str, Any]) -> dict[str, Any]:
         },
         "additionalProperties": False,
         "required": ["name"],
-        "anyOf": [{"required": ["callback_url"]}, {"required": ["script"]}],
     }

@@ -36,7 +36,15 @@ class Page(Record, frozen=True):
         return int(self.after[-1]) if self.after else 0
 
 
+WHOLE = Page(limit=1 << 31)
 JobOrder = Literal["id", "name", "next", "attention"]
+KEY_TYPES: dict[JobOrder, tuple[type, ...]] = {
+    "id": (int,),
+    "name": (str, int),
+    "next": (int, int),
+    "attention": (int, int, str, int),
+}
+"""The types in a ``sort_key``."""
 
 
 class JobFilter(Record, frozen=True):
@@ -52,6 +60,9 @@ class JobFilter(Record, frozen=True):
     ``with_followers``: with ``then``; jobs whose data has such a key may match too.
     ``with_exclusions``: the same for ``exclude``. ``of``: as in a Python action; "" = without it.
     ``on_each``: only jobs that run on each machine, and copies.
+    ``finished``: enabled one-time jobs with no slot left, no unfinished run, no undone work and
+    no counted failure, unless their run was missed; never jobs on each machine, or their copies.
+    ``finished_before_us`` narrows these to jobs with no run that ended at or after that time.
     ``order``: ``next`` = by cursor, those without one last; ``attention`` = parked jobs, then those
     with the most failures in a row, then by name.
     """
@@ -81,6 +92,8 @@ class JobFilter(Record, frozen=True):
     owner: str | None = None
     limit: str | None = None
     order: JobOrder = "id"
+    finished: bool = False
+    finished_before_us: int | None = None
     of: str | None = None
     on_each: bool = False
 

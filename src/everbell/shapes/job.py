@@ -38,7 +38,8 @@ class JobOut(Out, frozen=True, kw_only=True):
 
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
     median of the last ten successful runs; ``held_by``; ``overdue``, as in the status;
-    ``attention``, why the job needs it, or null.
+    ``attention``, why the job needs it, or null; ``future_run``, the time of the soonest run that
+    was requested for later.
     """
 
     id: int
@@ -67,6 +68,7 @@ class JobOut(Out, frozen=True, kw_only=True):
     held_by: tuple[HoldOut, ...] | msgspec.UnsetType = msgspec.UNSET
     overdue: bool | msgspec.UnsetType = msgspec.UNSET
     attention: StallOut | msgspec.UnsetType | None = msgspec.UNSET
+    future_run: Time | msgspec.UnsetType | None = msgspec.UNSET
 
 
 _FIELDS = [field.encode_name for field in msgspec.structs.fields(JobIn)]

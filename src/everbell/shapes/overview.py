@@ -24,6 +24,8 @@ class StatusOut(Out, frozen=True, kw_only=True):
     ``timezone``: that of jobs that are created without one. ``attention``: why enabled jobs need
     attention, for up to 100; ``failing`` lists these jobs, and ``stalled`` those with overdue work.
     ``future_runs``: how many runs are requested for a later time; they aren't ``waiting``.
+    ``totals``: the whole length of each list that can be cut, by its name. ``has_uncounted``: only
+    1,000 jobs were checked for overdue work, so more may be stalled and failing.
     """
 
     nodes: tuple[NodeOut, ...]
@@ -39,6 +41,8 @@ class StatusOut(Out, frozen=True, kw_only=True):
     attention: tuple[StallOut, ...] = ()
     future_runs: int = 0
     failed_work: FailedCountOut = msgspec.field(default_factory=FailedCountOut)
+    totals: dict[str, int] = msgspec.field(default_factory=dict)
+    has_uncounted: bool = False
 
 
 class DiagnosisOut(Out, frozen=True, kw_only=True):
@@ -261,3 +265,11 @@ class AlertOut(Out, frozen=True, kw_only=True):
     name: str
     last_delivery: RunOut | None
     error: str
+
+
+class DeletedJobsOut(Out, frozen=True, kw_only=True):
+    """How many jobs were deleted. ``kept`` says why others stay, and ``next`` is a ``cursor``."""
+
+    deleted: int
+    kept: tuple[str, ...]
+    next: str | None

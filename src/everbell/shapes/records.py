@@ -88,6 +88,15 @@ class CredentialPatch(In, frozen=True, kw_only=True):
     scopes: Scopes
 
 
+class SigningSecretOut(Out, frozen=True, kw_only=True):
+    """The secret that signs a project's callbacks. The one before it signs until ``old_until``."""
+
+    name: str
+    uuid: str
+    webhook_secret: str
+    old_until: Time | None
+
+
 class RotateIn(In, frozen=True, kw_only=True):
     """How long the old secret stays valid, in seconds."""
 

@@ -16,6 +16,9 @@ from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.store import Store
 from everbell.usecases.context import Actor, Services
 
+NAMESAKES_MAX = 200
+"""How many deleted jobs of one name are checked for a project's administrator."""
+
 
 def audited_store(
     services: Services,
@@ -117,6 +120,17 @@ def subject_of(entry: AuditEntry) -> tuple[str, str]:
 
 
 async def deleted_jobs(services: Services, actor: Actor, name: str) -> list[int]:
-    """Return the ids of the deleted jobs that had a name, in any project. Raises ForbiddenError."""
+    """Return the ids of the actor's deleted jobs that had a name. Raises ForbiddenError."""
     actor.require("admin")
-    return sorted(int(it[1]) for it in await services.store.recall([topic("deleted job", name)]))
+    store = services.store
+    ids = sorted(int(key) for _, key, _ in await store.recall([topic("deleted job", name)]))
+    if actor.project_id is None:
+        return ids
+    # Only the audit log still knows the project of a deleted job.
+    return [
+        job_id
+        for job_id in ids[-NAMESAKES_MAX:]
+        if await store.list_audit(
+            actor.project_ids, 1, None, AuditFilter(kind="job", target=str(job_id))
+        )
+    ]

@@ -16,7 +16,7 @@ from everbell.domain.errors import ConflictError, FieldProblem, UserError, Valid
 from everbell.domain.remembered import answer_topic, request_topic
 from everbell.domain.secrets.answers import open_answer, plain_answer
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.ids import short_id, uuid7
+from everbell.usecases.ids import long_id, short_id, uuid7
 
 MAX_KEY = 255
 
@@ -47,17 +47,24 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def plan(
-    services: Services, actor: Actor, request: KeyedRequest, body: bytes, count: int = 1
+    services: Services,
+    actor: Actor,
+    request: KeyedRequest,
+    body: bytes,
+    count: int = 1,
+    *,
+    is_later: bool = False,
 ) -> Plan:
     """Return the plan that is stored for the key, or store a new one.
 
+    ``is_later``: it requests a run for a time.
     Raises UserError for an unusable key, and KeyReused if the key belongs to a different body.
     """
     fresh = Plan(
         digest="",
         uuids=tuple(uuid7(services.clock, services.entropy) for _ in range(count)),
         slot_us=services.clock.now_us(),
-        trigger_id=short_id(services.entropy),
+        trigger_id=(long_id if is_later else short_id)(services.entropy),
     )
     key = request.key
     if key is None:

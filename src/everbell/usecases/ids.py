@@ -25,6 +25,11 @@ def short_id(entropy: Entropy) -> str:
     return entropy.token_bytes(4).hex()
 
 
+def long_id(entropy: Entropy) -> str:
+    """Return 20 hex digits, for runs at a chosen time, which 100,000 runs of a job may share."""
+    return entropy.token_bytes(10).hex()
+
+
 def api_key(entropy: Entropy) -> str:
     """Return the public half of a credential."""
     return "eb_" + entropy.token_bytes(12).hex()

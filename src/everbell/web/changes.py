@@ -45,6 +45,7 @@ SENTENCES = {
     "credential.revoke": "revoked the API key {}",
     "project.create": "created the project {}",
     "project.change": "changed the project {}",
+    "project.rotate_secret": "replaced the signing secret of the project {}",
     "project.delete": "deleted the project {}",
     "project.retry_failed": "retried failed work of the project {}",
     "project.dismiss_failed": "dismissed failed work of the project {}",

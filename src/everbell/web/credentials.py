@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from everbell.domain.records import ROTATION_GRACE_S, SCOPES, Scope
+from everbell.domain.records import SCOPES, Scope
 from everbell.usecases.rights import credentials, sessions
-from everbell.web.lists import SHOWN, project_field, project_of, show_list, wanted
+from everbell.web.lists import (
+    GRACE,
+    SHOWN,
+    chosen_grace_s,
+    project_field,
+    project_of,
+    show_list,
+    wanted,
+)
 from everbell.web.render import bare
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Needs, Route, Visit
-from everbell.web.words import span
 
 _SCOPES = {
     "read": "read: see jobs, runs and output",
@@ -18,10 +25,6 @@ _SCOPES = {
     "write": "write: change jobs that send web requests, alerts, holds and secrets",
     "exec": "exec: also jobs that run commands or code on the nodes",
     "admin": "admin: everything, including credentials and nodes",
-}
-_GRACE = {
-    str(int(ROTATION_GRACE_S)): f"In {span(ROTATION_GRACE_S)}, so that programs can be updated",
-    "0": "At once",
 }
 
 
@@ -104,13 +107,12 @@ async def rotate_credential(visit: Visit) -> Response:
     it = await credentials.get(visit.services, visit.actor, visit.key)
 
     async def rotate() -> Response:
-        grace_s = float(visit.choice("grace", _GRACE))
+        grace_s = chosen_grace_s(visit)
         _, secret = await credentials.rotate(visit.services, visit.actor, it.id, grace_s)
         return bare(visit, "new-key.html", it=it, secret=secret)
 
     words = (f"Rotate {it.name or it.api_key}", "The key stays, and gets a new secret.", "Rotate")
-    grace = Field("grace", "The old secret expires", "radio", next(iter(_GRACE)), options=_GRACE)
-    return await ask(visit, _sheet(visit, words, grace), rotate)
+    return await ask(visit, _sheet(visit, words, GRACE), rotate)
 
 
 @Route("GET POST", "credentials/{id}/revoke", Needs("revoke API keys", "admin"))

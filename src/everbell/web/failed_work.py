@@ -140,5 +140,9 @@ async def _continue(visit: Visit, step: _Step, verb: str) -> Response:
     fields = [("cursor", handled.next.text), ("amount", amount), ("left_out", left_out)]
     fields += [("include", risk) for risk in visit.texts("include")]
     return await page(
-        visit, "failed-progress.html", said=said, fields=fields, filters=_filters(visit)
+        visit,
+        "progress.html",
+        said=said,
+        fields=fields,
+        stop=visit.url("failed", **_filters(visit)),
     )

@@ -37,6 +37,7 @@ GROUPS: dict[Group, tuple[str, str]] = {
     "held": ("On hold", "h"),
     "parked": ("Stopped after failures", ""),
     "disabled": ("Disabled", ""),
+    "finished": ("Finished", ""),
 }
 ORDERS: dict[JobOrder, str] = {"attention": "Problems first", "next": "Next start", "name": "Name"}
 _DONE = {"run": "started", "enable": "enabled", "disable": "disabled"}
@@ -60,20 +61,8 @@ class Row(NamedTuple):
 async def list_jobs(visit: Visit) -> Response:
     """List jobs. The copies of a job that runs on each machine are listed with ``copies=ID``."""
     services, actor = visit.services, visit.actor
-    group, search = visit.choice("show", GROUPS, "all"), visit.text("search")[:200]
-    offset, copy_of = visit.number("offset") or 0, visit.number("copies") or 0
-    where = JobFilter(
-        project_ids=await projects.visible_project_ids(
-            services, actor, visit.text("project") or None
-        ),
-        search="" if search.startswith("#") else search,
-        tag=search[1:] if search.startswith("#") else None,
-        copy_of=copy_of,
-        limit=visit.text("limit") or None,
-        # A copy can fail or be held without its job.
-        without_copies=not copy_of and group == "all",
-        order=visit.choice("sort", ORDERS, "attention"),
-    )
+    group, offset = visit.choice("show", GROUPS, "all"), visit.number("offset") or 0
+    where = await job_filter(visit, group)
     size = int(visit.choice("size", SIZES, SIZES[0]))
     part = Page(limit=size, offset=offset, max_bytes=PAGE_BYTES)
     (found, total), sizes, held, (known, _) = await asyncio.gather(
@@ -98,6 +87,24 @@ async def list_jobs(visit: Visit) -> Response:
         total=total,
         shown=size,
         page_sizes=SIZES,
+    )
+
+
+async def job_filter(visit: Visit, group: Group) -> JobFilter:
+    """Return the filter that the address names, without its group. Raises UserError."""
+    services, actor = visit.services, visit.actor
+    search, copy_of = visit.text("search")[:200], visit.number("copies") or 0
+    return JobFilter(
+        project_ids=await projects.visible_project_ids(
+            services, actor, visit.text("project") or None
+        ),
+        search="" if search.startswith("#") else search,
+        tag=search[1:] if search.startswith("#") else None,
+        copy_of=copy_of,
+        limit=visit.text("limit") or None,
+        # A copy can fail or be held without its job.
+        without_copies=not copy_of and group == "all",
+        order=visit.choice("sort", ORDERS, "attention"),
     )
 
 

@@ -7,15 +7,27 @@ from typing import Any
 
 from starlette.responses import Response
 
+from everbell.domain.records import ROTATION_GRACE_S
 from everbell.ports.store import Page
 from everbell.usecases.projects import projects
 from everbell.web.render import page
 from everbell.web.sheets import Field
 from everbell.web.visit import Visit
+from everbell.web.words import span
 
 SHOWN = 50
 PROJECTS = 200
 """With more projects than this, a form asks for the project's name."""
+_GRACE = {
+    str(int(ROTATION_GRACE_S)): f"In {span(ROTATION_GRACE_S)}, so that programs can be updated",
+    "0": "At once",
+}
+GRACE = Field("grace", "The old secret expires", "radio", next(iter(_GRACE)), options=_GRACE)
+
+
+def chosen_grace_s(visit: Visit) -> float:
+    """Return the answer to the field GRACE. Raises ValidationError."""
+    return float(visit.choice("grace", _GRACE))
 
 
 def wanted(visit: Visit) -> Page:

@@ -109,6 +109,7 @@ async def show_overview(visit: Visit) -> Response:
         everything=strips.columns(_columns(axis, sums), 44),
         peak=sums.outlook and sums.outlook.peak(axis.times.now_us),
         problems=problems,
+        is_cut=bool(needy and needy.is_cut),
         failing=max(failing, len(problems)),
         is_examined=needy is not None and undone is not None,
         undone=undone.text if undone else "",

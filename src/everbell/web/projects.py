@@ -5,9 +5,11 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.errors import ConflictError
-from everbell.usecases.projects import projects
+from everbell.domain.times import parse_time
+from everbell.usecases.projects import projects, signing
 from everbell.usecases.projects.project_keys import credentials_of
-from everbell.web.lists import show_list, wanted
+from everbell.web.lists import GRACE, chosen_grace_s, show_list, wanted
+from everbell.web.render import page
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Needs, Route, Visit, invalid
 
@@ -76,3 +78,28 @@ async def delete_project(visit: Visit) -> Response:
         text += f" These stop working: {names}."
     sheet = Sheet(f"Delete {it.name}?", text, "Delete", visit.url("projects"))
     return await ask(visit, sheet, delete)
+
+
+@Route("GET", "projects/{id}/secret", Needs("see signing secrets", "admin"))
+async def show_secret(visit: Visit) -> Response:
+    """Show the secret that signs a project's callbacks."""
+    secret = await signing.get(visit.services, visit.actor, visit.key)
+    until_us = secret.old_until and parse_time(secret.old_until, 0, None)
+    return await page(visit, "signing-secret.html", secret=secret, until_us=until_us)
+
+
+@Route("GET POST", "projects/{id}/rotate", Needs("replace signing secrets", "admin"))
+async def rotate_secret(visit: Visit) -> Response:
+    """Give a project a new signing secret."""
+    secret = await signing.get(visit.services, visit.actor, visit.key)
+    place = ("projects", secret.uuid, "secret")
+
+    async def rotate() -> Response:
+        await signing.rotate(visit.services, visit.actor, secret.uuid, chosen_grace_s(visit))
+        return visit.done("Replaced the signing secret", *place)
+
+    text = "Callbacks have both signatures until the old secret expires."
+    if secret.old_until:
+        text += " The secret that you replaced last time expires at once."
+    title = f"Replace the signing secret of {secret.name}"
+    return await ask(visit, Sheet(title, text, "Replace", visit.url(*place), [GRACE]), rotate)

@@ -13,7 +13,6 @@ from everbell.domain.ledger.why import delay_text, reason_text
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_later
-from everbell.ports.store import RunFilter
 from everbell.usecases.holds import held_by
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.runs import future_runs
@@ -44,11 +43,7 @@ class Next(NamedTuple):
 
 async def future_starts(visit: Visit, job_ids: Sequence[int] = ()) -> dict[int, int]:
     """Return the time (us) of the next future run by job id, soonest first; no ids = any job."""
-    where = RunFilter(job_ids=tuple(job_ids), future=True)
-    found: dict[int, int] = {}
-    for run in await future_runs.soonest(visit.services, visit.actor, where, FUTURE):
-        found.setdefault(run.key.job_id, run.key.slot_us)
-    return found
+    return await future_runs.starts(visit.services, visit.actor, job_ids, len(job_ids) or FUTURE)
 
 
 def next_start(job: Job, holds: Sequence[Hold], future_us: int | None = None) -> Next:

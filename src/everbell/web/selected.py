@@ -5,17 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.domain.errors import LimitError, NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.records import ReleaseChoice
-from everbell.ports.store import RunFilter
+from everbell.domain.remembered import FOREVER_US
+from everbell.ports.store import Page, RunFilter
 from everbell.usecases import holds
-from everbell.usecases.jobs import batches, jobs, referrers
+from everbell.usecases.jobs import batches, finished, jobs, referrers
 from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS
+from everbell.web.jobs import job_filter
+from everbell.web.render import page
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Needs, Route, Visit, invalid
 from everbell.web.words import count
@@ -80,6 +84,34 @@ async def delete_jobs(visit: Visit) -> Response:
         text += f" These jobs and alerts refer to them: {_names(staying)}."
     what = f"Delete {count(len(found), 'job')}"
     return await ask(visit, _sheet(visit, (f"{what}?", text, what)), delete)
+
+
+@Route("GET POST", "finished/delete", Needs("delete jobs", "write"))
+async def delete_finished(visit: Visit) -> Response:
+    """Delete all finished one-time jobs of a list; the browser continues after each page."""
+    services, actor = visit.services, visit.actor
+    before_us = visit.number("before", FOREVER_US) or services.clock.now_us()
+    where = replace(
+        await job_filter(visit, "finished"), finished=True, finished_before_us=before_us
+    )
+    if not visit.is_post:
+        first, total = await jobs.list_all(services, actor, where, Page(limit=10))
+        more = f" and {total - len(first):,} more" * (total > len(first))
+        text = f"This deletes {_names(first) or 'no job'}{more}, with all runs and their output."
+        words = (f"Delete {count(total, 'finished job')}?", text, "Delete")
+        sheet = _sheet(visit, words, Field("before", "", "hidden", str(before_us)))
+        return await page(visit, "sheet.html", sheet=sheet)
+    part = await finished.delete(services, actor, replace(where, after=visit.number("cursor") or 0))
+    deleted = (visit.number("deleted") or 0) + part.deleted
+    kept = (visit.number("kept") or 0) + len(part.kept)
+    said = f"{count(deleted, 'job')} deleted"
+    said += f", {kept:,} kept for other jobs or for lack of rights" if kept else ""
+    if part.next is None:
+        return visit.done(said, "jobs")
+    fields = {"cursor": part.next, "before": before_us, "deleted": deleted, "kept": kept}
+    return await page(
+        visit, "progress.html", said=said, fields=fields.items(), stop=visit.url("jobs")
+    )
 
 
 @Route("GET POST", "selected/tag", Needs("tag jobs", "write"))

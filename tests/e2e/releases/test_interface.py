@@ -7,9 +7,11 @@ from functools import cache
 import pytest
 
 from everbell.api.openapi import document
+from everbell.api.openapi_shapes import spell_out
 from everbell.api.table import ENDPOINTS
 from everbell.client import records
 from everbell.client.base import Record
+from everbell.compat.earlier.routes import FORM
 from everbell.domain import job
 from everbell.domain.cluster import formats
 from support.releases import RELEASES, ask, checkout
@@ -163,7 +165,11 @@ def api_of(release):
         text = (checkout(release) / "docs/reference/openapi.json").read_text()
         # No request and no response contains the name of a shape.
         text = text.replace("SeamOut", "EditGapOut").replace("SlotToldOut", "SlotOutcomeOut")
-    return {key: json.loads(text)[key] for key in ("paths", "components")}
+    api = {key: json.loads(text)[key] for key in ("paths", "components")}
+    for schema in api["components"]["schemas"].values():
+        for pattern, field in schema.pop("patternProperties", {}).items():
+            schema["properties"][pattern.strip("^$")] = field
+    return api
 
 
 def api_names(api):
@@ -181,7 +187,7 @@ def api_names(api):
 @each_release
 def test_routes_and_their_fields(release):
     old, new = api_of(release), api_of(None)
-    assert set(api_names(old)) - set(api_names(new)) == set()
+    assert set(api_names(old)) - set(api_names(new)) <= {f"post /jobs {FORM}"}
     for name, schema in old["components"]["schemas"].items():
         before = set(schema.get("required", ()))
         now = set(new["components"]["schemas"][name].get("required", ()))
@@ -190,7 +196,18 @@ def test_routes_and_their_fields(release):
 
 def test_types_bounds_and_defaults_of_the_newest_release():
     """Where earlier releases differ from it, the newest one wins."""
-    assert list(schema_breaks(api_of(RELEASES[-1]), api_of(None))) == []
+    old = api_of(RELEASES[-1])
+    spell_out(old)
+    assert [at for at in schema_breaks(old, api_of(None)) if not API_STILL_WORKS.search(at)] == []
+
+
+API_STILL_WORKS = re.compile(
+    f"{FORM} is gone"  # no generator can use it; test_earlier_forms.py shows that it is accepted
+    r"|JobPatch/properties/\w+/anyOf"  # the fields of JobIn, which is compared, without defaults
+    "|JobIn/properties/(enabled|timezone)/default is gone"  # the server never had these
+    "|(HoldIn|OlderJobIn)/anyOf is gone|success/type is new"  # these allow the same, or more
+    '|/jobs/get/parameters lost {"name": "cursor"'  # a string, which may still be a number
+)
 
 
 @each_release

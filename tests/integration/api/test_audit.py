@@ -40,6 +40,14 @@ STEPS = [
     ("jobs_run", "POST", "/jobs/j/runs", {"reason": "r"}, "run.start"),
     ("runs_cancel", "POST", "/runs/{run}/cancel", None, "run.cancel"),
     ("runs_retry", "POST", "/runs/{run}/retry", None, "run.retry"),
+    ("jobs_delete_finished", "DELETE", "/finished-jobs", None, None),  # none has finished
+    (
+        "projects_rotate_secret",
+        "POST",
+        "/projects/1/signing-secret/rotate",
+        {},
+        "project.rotate_secret",
+    ),
     ("failed_retry", "POST", "/failed-work/retry", {}, None),  # nothing has failed
     ("failed_dismiss", "POST", "/failed-work/dismiss", {}, None),
     ("failed_scan", "POST", "/failed-work/scan", {}, None),

@@ -1,6 +1,7 @@
 """Jobs over HTTP: made, read, changed, switched, removed."""
 
 import asyncio
+from unittest.mock import ANY
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 
@@ -124,7 +125,7 @@ async def test_lists_page_filter_and_count(world):
         await world.job(name=f"job {index}", enabled=index != 3)
     page = await world.local.get("/jobs?limit=2&offset=2")
     assert [job["name"] for job in page.data] == ["job 2", "job 3"]
-    assert page.json()["page"] == {"limit": 2, "offset": 2, "total": 5}
+    assert page.json()["page"] == {"limit": 2, "offset": 2, "total": 5, "next": ANY}
     off = await world.local.get("/jobs?enabled=false")
     assert [job["name"] for job in off.data] == ["job 3"]
     found = await world.local.get("/jobs?search=JOB%204&project=default")

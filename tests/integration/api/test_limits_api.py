@@ -13,7 +13,7 @@ async def test_a_limit_is_set_shown_changed_and_forgotten(world):
     await world.local.put("/limits/db?project=p", {"most": 1})
     listed = (await world.local.get("/limits")).json()
     assert [one["most"] for one in listed["data"]] == [1]
-    assert listed["page"] == {"limit": 50, "offset": 0, "total": 1}
+    assert listed["page"] == {"limit": 50, "offset": 0, "total": 1, "next": None}
     assert (await world.local.delete("/limits/db?project=p")).status == 204
     assert (await world.local.get("/limits/db?project=p")).status == 404
     assert (await world.local.delete("/limits/db?project=p")).status == 404

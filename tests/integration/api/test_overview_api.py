@@ -61,7 +61,12 @@ async def test_status_names_what_needs_attention(world):
     tenant = await world.client(project="other", scopes=["admin"])
     seen = await read(tenant, "/status")
     assert not any(seen.pop("failed_work").values())
-    assert [one for one in seen.values() if one] == ["UTC"]
+    assert [one for one in seen.values() if one] == [
+        "UTC",
+        dict.fromkeys(
+            ("running", "waiting", "stalled", "attention", "failing", "parked", "overdue"), 0
+        ),
+    ]
     assert [(await tenant.get(it)).status for it in ("/doctor", "/settings")] == [403, 403]
 
 

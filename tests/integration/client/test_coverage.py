@@ -92,7 +92,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
         "projects_create",
         lambda c: c.projects.create("ops", description="x", idempotency_key="k"),
     ),
-    "projects.list": ("projects_list", lambda c: c.projects.list(limit=2, offset=4)),
+    "projects.list": ("projects_list", lambda c: c.projects.list(limit=2, offset=4, cursor="a")),
     "projects.get": ("projects_get", lambda c: c.projects.get("ops")),
     "projects.replace": (
         "projects_replace",
@@ -101,6 +101,15 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "projects.change": (
         "projects_change",
         lambda c: c.projects.change(1, name="ops", description="x", if_match='"a"'),
+    ),
+    "projects.secret": ("projects_secret", lambda c: c.projects.secret(1)),
+    "projects.rotate_secret": (
+        "projects_rotate_secret",
+        lambda c: c.projects.rotate_secret(1, grace=60),
+    ),
+    "jobs.delete_finished": (
+        "jobs_delete_finished",
+        lambda c: c.jobs.delete_finished(project=1, search="a", tag="b", finished_before=NOON),
     ),
     "projects.delete": ("projects_delete", lambda c: c.projects.delete(1, if_match='"a"')),
     "credentials.create": (
@@ -115,7 +124,10 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             api_secret="b" * 32,
         ),
     ),
-    "credentials.list": ("credentials_list", lambda c: c.credentials.list(limit=2, offset=4)),
+    "credentials.list": (
+        "credentials_list",
+        lambda c: c.credentials.list(limit=2, offset=4, cursor="a"),
+    ),
     "credentials.get": ("credentials_get", lambda c: c.credentials.get(1)),
     "credentials.change": (
         "credentials_change",
@@ -124,12 +136,12 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "credentials.revoke": ("credentials_revoke", lambda c: c.credentials.revoke(1)),
     "credentials.rotate": ("credentials_rotate", lambda c: c.credentials.rotate(1, grace=60)),
     "people.invite": ("people_invite", lambda c: c.people.invite("ann", "viewer", project=1)),
-    "people.list": ("people_list", lambda c: c.people.list(limit=2, offset=1)),
+    "people.list": ("people_list", lambda c: c.people.list(limit=2, offset=1, cursor="a")),
     "people.change": ("people_change", lambda c: c.people.change("ann", role="admin")),
     "people.reset": ("people_reset", lambda c: c.people.reset("ann")),
     "people.remove": ("people_remove", lambda c: c.people.remove("ann")),
     "sessions.link": ("sessions_link", lambda c: c.sessions.link()),
-    "sessions.list": ("sessions_list", lambda c: c.sessions.list(limit=2, offset=1)),
+    "sessions.list": ("sessions_list", lambda c: c.sessions.list(limit=2, offset=1, cursor="a")),
     "sessions.revoke": ("sessions_revoke", lambda c: c.sessions.revoke(1)),
     "jobs.create": ("jobs_create", lambda c: c.jobs.create(JOB, idempotency_key="k")),
     "jobs.apply": (
@@ -163,6 +175,8 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             notifies=False,
             tag="c",
             refers_to="d",
+            finished=True,
+            finished_before=NOON,
             running=True,
             held=True,
             last_state="failed",
@@ -274,14 +288,14 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "holds.release": ("holds_release", lambda c: c.holds.release(1, "once")),
     "limits.list": (
         "limits_list",
-        lambda c: c.limits.list(project="ops", limit=2, offset=4),
+        lambda c: c.limits.list(project="ops", limit=2, offset=4, cursor="a"),
     ),
     "limits.get": ("limits_get", lambda c: c.limits.get("db", project="ops")),
     "limits.set": ("limits_set", lambda c: c.limits.set("db", 3, project="ops")),
     "limits.delete": ("limits_delete", lambda c: c.limits.delete("db", project="ops")),
     "secrets.list": (
         "secrets_list",
-        lambda c: c.secrets.list(include=["used_by"], project="ops", limit=2, offset=4),
+        lambda c: c.secrets.list(include=["used_by"], project="ops", limit=2, offset=4, cursor="a"),
     ),
     "secrets.get": ("secrets_get", lambda c: c.secrets.get("key", project="ops")),
     "secrets.set": (
@@ -317,7 +331,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
         "agents_add",
         lambda c: c.agents.add("web1", labels=["a=b"], project="shop", container_jobs="shop"),
     ),
-    "agents.list": ("agents_list", lambda c: c.agents.list(limit=5, offset=1)),
+    "agents.list": ("agents_list", lambda c: c.agents.list(limit=5, offset=1, cursor="a")),
     "agents.remove": ("agents_remove", lambda c: c.agents.remove("web1")),
     "nodes.cluster": ("cluster_get", lambda c: c.nodes.cluster()),
     "overview.status": ("status_get", lambda c: c.overview.status()),
@@ -327,7 +341,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "overview.ledger": (
         "ledger",
         lambda c: c.overview.ledger(
-            jobs=[1], project=1, start=NOON, end=NOON, step=60, limit=2, offset=4
+            jobs=[1], project=1, start=NOON, end=NOON, step=60, limit=2, offset=4, cursor="a"
         ),
     ),
     "overview.slots": ("slots", lambda c: c.overview.slots(start=NOON, end=NOON, step=60)),
@@ -335,7 +349,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "jobs.count": ("jobs_count", lambda c: c.jobs.count(project=1, search="a", tag="b", **FILTERS)),
     "jobs.versions": (
         "jobs_versions",
-        lambda c: c.jobs.versions("a", limit=2, project=1, actions=True),
+        lambda c: c.jobs.versions("a", limit=2, project=1, actions=True, cursor=3),
     ),
     "jobs.restore": ("jobs_restore", lambda c: c.jobs.restore("a", 1, **WHOLE, with_action=True)),
     "jobs.erase_actions": ("jobs_erase_actions", lambda c: c.jobs.erase_actions("a", project=1)),

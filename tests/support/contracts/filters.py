@@ -60,6 +60,25 @@ class FiltersContract:
         keys = [await store.add_credential(credential(name)) for name in "ab"]
         assert await store.list_credentials(Page(after=(1,))) == (keys[1:], 1)
 
+    async def test_a_one_time_job_is_finished_when_nothing_is_left_to_do(self, store):
+        once = {"schedule": "CRON_TZ=UTC @at 2026-01-01T00:00"}
+        a, b, c, d = [await add_job(store, name, **once) for name in "abcd"]
+        await add_job(store, "e", cursor=None, schedule="@daily", repeat=False)
+        await add_job(store, "f", cursor=None, repeat=False, data=once)
+        await add_job(store, "g", cursor=None, override="@daily", **once)
+        await add_job(store, "h", cursor=None, run_on="each", **once)
+        await add_job(store, "i", **once)
+        runs = [await claimed(store, job) for job in (a, b, c)]
+        await store.decide("n1", [decision(d, marks=(mark(NOW, "missed"),))], NOW)
+        for job in await store.get_jobs([a.id, b.id, c.id, d.id]):
+            await store.change_job(replace(job, next_slot_us=None), 1, NOW)
+        await store.finish([end(runs[0]), end(runs[1], state="failed", listing="yes")], NOW)
+        assert await names(store, finished=True) == "ae"
+        assert await names(store, finished=True, finished_before_us=NOW + 2) == "e"
+        await store.dismiss_failed([runs[1].key], NOW)
+        await store.enqueue(new_run(a), NOW)
+        assert await names(store, finished=True, order="name", project_ids=(1,)) == "be"
+
     async def test_unfinished_runs_are_summed_up(self, store):
         a, b = await add_job(store, "a"), await add_job(store, "b")
         await store.mark_running([(await claimed(store, a), NOW)], NOW)

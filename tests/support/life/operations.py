@@ -188,6 +188,22 @@ async def delete(step, route):
     await step.send(route, step.job.id, {"job": step.job.id} if is_web(route) else None)
 
 
+@operation("DELETE /finished-jobs", "POST /ui/finished/delete", needs_job=False)
+async def delete_finished(step, route):
+    """Clean up, which must spare every job that repeats."""
+    jobs = list(step.life.jobs())
+    await step.send(route)
+    for body in (job.body for job in jobs if job.deleted != NEVER and "copy_of" not in job.body):
+        assert not body["repeat"] or "@at" in (body["override"] or body["schedule"]), body
+
+
+@operation(
+    "POST /projects/{id}/signing-secret/rotate", "POST /ui/projects/{id}/rotate", needs_job=False
+)
+async def rotate_signing_secret(step, route):
+    await step.send(route, PROJECT, {"grace": step.pick(0, 86_400)})
+
+
 @operation(
     "POST /jobs/{id}/restore", "POST /ui/jobs/{id}/restore", "POST /ui/jobs/{id}/undo", weight=3
 )

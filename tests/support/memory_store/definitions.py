@@ -26,8 +26,10 @@ from everbell.domain.errors import (
 from everbell.domain.job import Job, JobVersion, NotifyAction
 from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
+from everbell.domain.run import FINAL
 from everbell.ports.job_filter import sort_key
 from everbell.ports.store import JobFilter, NewJob, Page
+from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
 from support.memory_store.data import Data, by_id, stored
 from support.memory_store.limits import MemoryLimits
@@ -243,10 +245,32 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         holds = await self.list_holds()
         found = [job for job in found if self._is_in_state(job, where, holds)]
         found = [job for job in found if sort_key(job, where.order) > page.after]
+        if where.finished:
+            found = [job for job in found if await self._is_finished(job, where)]
         found.sort(key=lambda job: sort_key(job, where.order))
         part = found[page.offset :][: page.limit]
         kept = fitting(part, lambda job: len(encode(job.definition).encode()), page.max_bytes)
         return kept, len(found[: page.most_counted])
+
+    async def _is_finished(self, job: Job, where: JobFilter) -> bool:
+        runs, before_us = self._data.runs.get(job.id, {}), where.finished_before_us or 1 << 62
+        return (
+            job.definition.is_one_time
+            and job.enabled
+            and job.next_slot_us is None
+            and not (
+                job.failures
+                or job.parked
+                or job.quarantined
+                or job.copy_of
+                or job.definition.on_each
+            )
+            and all(
+                run.state in FINAL and (run.finished_us or 0) < before_us for run in runs.values()
+            )
+            and not (runs and runs[max(runs)].state == "missed")
+            and not (await self.count_failed(WorkFilter(job_ids=(job.id,)))).total
+        )
 
     def _is_in_state(self, job: Job, where: JobFilter, holds: list[Hold]) -> bool:
         runs = self._data.runs.get(job.id, {})

@@ -228,8 +228,6 @@ def test_the_webhook_secret_of_a_project(ready):
     assert json.loads(cli.out)["data"]["webhook_secret"] == secret
     assert cli("project", "secret", "ops") == 0
     assert cli.out.strip() != secret
-    assert cli("project", "secret", "shop", "--server", "http://127.0.0.1:9") == 2
-    assert "without --server" in cli.err
     assert cli("project", "secret", "opps") == 5
 
 

@@ -27,7 +27,7 @@ NEEDS = {
         nodes.ids_of alerts.new_alert job_health.attention job_health.problems_of
         slot_graph.graph_at explain_run.comparison output_lines.end_of_output output_lines.last_line
         deliveries.reported text_search.jobs_with text_search.runs_with future_runs.count
-        future_runs.soonest versions.entries""",
+        future_runs.soonest future_runs.starts job_pages.read versions.entries""",
     "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
         stopping.stop_runs future_runs.run_at failed_work.retry""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
@@ -35,9 +35,11 @@ NEEDS = {
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
         batches.perform crontabs.perform referrers.rename_notes holds.warnings_of batches.delete
         batches.tag batches.release earlier_actions.erase versions.restorable
-        versions.without_change versions.undo failed_work.dismiss failed_work.scan""",
+        versions.without_change versions.undo failed_work.dismiss failed_work.scan
+        finished.delete""",
     "exec": "crontabs.prepare",
-    "admin": """audit.list_all credentials.create credentials.get credentials.list_all
+    "admin": """signing.get signing.rotate
+        audit.list_all credentials.create credentials.get credentials.list_all
         credentials.revoke credentials.rotate credentials.set_scopes nodes.drain nodes.remove
         nodes.resume samples.add sessions.list_all sessions.revoke settings.visible doctor.examine
         agents.add agents.remove people.invite people.get people.list_all people.reset

@@ -6,7 +6,6 @@ import contextlib
 import gc
 import json
 import re
-import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -22,6 +21,7 @@ from everbell.cli.files.job_file.parts import divide
 from everbell.cli.messages import EXIT_PENDING, UsageError, confirm, note, plain, plain_json, say
 from everbell.cli.output import count, local_time, print_json, print_yaml
 from everbell.cli.progress import interruptible, progress
+from everbell.cli.runs.future_runs import count_future
 from everbell.cli.values import count_option
 from everbell.client.errors import ApiError, Invalid, TooLarge
 from everbell.domain.fields import FILE_FORMAT, PLAN_DAYS
@@ -296,11 +296,11 @@ def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, 
     from everbell.shapes.job import JobIn
     from everbell.usecases.files.exports import without_defaults
 
-    bodies, unanchored, resting = [], [], []
+    bodies, unanchored, resting, ids = [], [], [], set[int]()
     holds = api.call("holds_list")["data"]
     held = {(it["scope"], it["target_id"] or 0) for it in holds}
     with progress("exporting") as report:
-        for page in api.each_page("jobs_list", {"project": project}, sys.maxsize):
+        for page in api.each_page("jobs_list", {"project": project}):
             for job in page["data"]:
                 # A job that runs on each machine makes its own copies.
                 if "copy_of" not in job and owner in {None, job["owner"]}:
@@ -308,6 +308,7 @@ def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, 
                     if project is None:
                         body = {"name": body.pop("name"), "project": job["project"], **body}
                     bodies.append(body)
+                    ids.add(job["id"])
                     if not (job["anchor_at"] or job["start_at"]):
                         unanchored.append((body, job["created_at"]))
                     if _is_resting(job, held):
@@ -318,6 +319,13 @@ def _bodies(api: Api, project: str | None, owner: str | None) -> list[dict[str, 
         names = plain(", ".join(resting[:5])) + (", ..." if resting[5:] else "")
         say(f"warning: on another server, {count(len(resting), 'job')} would start to run: {names}")
         say("hint: a file doesn't say that a job is on hold, is parked, or has had its one run")
+    future = count_future(api, {"project": project})
+    if future and owner is not None:
+        pages = api.each_page("runs_list", {"project": project, "future": True})
+        future = sum(run["job_id"] in ids for page in pages for run in page["data"])
+    if future:
+        say(f"warning: the file doesn't have the {count(future, 'future run')} of these jobs")
+        say("hint: `everbell run list --future` lists them, and `everbell run get ID` shows one")
     return bodies
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -79,7 +78,7 @@ def _removals(api: Api, body: dict[str, Any], listed: set[int]) -> list[list[int
         return []
     ids = [
         job["id"]
-        for page in api.each_page("jobs_list", {"project": body.get("project")}, sys.maxsize)
+        for page in api.each_page("jobs_list", {"project": body.get("project")})
         for job in page["data"]
         if job["owner"] == body["owner"] and job["id"] not in listed and "copy_of" not in job
     ]

@@ -173,7 +173,7 @@ def _database(loaded: Loaded) -> Iterable[Finding]:
         yield from port(loaded.settings, ())
         return
     yield from _file(path, found)
-    yield from _inside(loaded, found, now_us)
+    yield from _inside(loaded, found, SystemClock().now_us())  # the check may have taken long
 
 
 def _missing(loaded: Loaded, where: str) -> Finding:

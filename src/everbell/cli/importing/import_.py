@@ -345,7 +345,7 @@ def _make_projects(
     api: Api, projects: Sequence[dict[str, Any]], *, dry_run: bool
 ) -> dict[int, str]:
     """Create the projects that are missing. Return the names of all that exist, by their old id."""
-    known = {one["name"] for one in api.pages("projects_list", {}, 1_000_000)["data"]}
+    known = {one["name"] for one in api.pages("projects_list", {})["data"]}
     for one in projects:
         if one["name"] not in known and not dry_run:
             body = {"name": one["name"], "description": one["description"]}

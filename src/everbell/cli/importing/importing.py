@@ -173,8 +173,6 @@ def _note_once(text: str) -> None:
 def stored_jobs(api: Api, project: str | None, query: Mapping[str, str] | None = None) -> list[Any]:
     """Return all jobs of a project; None = of all projects."""
     try:
-        return list(
-            api.pages("jobs_list", {"project": project, **(query or {})}, 1_000_000)["data"]
-        )
+        return list(api.pages("jobs_list", {"project": project, **(query or {})})["data"])
     except NotFound:
         return []  # the import creates the default project, or reports that there is no such one

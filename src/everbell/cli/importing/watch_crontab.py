@@ -47,7 +47,7 @@ def watch(api: Api, crontab: Crontab, text: str, owner: Owner, request: Mapping[
 
 
 def _jobs(api: Api, project: str | None) -> Sequence[Any]:
-    jobs = api.pages("jobs_list", {"project": project}, 1_000_000)["data"]
+    jobs = api.pages("jobs_list", {"project": project})["data"]
     return [job for job in jobs if job["project"] == "default" or project]
 
 

@@ -25,7 +25,7 @@ from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
-from everbell.cli.runs.future_runs import count_future, list_future
+from everbell.cli.runs.future_runs import count_future, jobs_with_future, list_future
 from everbell.cli.values import DURATION, count_option, read_data, read_json, read_pairs, time_in
 from everbell.client.errors import ApiError, NotFound
 from everbell.core.importing import local_zone
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from everbell.cli.api import Api
 
 WAIT_MAX_S = 3600
-FUTURE_RUNS = 1000
-"""The list of jobs reads this many future runs."""
 COLUMNS: list[Column] = [
     ("ID", "id"),
     ("NAME", "name"),
@@ -86,6 +84,10 @@ DETAILS: list[Column] = [
 """New columns go to the end: programs read the CSV form by position."""
 LAZY = {
     "create": ("everbell.cli.jobs.job_options:create", "Create a job."),
+    "delete-finished": (
+        "everbell.cli.jobs.finished:delete_finished",
+        "Delete one-time jobs that are done.",
+    ),
     "edit": ("everbell.cli.jobs.job_options:edit", "Change settings of a job."),
     "erase-actions": ("everbell.cli.history:erase_actions", "Erase a job's earlier actions."),
     "history": ("everbell.cli.history:history", "Show who changed a job, and what."),
@@ -110,7 +112,7 @@ LAYOUT = Layout(
         "Common commands": "create list get edit run logs disable enable delete",
         "Scheduled and failed runs": "next skip-next run-instead resolve",
         "Earlier versions": "history restore erase-actions",
-        "Other commands": "import",
+        "Other commands": "delete-finished import",
     },
     FIRST_EXAMPLES,
 )
@@ -152,19 +154,16 @@ def _ping_command(job: dict[str, Any]) -> str | None:
 @click.option("--enabled/--disabled", "enabled", default=None, help="Only enabled, or disabled.")
 @click.option("--parked", is_flag=True, default=None, help="Only parked jobs.")
 @click.option("--failing", is_flag=True, default=None, help="Only jobs that failed or are stalled.")
+@click.option("--finished", is_flag=True, default=None, help="Only one-time jobs that are done.")
 @click.option("--tag", help="Only jobs with this tag; with `!TAG`, only jobs without it.")
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=1000, show_default=True)
 def list_(limit: int, **query: Any) -> None:
     """List jobs."""
     api = connect(state(), reads=True)
-    answer = api.pages("jobs_list", query, limit)
-    if state().form == "table":
-        future = list_future(api, {"project": query["project"]}, FUTURE_RUNS)
-        soonest = {run["job_id"]: run["slot"] for run in reversed(future)}
-        for one in answer["data"]:
-            if one["enabled"] and one["id"] in soonest:
-                times = filter(None, (one["next_run"], soonest[one["id"]]))
-                one["next_run"] = min(times, key=datetime.fromisoformat)
+    is_table = state().form == "table"
+    answer = (
+        jobs_with_future(api, query, limit) if is_table else api.pages("jobs_list", query, limit)
+    )
     zones = {one["timezone"] for one in answer["data"]}
     zone = zones.pop() if len(zones) == 1 else local_zone()
     print_answer(answer, [*COLUMNS, ("TAGS", "tags")], lambda one: _in_zone(_status(one), zone))
@@ -325,7 +324,7 @@ def _warn_of_deleting(api: Api, found: dict[str, Any], deleted: set[int]) -> Non
     """Print what is lost with a job; ``deleted`` has the ids of all jobs that go."""
     this = "this job" if len(deleted) == 1 else f"`{found['name']}`"
     with contextlib.suppress(ApiError):  # an older server doesn't have this filter
-        for one in api.pages("jobs_list", {"refers_to": found["uuid"]}, 100)["data"]:
+        for one in api.pages("jobs_list", {"refers_to": found["uuid"]})["data"]:
             if one["id"] in deleted:
                 continue
             is_alert = found["name"] in one["action"].get("jobs", ())

@@ -174,7 +174,7 @@ def list_(limit: int) -> None:
     api = connect(state())
     answer = api.pages("credentials_list", {}, limit)
     if state().form == "table" and any(one["project_id"] for one in answer["data"]):
-        names = {one["id"]: one["name"] for one in api.pages("projects_list", {}, 10_000)["data"]}
+        names = {one["id"]: one["name"] for one in api.pages("projects_list", {})["data"]}
         for one in answer["data"]:
             one["project"] = names.get(one["project_id"])
     print_answer(answer, COLUMNS, _short)
@@ -287,7 +287,7 @@ def rotate_secret(name: str, project: str | None, file: str | None) -> None:
 @project_option
 def list_secrets(project: str | None) -> None:
     """List secrets, without their values."""
-    print_answer(connect(state()).pages("secrets_list", {"project": project}, 100_000), SECRETS)
+    print_answer(connect(state()).pages("secrets_list", {"project": project}), SECRETS)
 
 
 @secret.command("get")

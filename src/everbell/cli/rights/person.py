@@ -10,7 +10,7 @@ from everbell.cli.base import LazyGroup, state, yes_option
 from everbell.cli.connection import connect
 from everbell.cli.messages import confirm, note, say
 from everbell.cli.output import Column, print_answer
-from everbell.cli.rights.sign_in import MOST, print_link
+from everbell.cli.rights.sign_in import print_link
 from everbell.domain.rights.access import ROLES
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def invite(name: str, role: str, project: str | None) -> None:
 @person.command("list")
 def list_() -> None:
     """List people."""
-    print_answer(connect(state(), reads=True).pages("people_list", {}, MOST), COLUMNS)
+    print_answer(connect(state(), reads=True).pages("people_list", {}), COLUMNS)
 
 
 @person.command("reset")

@@ -30,7 +30,6 @@ COLUMNS: list[Column] = [
     ("SINCE", "created_at"),
     ("EXPIRES", "expires_at"),
 ]
-MOST = 100_000
 
 
 def browser_address(server: Server, listening: str) -> str:
@@ -121,7 +120,7 @@ def check(email: str | None, groups: tuple[str, ...], subject: str | None) -> No
 @sign_in.command("list")
 def list_() -> None:
     """List the people who are signed in, and unused links."""
-    print_answer(connect(state(), reads=True).pages("sessions_list", {}, MOST), COLUMNS)
+    print_answer(connect(state(), reads=True).pages("sessions_list", {}), COLUMNS)
 
 
 @sign_in.command("revoke")
@@ -132,7 +131,7 @@ def revoke(name: str) -> None:
     A person whom an access rule still matches can sign in again.
     """
     api = connect(state(), changes=True)
-    known = api.pages("sessions_list", {}, MOST)["data"]
+    known = api.pages("sessions_list", {})["data"]
     found = [it for it in known if name.lower() in _spellings(it["name"])]
     found = found or [it for it in known if str(it["id"]) == name]
     if not found:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from everbell.client.errors import BadRequest, Invalid
@@ -31,3 +32,19 @@ def without_future(api: Api, query: dict[str, Any]) -> tuple[dict[str, Any], int
     """Return a query for runs that leaves out future ones, and their number."""
     number = count_future(api, query)
     return (query, 0) if number is None else (query | {"future": False}, number)
+
+
+def jobs_with_future(api: Api, query: dict[str, Any], limit: int) -> dict[str, Any]:
+    """Return a list of jobs in which ``next_run`` also considers their future runs."""
+    try:
+        answer = api.pages("jobs_list", query | {"include": "future_run"}, limit)
+        soonest = {job["id"]: job.get("future_run") for job in answer["data"]}
+    except (BadRequest, Invalid):  # a server before 1.3
+        answer = api.pages("jobs_list", query, limit)
+        runs = list_future(api, {"project": query["project"]}, 1000)
+        soonest = {run["job_id"]: run["slot"] for run in reversed(runs)}
+    for job in answer["data"]:
+        if job["enabled"] and soonest.get(job["id"]):
+            times = filter(None, (job["next_run"], soonest[job["id"]]))
+            job["next_run"] = min(times, key=datetime.fromisoformat)
+    return answer

@@ -21,6 +21,7 @@ from everbell.client.records import (
     Person,
     Project,
     Session,
+    SigningSecret,
     SignInLink,
 )
 from everbell.client.wire import Ask, given
@@ -40,9 +41,11 @@ class AsyncProjects:
         ask = Ask("projects_create", body=body, idempotency_key=idempotency_key)
         return await self._core.data(ask, Project)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> AsyncPages[Project]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> AsyncPages[Project]:
         """List projects sorted by id; ``limit`` is the size of a page."""
-        ask = Ask("projects_list", query={"limit": limit, "offset": offset})
+        ask = Ask("projects_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return AsyncPages(self._core, ask, Project)
 
     async def get(self, project: ProjectRef) -> Project:
@@ -73,6 +76,17 @@ class AsyncProjects:
     async def delete(self, project: ProjectRef, *, if_match: str | None = None) -> None:
         """Delete an empty project. Raises Conflict if it has jobs."""
         await self._core.nothing(Ask("projects_delete", project, if_match=if_match))
+
+    async def secret(self, project: ProjectRef) -> SigningSecret:
+        """Return the secret that signs a project's callbacks; needs the scope ``admin``."""
+        return await self._core.data(Ask("projects_secret", project), SigningSecret)
+
+    async def rotate_secret(
+        self, project: ProjectRef, *, grace: float | None = None
+    ) -> SigningSecret:
+        """Return a new signing secret. The old one signs too, for ``grace`` seconds (a day)."""
+        ask = Ask("projects_rotate_secret", project, body=given(grace=grace))
+        return await self._core.data(ask, SigningSecret)
 
 
 class AsyncCredentials:
@@ -109,10 +123,10 @@ class AsyncCredentials:
         return await self._core.data(Ask("credentials_create", body=body), Credential)
 
     def list(
-        self, *, limit: int | None = None, offset: int | None = None
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
     ) -> AsyncPages[Credential]:
         """List credentials, without secrets."""
-        ask = Ask("credentials_list", query={"limit": limit, "offset": offset})
+        ask = Ask("credentials_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return AsyncPages(self._core, ask, Credential)
 
     async def get(self, credential: int | str) -> Credential:
@@ -144,9 +158,11 @@ class AsyncSessions:
         """Return a link that signs in once, with the rights of this client's key."""
         return await self._core.data(Ask("sessions_link"), SignInLink)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> AsyncPages[Session]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> AsyncPages[Session]:
         """List sessions and unused links, newest first; needs the scope ``admin``."""
-        ask = Ask("sessions_list", query={"limit": limit, "offset": offset})
+        ask = Ask("sessions_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return AsyncPages(self._core, ask, Session)
 
     async def revoke(self, session: int | str) -> None:
@@ -165,9 +181,11 @@ class AsyncPeople:
         body = given(name=name, role=role, project=project)
         return await self._core.data(Ask("people_invite", body=body), Person)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> AsyncPages[Person]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> AsyncPages[Person]:
         """List people by name."""
-        ask = Ask("people_list", query={"limit": limit, "offset": offset})
+        ask = Ask("people_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return AsyncPages(self._core, ask, Person)
 
     async def change(self, person: int | str, *, role: str) -> Person:
@@ -228,9 +246,11 @@ class AsyncAgents:
         body = given(name=name, labels=labels, project=project, container_jobs=container_jobs)
         return await self._core.data(Ask("agents_add", body=body), Agent)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> AsyncPages[Agent]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> AsyncPages[Agent]:
         """List agents sorted by name; ``limit`` is the size of a page."""
-        ask = Ask("agents_list", query={"limit": limit, "offset": offset})
+        ask = Ask("agents_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return AsyncPages(self._core, ask, Agent)
 
     async def remove(self, name: str) -> None:

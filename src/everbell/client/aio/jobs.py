@@ -13,6 +13,7 @@ from everbell.client.records import (
     Backfill,
     BatchResult,
     Crontab,
+    DeletedJobs,
     Dst,
     Hold,
     Job,
@@ -129,6 +130,8 @@ class AsyncJobs:
         without_copies: bool | None = None,
         running: bool | None = None,
         held: bool | None = None,
+        finished: bool | None = None,
+        finished_before: datetime | str | None = None,
         last_state: str | None = None,
         copy_of: int | None = None,
         without_alerts: bool | None = None,
@@ -160,6 +163,8 @@ class AsyncJobs:
             "without_copies": without_copies,
             "running": running,
             "held": held,
+            "finished": finished,
+            "finished_before": finished_before,
             "last_state": last_state,
             "copy_of": copy_of,
             "without_alerts": without_alerts,
@@ -241,6 +246,29 @@ class AsyncJobs:
         """Delete a job and its runs. Raises NotFound, VersionMismatch."""
         ask = Ask("jobs_delete", job, {"project": project}, if_match=if_match)
         await self._core.nothing(ask)
+
+    async def delete_finished(
+        self,
+        *,
+        project: ProjectRef | None = None,
+        search: str | None = None,
+        tag: str | None = None,
+        finished_before: datetime | str | None = None,
+    ) -> DeletedJobs:
+        """Delete all jobs of ``list(finished=True)`` that no other job starts or needs."""
+        query = {
+            "project": project,
+            "search": search,
+            "tag": tag,
+            "finished_before": finished_before,
+        }
+        total = DeletedJobs(next="0")
+        while total.next is not None:
+            ask = Ask("jobs_delete_finished", query={**query, "cursor": total.next})
+            part = await self._core.data(ask, DeletedJobs)
+            deleted, kept = total.deleted + part.deleted, total.kept + part.kept
+            total = DeletedJobs(deleted=deleted, kept=kept, next=part.next)
+        return total
 
     async def enable(
         self, job: JobRef, *, project: ProjectRef | None = None, if_match: str | None = None
@@ -425,9 +453,14 @@ class AsyncJobs:
         limit: int | None = None,
         project: ProjectRef | None = None,
         actions: bool | None = None,
+        cursor: int | None = None,
     ) -> Sequence[Version]:
-        """Return a job's latest versions, newest first; with ``actions`` also changes of those."""
-        ask = Ask("jobs_versions", job, {"project": project, "limit": limit, "actions": actions})
+        """Return a job's latest versions, newest first; with ``actions`` also changes of those.
+
+        For earlier ones, pass the number of the last version that you got as ``cursor``.
+        """
+        query = {"project": project, "limit": limit, "actions": actions, "cursor": cursor}
+        ask = Ask("jobs_versions", job, query)
         return await self._core.data(ask, tuple[Version, ...])
 
     async def restore(

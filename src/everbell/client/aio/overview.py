@@ -44,10 +44,11 @@ class AsyncOverview:
         step: int | None = None,
         limit: int | None = None,
         offset: int | None = None,
+        cursor: str | None = None,
     ) -> AsyncPages[LedgerRow]:
         """List the slots of each job (default: of the last day), merged by ``step`` seconds."""
         query = {"jobs": jobs, "project": project, "from": start, "to": end, "step": step}
-        ask = Ask("ledger", query={**query, "limit": limit, "offset": offset})
+        ask = Ask("ledger", query={**query, "limit": limit, "offset": offset, "cursor": cursor})
         return AsyncPages(self._core, ask, LedgerRow)
 
     async def slots(

@@ -222,9 +222,10 @@ class AsyncLimits:
         project: ProjectRef | None = None,
         limit: int | None = None,
         offset: int | None = None,
+        cursor: str | None = None,
     ) -> AsyncPages[Limit]:
         """List limits: stored ones, and those that only jobs use (they allow one run)."""
-        query = {"project": project, "limit": limit, "offset": offset}
+        query = {"project": project, "limit": limit, "offset": offset, "cursor": cursor}
         return AsyncPages(self._core, Ask("limits_list", query=query), Limit)
 
     async def get(self, name: str, *, project: ProjectRef | None = None) -> Limit:
@@ -253,10 +254,17 @@ class AsyncSecrets:
         project: ProjectRef | None = None,
         limit: int | None = None,
         offset: int | None = None,
+        cursor: str | None = None,
         include: Collection[str] | None = None,
     ) -> AsyncPages[Secret]:
         """List secrets, without their values. ``include=["used_by"]`` adds their jobs."""
-        query = {"project": project, "limit": limit, "offset": offset, "include": include}
+        query = {
+            "project": project,
+            "limit": limit,
+            "offset": offset,
+            "cursor": cursor,
+            "include": include,
+        }
         return AsyncPages(self._core, Ask("secrets_list", query=query), Secret)
 
     async def get(self, name: str, *, project: ProjectRef | None = None) -> Secret:

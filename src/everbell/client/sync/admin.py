@@ -20,6 +20,7 @@ from everbell.client.records import (
     Person,
     Project,
     Session,
+    SigningSecret,
     SignInLink,
 )
 from everbell.client.sync.core import Core, Pages
@@ -41,9 +42,11 @@ class Projects:
         ask = Ask("projects_create", body=body, idempotency_key=idempotency_key)
         return self._core.data(ask, Project)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> Pages[Project]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> Pages[Project]:
         """List projects sorted by id; ``limit`` is the size of a page."""
-        ask = Ask("projects_list", query={"limit": limit, "offset": offset})
+        ask = Ask("projects_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return Pages(self._core, ask, Project)
 
     def get(self, project: ProjectRef) -> Project:
@@ -74,6 +77,15 @@ class Projects:
     def delete(self, project: ProjectRef, *, if_match: str | None = None) -> None:
         """Delete an empty project. Raises Conflict if it has jobs."""
         self._core.nothing(Ask("projects_delete", project, if_match=if_match))
+
+    def secret(self, project: ProjectRef) -> SigningSecret:
+        """Return the secret that signs a project's callbacks; needs the scope ``admin``."""
+        return self._core.data(Ask("projects_secret", project), SigningSecret)
+
+    def rotate_secret(self, project: ProjectRef, *, grace: float | None = None) -> SigningSecret:
+        """Return a new signing secret. The old one signs too, for ``grace`` seconds (a day)."""
+        ask = Ask("projects_rotate_secret", project, body=given(grace=grace))
+        return self._core.data(ask, SigningSecret)
 
 
 class Credentials:
@@ -109,9 +121,11 @@ class Credentials:
         )
         return self._core.data(Ask("credentials_create", body=body), Credential)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> Pages[Credential]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> Pages[Credential]:
         """List credentials, without secrets."""
-        ask = Ask("credentials_list", query={"limit": limit, "offset": offset})
+        ask = Ask("credentials_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return Pages(self._core, ask, Credential)
 
     def get(self, credential: int | str) -> Credential:
@@ -143,9 +157,11 @@ class Sessions:
         """Return a link that signs in once, with the rights of this client's key."""
         return self._core.data(Ask("sessions_link"), SignInLink)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> Pages[Session]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> Pages[Session]:
         """List sessions and unused links, newest first; needs the scope ``admin``."""
-        ask = Ask("sessions_list", query={"limit": limit, "offset": offset})
+        ask = Ask("sessions_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return Pages(self._core, ask, Session)
 
     def revoke(self, session: int | str) -> None:
@@ -164,9 +180,11 @@ class People:
         body = given(name=name, role=role, project=project)
         return self._core.data(Ask("people_invite", body=body), Person)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> Pages[Person]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> Pages[Person]:
         """List people by name."""
-        ask = Ask("people_list", query={"limit": limit, "offset": offset})
+        ask = Ask("people_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return Pages(self._core, ask, Person)
 
     def change(self, person: int | str, *, role: str) -> Person:
@@ -227,9 +245,11 @@ class Agents:
         body = given(name=name, labels=labels, project=project, container_jobs=container_jobs)
         return self._core.data(Ask("agents_add", body=body), Agent)
 
-    def list(self, *, limit: int | None = None, offset: int | None = None) -> Pages[Agent]:
+    def list(
+        self, *, limit: int | None = None, offset: int | None = None, cursor: str | None = None
+    ) -> Pages[Agent]:
         """List agents sorted by name; ``limit`` is the size of a page."""
-        ask = Ask("agents_list", query={"limit": limit, "offset": offset})
+        ask = Ask("agents_list", query={"limit": limit, "offset": offset, "cursor": cursor})
         return Pages(self._core, ask, Agent)
 
     def remove(self, name: str) -> None:

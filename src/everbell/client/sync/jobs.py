@@ -13,6 +13,7 @@ from everbell.client.records import (
     Backfill,
     BatchResult,
     Crontab,
+    DeletedJobs,
     Dst,
     Hold,
     Job,
@@ -130,6 +131,8 @@ class Jobs:
         without_copies: bool | None = None,
         running: bool | None = None,
         held: bool | None = None,
+        finished: bool | None = None,
+        finished_before: datetime | str | None = None,
         last_state: str | None = None,
         copy_of: int | None = None,
         without_alerts: bool | None = None,
@@ -161,6 +164,8 @@ class Jobs:
             "without_copies": without_copies,
             "running": running,
             "held": held,
+            "finished": finished,
+            "finished_before": finished_before,
             "last_state": last_state,
             "copy_of": copy_of,
             "without_alerts": without_alerts,
@@ -240,6 +245,29 @@ class Jobs:
         """Delete a job and its runs. Raises NotFound, VersionMismatch."""
         ask = Ask("jobs_delete", job, {"project": project}, if_match=if_match)
         self._core.nothing(ask)
+
+    def delete_finished(
+        self,
+        *,
+        project: ProjectRef | None = None,
+        search: str | None = None,
+        tag: str | None = None,
+        finished_before: datetime | str | None = None,
+    ) -> DeletedJobs:
+        """Delete all jobs of ``list(finished=True)`` that no other job starts or needs."""
+        query = {
+            "project": project,
+            "search": search,
+            "tag": tag,
+            "finished_before": finished_before,
+        }
+        total = DeletedJobs(next="0")
+        while total.next is not None:
+            ask = Ask("jobs_delete_finished", query={**query, "cursor": total.next})
+            part = self._core.data(ask, DeletedJobs)
+            deleted, kept = total.deleted + part.deleted, total.kept + part.kept
+            total = DeletedJobs(deleted=deleted, kept=kept, next=part.next)
+        return total
 
     def enable(
         self, job: JobRef, *, project: ProjectRef | None = None, if_match: str | None = None
@@ -424,9 +452,14 @@ class Jobs:
         limit: int | None = None,
         project: ProjectRef | None = None,
         actions: bool | None = None,
+        cursor: int | None = None,
     ) -> Sequence[Version]:
-        """Return a job's latest versions, newest first; with ``actions`` also changes of those."""
-        ask = Ask("jobs_versions", job, {"project": project, "limit": limit, "actions": actions})
+        """Return a job's latest versions, newest first; with ``actions`` also changes of those.
+
+        For earlier ones, pass the number of the last version that you got as ``cursor``.
+        """
+        query = {"project": project, "limit": limit, "actions": actions, "cursor": cursor}
+        ask = Ask("jobs_versions", job, query)
         return self._core.data(ask, tuple[Version, ...])
 
     def restore(

@@ -221,9 +221,10 @@ class Limits:
         project: ProjectRef | None = None,
         limit: int | None = None,
         offset: int | None = None,
+        cursor: str | None = None,
     ) -> Pages[Limit]:
         """List limits: stored ones, and those that only jobs use (they allow one run)."""
-        query = {"project": project, "limit": limit, "offset": offset}
+        query = {"project": project, "limit": limit, "offset": offset, "cursor": cursor}
         return Pages(self._core, Ask("limits_list", query=query), Limit)
 
     def get(self, name: str, *, project: ProjectRef | None = None) -> Limit:
@@ -252,10 +253,17 @@ class Secrets:
         project: ProjectRef | None = None,
         limit: int | None = None,
         offset: int | None = None,
+        cursor: str | None = None,
         include: Collection[str] | None = None,
     ) -> Pages[Secret]:
         """List secrets, without their values. ``include=["used_by"]`` adds their jobs."""
-        query = {"project": project, "limit": limit, "offset": offset, "include": include}
+        query = {
+            "project": project,
+            "limit": limit,
+            "offset": offset,
+            "cursor": cursor,
+            "include": include,
+        }
         return Pages(self._core, Ask("secrets_list", query=query), Secret)
 
     def get(self, name: str, *, project: ProjectRef | None = None) -> Secret:

@@ -14,20 +14,6 @@ PATHS = {
     "/jobs/{id}": ("/scheduler/jobs/{id}", "/scheduler/job/{id}"),
 }
 FORM = "application/x-www-form-urlencoded"
-FORM_SCHEMA = {
-    "type": "object",
-    "deprecated": True,
-    "properties": {
-        "name": {"type": "string", "minLength": 1, "maxLength": 200, "format": "everbell-name"},
-        "description": {"type": "string", "maxLength": 4000, "format": "everbell-text"},
-        "frequency": {"type": "string", "pattern": "^[1-9][0-9]{0,8}$"},
-        "startdate": {"type": "string", "maxLength": 100},
-        "script": {"type": "string", "pattern": "\\S", "maxLength": 100_000},
-        "repeat": {"enum": ["true", "false"]},
-    },
-    "additionalProperties": False,
-    "required": ["name", "frequency", "script"],
-}
 MAX_FIELDS = 100
 _OWN = re.compile(r"(/api/v1|/v1)?/scheduler/jobs?(/|\Z)")
 

@@ -6,7 +6,7 @@ import hashlib
 
 from everbell.domain.job import Definition, Then
 from everbell.domain.run import RunKey, State
-from everbell.domain.runs.keys import link_key
+from everbell.domain.runs.keys import comes_from_later, link_key
 
 LINKS_MAX = 50
 """Maximum length of a chain; a longer one ends here."""
@@ -17,6 +17,7 @@ _KINDS: dict[str, frozenset[str]] = {
     "failure": FAILED,
     "always": FAILED | {"succeeded", "cancelled"},
 }
+_LONG_BYTES = 10
 
 
 def followers(definition: Definition, state: State) -> tuple[Then, ...]:
@@ -30,5 +31,9 @@ def follower_key(parent: RunKey, then: Then, job_id: int) -> RunKey:
     It contains the slot of the first run in the chain.
     """
     text = f"{parent.id}/{then.job}/{then.on}"
-    digest = hashlib.blake2b(text.encode(), digest_size=4).hexdigest()
+    # 100,000 runs for one time share a slot, and so do their followers, down the whole chain.
+    shares_slot = comes_from_later(parent) or len(parent.trigger_id) > 2 * _LONG_BYTES
+    digest = hashlib.blake2b(
+        text.encode(), digest_size=_LONG_BYTES if shares_slot else 4
+    ).hexdigest()
     return link_key(parent, job_id, digest)

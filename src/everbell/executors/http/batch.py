@@ -29,7 +29,7 @@ BATCH_KEEP = 4 * 1024
 """Bytes of the response that each run of a chunk stores."""
 
 Key = tuple[
-    str, str, tuple[tuple[str, str], ...], tuple[str, ...], str, str, bytes, tuple[str, ...]
+    str, str, tuple[tuple[str, str], ...], tuple[str, ...], str, str, bytes, bytes, tuple[str, ...]
 ]
 
 

@@ -31,6 +31,8 @@ from everbell.domain.records import EarlierAction
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import JobFilter, JobOrder, NewJob, Page
 from everbell.stores import rows
+from everbell.stores.dialect import POSTGRES
+from everbell.stores.finished import finished_terms
 from everbell.stores.postgres import arrays, limits, locks, queue, run_tables, secrets
 from everbell.stores.postgres.claims import jobs_with_overlaps, marked, reach
 from everbell.stores.postgres.projects import find
@@ -221,6 +223,7 @@ async def list_jobs(sql: Sql, where: JobFilter, page: Page) -> tuple[list[Job], 
     """See DefinitionStore.list_jobs."""
     values: list[Any] = []
     of_jobs, of_definitions = _terms(where, values)
+    of_jobs += finished_terms(where, POSTGRES)
     if page.after:
         term, names = rows.after_term(
             where.order, page.after, f"${len(values) + 1}", ' COLLATE "C"'

@@ -24,6 +24,8 @@ from everbell.domain.projects.sharing import needs_worker
 from everbell.domain.records import EarlierAction, Hold, ReleaseChoice
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
+from everbell.stores.dialect import SQLITE
+from everbell.stores.finished import finished_terms
 from everbell.stores.sqlite import limits, marks, secrets
 from everbell.stores.sqlite.work import add_links
 
@@ -132,7 +134,7 @@ _WITH_FIELD = (
 
 def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job], int]:
     """See DefinitionStore.list_jobs."""
-    terms: list[str] = ["1"]
+    terms: list[str] = ["1", *finished_terms(where, SQLITE)]
     values: list[Any] = []
     if where.project_ids is not None:
         terms.append(f"project_id IN ({rows.question_marks(len(where.project_ids))})")

@@ -45,3 +45,9 @@ async def refuse_new_parts(
         if part := next((it for it in new_parts(wanted, known) if it not in used), ""):
             await require_format(services, actor, f"job {wanted.name!r:.80}: {part}", known + 1)
             return
+
+
+async def all_serve(services: Services, needed: int) -> bool:
+    """Return whether every node that may get the next request has at least this format."""
+    older = older_nodes(await services.store.list_nodes(), services.clock.now_us(), needed)
+    return all(node.is_finishing for node in older)

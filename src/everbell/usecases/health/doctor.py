@@ -51,7 +51,8 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     work = await check_work(
         store, now_us, services.settings.sign_in.access, services.settings.engine.history_days
     )
-    found = [*check_nodes(await store.list_nodes(), now_us), *await _stopped(store), *work]
+    nodes = await store.list_nodes()  # before the time, or a new heartbeat would seem to be ahead
+    found = [*check_nodes(nodes, services.clock.now_us()), *await _stopped(store), *work]
     if all(it.what != "jobs" for it in found):
         found.append(Finding(OK, "jobs", "none is failing, overdue, parked or on hold"))
     if problem := await missing_key(store, services.keys_of_values):
@@ -79,13 +80,14 @@ async def _stopped(store: Store) -> list[Finding]:
 
 async def _attention(store: Store, now_us: int) -> list[Finding]:
     """Name the jobs that need attention, and the causes that their output doesn't show."""
-    total, problems, _ = await job_health.search(store, now_us, limit=10)
+    total, problems, *_, is_cut = await job_health.search(store, now_us, limit=10)
     names = [
         f"{' '.join(it.job.name.split()):.60}" + f" ({it.failures} in a row)" * (it.failures > 1)
         for it in problems
     ]
     hint = "`everbell why NAME` shows the cause, `everbell logs NAME` the last output"
-    found = [Finding(WARN, "jobs", f"{total} failing: {_some(names, total)}", hint)] * bool(total)
+    text = f"{'at least ' * is_cut}{total} failing: {_some(names, total)}"
+    found = [Finding(WARN, "jobs", text, hint)] * bool(total)
     for it in problems:
         if it.is_stall or it.code in {"lost", "gave_up"}:
             what = "stalled" if it.is_stall else "failing"

@@ -25,11 +25,14 @@ class Attention(NamedTuple):
 
     ``problems`` has the most pressing one of each job: stalls first, the longest at the top.
     ``where`` selects all jobs that need attention, also disabled ones whose last run failed.
+    ``is_cut``: there were too many suspects to examine, so the counts may be too low.
     """
 
     total: int
     problems: list[Problem]
     where: JobFilter
+    stall_count: int = 0
+    is_cut: bool = False
 
     @property
     def stalls(self) -> list[Problem]:
@@ -57,7 +60,8 @@ async def search(
 ) -> Attention:
     """Return the jobs of projects (None = all) that need attention. Raises StoreError."""
     examiner = Examiner(store, now_us)
-    found = await examiner.search(project_ids)
+    suspects, rest = await examiner.suspects(project_ids)
+    found = {job.id: causes[0] for job in suspects if (causes := await examiner.problems(job))}
     where = JobFilter(project_ids=project_ids, failing=True, also_failing=tuple(found))
     enabled = replace(where, enabled=True, order="attention")
     failing, total = await store.list_jobs(enabled, Page(limit=limit, max_bytes=PAGE_BYTES))
@@ -68,7 +72,7 @@ async def search(
         if job.id not in shown and len(shown) < limit:
             known = [found[job.id]] if job.id in found else await examiner.problems(job)
             shown.update((job.id, it) for it in known[:1])
-    return Attention(total, list(shown.values()), where)
+    return Attention(total, list(shown.values()), where, len(stalls), bool(rest))
 
 
 async def problems_of(services: Services, actor: Actor, job: Job) -> list[Problem]:

@@ -22,7 +22,7 @@ from everbell.usecases.health.stalls import stalls
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
 from everbell.usecases.recent import Pause
 
-Group = Literal["all", "failing", "running", "held", "parked", "disabled"]
+Group = Literal["all", "failing", "running", "held", "parked", "disabled", "finished"]
 GROUPS: dict[Group, dict[str, bool]] = {
     "all": {},
     "failing": {"failing": True},
@@ -30,6 +30,7 @@ GROUPS: dict[Group, dict[str, bool]] = {
     "held": {"held": True},
     "parked": {"parked": True},
     "disabled": {"enabled": False},
+    "finished": {"finished": True},
 }
 """The groups of a list of jobs, with their fields of ``JobFilter``."""
 

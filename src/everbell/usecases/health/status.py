@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
-from everbell.domain.run import State
+from everbell.domain.run import Run, State
 from everbell.domain.runs.keys import is_later
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job import JobOut
@@ -37,36 +37,45 @@ async def status(services: Services, actor: Actor) -> StatusOut:
     store, ids, now_us = services.store, actor.project_ids, services.clock.now_us()
     held = await holds.list_all(services, actor)
 
-    async def jobs(where: JobFilter) -> tuple[JobOut, ...]:
-        found, _ = await store.list_jobs(where, Page(limit=JOBS, max_bytes=PAGE_BYTES))
+    totals: dict[str, int] = {}
+
+    async def jobs(name: str, where: JobFilter) -> tuple[JobOut, ...]:
+        found, totals[name] = await store.list_jobs(where, Page(limit=JOBS, max_bytes=PAGE_BYTES))
         return tuple(await views.jobs(services, actor, found))
 
-    running = await store.list_runs(RunFilter(project_ids=ids, states=("running",)), RUNS)
+    async def runs(name: str, where: RunFilter) -> list[Run]:
+        first = await store.list_runs(where, RUNS)
+        total = await store.count_unfinished_runs(where) if len(first) == RUNS else len(first)
+        # Summaries of alerts wait on purpose.
+        shown = [run for run in first if run.state != "queued" or run.key.trigger_id != REST]
+        totals[name] = total - len(first) + len(shown)
+        return shown
+
+    running = await runs("running", RunFilter(project_ids=ids, states=("running",)))
+    queued = RunFilter(project_ids=ids, states=("queued",), future=False, now_us=now_us)
     late = await overdue(services, actor, held)
     attention = await job_health.search(store, now_us, ids)
+    totals |= {"stalled": attention.stall_count, "attention": attention.total, "overdue": len(late)}
     return StatusOut(
         timezone=services.settings.server.timezone,
         nodes=tuple(map(views.node, (await nodes.survey(services, actor)).members)),
         holds=tuple(await views.holds(services, held)),
         running=tuple(await views.runs(services, running)),
-        waiting=await _waiting(services, ids),
+        waiting=await _explained(services, await runs("waiting", queued)),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
         failed_work=await failed_work.summary(services, actor, failed_work.Selection()),
         long_runs=await views.long_runs(services, await long_runs(store, now_us, project_ids=ids)),
         stalled=await views.stalls(services, attention.stalls),
-        failing=await jobs(attention.where),
+        failing=await jobs("failing", attention.where),
         attention=await views.stalls(services, attention.problems),
-        parked=await jobs(JobFilter(project_ids=ids, parked=True)),
+        parked=await jobs("parked", JobFilter(project_ids=ids, parked=True)),
         overdue=tuple(await views.jobs(services, actor, late[:JOBS])),
+        totals=totals,
+        has_uncounted=attention.is_cut or len(late) >= SEARCHED,
     )
 
 
-async def _waiting(services: Services, ids: tuple[int, ...] | None) -> tuple[RunOut, ...]:
-    now_us = services.clock.now_us()
-    where = RunFilter(project_ids=ids, states=("queued",), future=False, now_us=now_us)
-    queued = await services.store.list_runs(where, RUNS)
-    # Summaries of alerts wait on purpose.
-    runs = [run for run in queued if run.key.trigger_id != REST]
+async def _explained(services: Services, runs: Sequence[Run]) -> tuple[RunOut, ...]:
     shown = await views.runs(services, runs)
     found = await services.store.get_jobs(sorted({run.key.job_id for run in runs[:EXPLAINED]}))
     jobs = {job.id: job for job in found}

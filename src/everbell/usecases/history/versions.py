@@ -84,16 +84,19 @@ class Entry(NamedTuple):
 
 
 async def entries(
-    services: Services, actor: Actor, job: Job, limit: int, *, actions: bool = True
+    services: Services, actor: Actor, job: Job, limit: int, *, actions: bool = True, before: int = 0
 ) -> list[Entry]:
     """Return a job's latest versions, newest first. Raises ForbiddenError, NotFoundError.
 
     With ``actions``, they have their authors, and earlier actions for those who can change the job.
+    ``before``: only versions with a lower number; 0 = all.
     """
     actor.require("read")
     if not actor.sees(job.project_id):
         raise missing("job", job.id)
-    found = (await services.store.job_versions(job.id))[-limit - 1 :]
+    found = await services.store.job_versions(job.id)
+    newer = sum(0 < before <= stored.version for stored in found)
+    found = found[-limit - newer - 1 :]
     kept = await services.store.earlier_actions(job.id) if actions else []
     whole = (
         await earlier_actions.whole_definitions(services, actor, job, kept, found)
@@ -119,7 +122,7 @@ async def entries(
             hides_work=not is_whole and old is not new and old.version in replaced,
         )
 
-    pairs = list(zip(found, [*found[:1], *found], strict=False))[-limit:]
+    pairs = list(zip(found, [*found[:1], *found], strict=False))[: len(found) - newer][-limit:]
     return await services.offload.run(lambda: [entry(*pair) for pair in reversed(pairs)])
 
 

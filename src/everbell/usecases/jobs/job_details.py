@@ -10,13 +10,17 @@ from msgspec.structs import replace
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import Job
 from everbell.shapes.job import JobOut
+from everbell.shapes.times import iso
 from everbell.usecases import holds, views
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health, status
 from everbell.usecases.health.long_runs import recent_durations
 from everbell.usecases.ledger.timeline import schedule_of
+from everbell.usecases.runs import future_runs
 
-Detail = Literal["schedule_words", "last", "usual_s", "held_by", "overdue", "attention"]
+Detail = Literal[
+    "schedule_words", "last", "usual_s", "held_by", "overdue", "attention", "future_run"
+]
 
 
 async def show(
@@ -44,6 +48,9 @@ async def show(
         if "overdue" in wanted:
             late = {job.id for job in await status.overdue(services, actor, held, jobs)}
             columns["overdue"] = [job.id in late for job in jobs]
+    if "future_run" in wanted:
+        starts = await future_runs.starts(services, actor, [job.id for job in jobs], len(jobs))
+        columns["future_run"] = [iso(starts.get(job.id)) for job in jobs]
     if "attention" in wanted:
         problems = await job_health.first_problems(services.store, jobs, services.clock.now_us())
         causes = {it.job_id: it for it in await views.stalls(services, problems)}

@@ -59,6 +59,11 @@ TRIES = 5
 MACHINES_MAX = 10_000
 """Maximum copies of a job that runs on each machine."""
 
+_ENDED = (
+    "job `{:.80}` will never run by itself, because its schedule has no time left:"
+    " run it now, or give it a new schedule"
+)
+
 
 Edit = Callable[[Job], Draft]
 _Apply = Callable[[Job, int], Job]
@@ -547,6 +552,9 @@ async def _swap(
             continue
         services.hints.changed(Change(jobs=(job.id,)))
         await quotas.count_bytes(services, request.actor, [stored.definition])
+        is_enabled = stored.enabled and not (job.enabled or stored.definition.on_each)
+        if is_enabled and stored.definition.active_schedule and stored.next_slot_us is None:
+            notes = (*notes, _ENDED.format(stored.name))
         for note in (*replaced_url_notes(job.definition, stored.definition), *notes):
             services.warn(note)
         return stored

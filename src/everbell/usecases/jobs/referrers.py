@@ -43,6 +43,13 @@ def _refers_to(job: Job, target: Job) -> bool:
     return is_named and job.project_id == target.project_id
 
 
+async def linked_from(store: Store, targets: Sequence[Job]) -> dict[int, Job]:
+    """Return, by the id of each target that another job starts or needs, one such job."""
+    referring = await _referring(store, tuple({target.project_id for target in targets}))
+    linked = [job for job in referring if not isinstance(job.definition.action, NotifyAction)]
+    return {target.id: job for target in targets for job in linked if _refers_to(job, target)}
+
+
 async def referrers(store: Store, target: Job) -> list[Job]:
     """Return the jobs that start or need a job, or report on it, by id. Raises StoreError."""
     return [job for job in await _referring(store, (target.project_id,)) if _refers_to(job, target)]

@@ -243,6 +243,7 @@ async def list_all(services: Services, actor: Actor, page: Page) -> tuple[list[C
     if actor.project_id is None:
         return await services.store.list_credentials(page)
     own = [one for one in await _every(services.store) if one.project_id == actor.project_id]
+    own = [credential for credential in own if credential.id > page.after_id]
     return own[page.offset : page.offset + page.limit], len(own)
 
 

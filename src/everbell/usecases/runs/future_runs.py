@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from everbell.shapes.times import zone_of
 from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.idempotency import Plan
-from everbell.usecases.ids import short_id
+from everbell.usecases.ids import long_id
 from everbell.usecases.runs import runs
 
 AT_HINT = "examples: 2h, 18:00, tomorrow 09:00, 2030-01-31T09:00"
@@ -55,7 +56,7 @@ async def run_at(
     """
     actor.require("run")
     now_us = services.clock.now_us() if plan is None else plan.slot_us
-    unique = short_id(services.entropy) if plan is None else plan.trigger_id
+    unique = long_id(services.entropy) if plan is None else plan.trigger_id
     if at_us > now_us + AHEAD_MAX_US:
         raise ValidationError.of(FieldProblem("/at", "is more than ten years ahead", hint=AT_HINT))
     kind = kind_of(job.definition.action)
@@ -102,6 +103,14 @@ async def soonest(services: Services, actor: Actor, where: RunFilter, limit: int
     """Return the actor's next future runs that match. Raises ForbiddenError."""
     where = _future(services, actor, where)
     return await services.store.list_runs(where, limit)
+
+
+async def starts(
+    services: Services, actor: Actor, job_ids: Sequence[int], limit: int
+) -> dict[int, int]:
+    """Return when (us) jobs have their next future run, by id, soonest first; no ids = any job."""
+    where = replace(_future(services, actor, RunFilter()), job_ids=tuple(job_ids))
+    return await services.store.future_starts(where, limit)
 
 
 def _future(services: Services, actor: Actor, where: RunFilter) -> RunFilter:

@@ -3,8 +3,12 @@
 import itertools
 
 import schemathesis
+from hypothesis import strategies
 
 _count = itertools.count(1)
+schemathesis.openapi.format(
+    "everbell-time", strategies.datetimes().map(lambda at: f"{at.isoformat()}Z")
+)
 
 
 @schemathesis.hook

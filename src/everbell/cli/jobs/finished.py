@@ -1,0 +1,55 @@
+"""``everbell job delete-finished``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from everbell.cli.base import Command, project_option, state, yes_option
+from everbell.cli.connection import connect
+from everbell.cli.messages import confirm, note, plain, say
+from everbell.cli.output import count, print_record
+from everbell.cli.progress import progress
+from everbell.cli.values import PAST
+
+NAMED = 5
+
+
+@click.command("delete-finished", cls=Command)
+@project_option
+@click.option("--search", help="Part of the name.")
+@click.option("--tag", help="Only jobs with this tag; with `!TAG`, only jobs without it.")
+@click.option(
+    "--before",
+    "finished_before",
+    type=PAST,
+    default="now",
+    help="Only jobs that finished before: 30d.",
+)
+@yes_option
+def delete_finished(*, yes: bool, **query: Any) -> None:
+    """Delete one-time jobs that are done.
+
+    `everbell job list --finished` lists them. A job stays if another job starts or needs it.
+    """
+    api = connect(state(), changes=True)
+    first = api.call("jobs_list", query=query | {"limit": NAMED})
+    total, deleted, kept = first["page"]["total"], 0, list[str]()
+    if total:
+        names = ", ".join(f"`{plain(job['name'])}`" for job in first["data"]) + ", ..." * (
+            total > NAMED
+        )
+        confirm(f"Delete {count(total, 'finished job')} ({names}), with all runs?", yes=yes)
+    cursor = "0" if total else None
+    with progress("deleting") as report:
+        while cursor is not None:
+            part = api.call("jobs_delete_finished", query=query | {"cursor": cursor})["data"]
+            deleted, cursor = deleted + part["deleted"], part["next"]
+            kept += part["kept"]
+            report(f"{deleted:,} of {total:,} jobs")
+    for why in kept[:NAMED]:
+        note(why)
+    say(f"{count(deleted, 'job')} deleted" + (f", {len(kept)} kept" if kept else ""))
+    if state().form != "table":
+        print_record({"data": {"deleted": deleted, "kept": kept}}, [("DELETED", "deleted")])

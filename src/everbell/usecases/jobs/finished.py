@@ -1,0 +1,42 @@
+"""Deletes the one-time jobs that have nothing left to do."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import ForbiddenError, NotFoundError
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page
+from everbell.shapes.overview import DeletedJobsOut
+from everbell.usecases.context import Actor, Services, VersionMismatch
+from everbell.usecases.jobs import jobs, referrers
+
+PAGE = Page(limit=100, max_bytes=PAGE_BYTES, most_counted=101)
+
+
+async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJobsOut:
+    """Delete a page of the finished jobs after ``where.after``. Raises ForbiddenError.
+
+    A job stays if the actor may not delete it, or if another job starts or needs it.
+    """
+    actor.require("write")
+    store, ids = services.store, actor.project_ids or where.project_ids
+    where = replace(where, project_ids=ids, finished=True, order="id")
+    part, total = await store.list_jobs(where, PAGE)
+    linked, deleted, kept = await referrers.linked_from(store, part), 0, []
+    for job in part:
+        why = ""
+        try:
+            # It may have got a new run while the others were deleted.
+            again = replace(where, project_ids=(job.project_id,), name=job.name)
+            if job.id in linked:
+                why = f"job {linked[job.id].id} starts or needs it"
+            elif (await store.list_jobs(again, Page(limit=0)))[1]:
+                await jobs.delete(services, actor, job.id, job.version)
+                deleted += 1
+        except NotFoundError:
+            continue
+        except (ForbiddenError, VersionMismatch) as error:
+            why = error.message
+        kept += [f"job {job.id} stays: {why}"] if why else []
+    rest = str(part[-1].id if part else where.after) if total > len(part) else None
+    return DeletedJobsOut(deleted=deleted, kept=tuple(kept), next=rest)

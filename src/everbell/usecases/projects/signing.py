@@ -1,0 +1,63 @@
+"""Shows and replaces the secret that signs a project's callbacks."""
+
+from __future__ import annotations
+
+from everbell.domain.errors import DatabaseOutdated
+from everbell.domain.job import US
+from everbell.domain.secrets.secrets import webhook_secret_text
+from everbell.domain.secrets.signing import SALT_BYTES, signing_secrets
+from everbell.ports.observer import Change
+from everbell.shapes.records import SigningSecretOut
+from everbell.shapes.times import iso
+from everbell.usecases.audit import audited_store
+from everbell.usecases.cluster.formats import require_format
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.projects import projects
+
+FORMAT = 4
+"""The first format whose nodes sign with a new secret."""
+
+
+async def get(services: Services, actor: Actor, key: int | str) -> SigningSecretOut:
+    """Return a project's current secret. Raises ForbiddenError, NotFoundError."""
+    actor.require("admin")
+    project = await projects.find(services, actor, key)
+    try:
+        salts = (await services.store.signing_salts() or {}).get(project.id)
+    except DatabaseOutdated:  # tables of a release that couldn't replace it
+        salts = None
+    secret, old = signing_secrets(services.secret_key, project.uuid, salts, services.clock.now_us())
+    return SigningSecretOut(
+        name=project.name,
+        uuid=project.uuid,
+        webhook_secret=webhook_secret_text(secret),
+        old_until=iso(salts.old_until_us) if salts and old else None,
+    )
+
+
+async def rotate(
+    services: Services, actor: Actor, key: int | str, grace_s: float
+) -> SigningSecretOut:
+    """Return a new secret. The one that it replaces signs callbacks too, for ``grace_s`` more.
+
+    Raises as ``get``, and ConflictError while an older node is alive.
+    """
+    before = await get(services, actor, key)
+    project = await projects.find(services, actor, before.uuid)
+    await require_format(services, actor, "a new signing secret", FORMAT)
+    salt = 1 + int.from_bytes(services.entropy.token_bytes(SALT_BYTES))
+    until_us = services.clock.now_us() + int(grace_s * US) if grace_s else 0
+    store = audited_store(
+        services,
+        actor,
+        "project.rotate_secret",
+        project,
+        target=project.id,
+        project_id=project.id,
+        after=project,
+    )
+    await store.replace_salt(project.id, salt, until_us)
+    services.hints.changed(Change())
+    if before.old_until:
+        services.warn("the secret that the previous rotation replaced no longer signs callbacks")
+    return await get(services, actor, project.id)
