@@ -128,6 +128,9 @@ class FakeStore:
         await self._maybe()
         return ["busy" if run.key.job_id in self.locked else "stored" for run, _ in runs]
 
+    async def set_lines(self, lines: Any) -> None:
+        return
+
     async def hand_back(self, runs: Sequence[Run], now_us: int) -> list[RunKey]:
         self.handed += [run for run in runs if run.key.job_id not in self.locked]
         return [run.key for run in runs if run.key.job_id in self.locked]
@@ -233,6 +236,8 @@ class Bench:
 
     def may_claim(self) -> bool:
         return self.lease_holds
+
+    may_claim_alerts = may_claim
 
     def may_start(self) -> bool:
         return self.lease_holds

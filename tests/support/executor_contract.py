@@ -10,10 +10,12 @@ from typing import Any, Protocol
 
 import pytest
 
+from everbell.core.attempts.sequence import Worker, with_lease
 from everbell.domain.errors import RefusedError, ValidationError
 from everbell.domain.job import Action
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.ports.executor import AttemptRequest, Executor
+from everbell.telemetry.clock import SystemClock
 
 SECRET = b"everbell-contract-secret-24b"
 SLOT_US = 1_763_712_000_000_000
@@ -211,6 +213,15 @@ class ExecutorContract:
     async def test_close_twice(self, rig: Rig) -> None:
         await rig.executor.close()
         await rig.executor.close()
+
+
+async def leased(executor, work, cancel, sink):
+    """Run an attempt as nodes and agents do, which wait while the lease is in doubt."""
+
+    def call(work, sink):
+        return executor.run(work, cancel, sink)
+
+    return await with_lease(Worker(call, sink, None, SystemClock(), cancel), work, sink)
 
 
 async def settled(condition: Callable[[], bool], within_s: float = 30.0) -> None:

@@ -255,6 +255,7 @@ def _reading(engine: NodeEngine, app: Starlette) -> Reading:
         healthy={one.name: states[one.name] == "ok" for one in engine.services()},
         throttled=bool(engine.heartbeat.throttled),
         destinations=places,
+        rate_limited=inflight.ready.waiting_for("rate"),
         followers=app.state.limits.followers,
     )
 

@@ -165,7 +165,7 @@ class Outcome(Record, frozen=True):
 
     ``started_us``: when the target says that it started; None = when the executor was called.
     ``took_s``: how long a job that runs elsewhere took; None = unknown. ``flaw``: why the attempt
-    has failed even if its job accepts the exit code.
+    has failed even if its job accepts the exit code. ``lingers``: its work is still running.
     """
 
     state: Literal["succeeded", "failed", "timed_out", "cancelled", "skipped"]
@@ -179,6 +179,7 @@ class Outcome(Record, frozen=True):
     started_us: int | None = None
     took_s: float | None = None
     flaw: str = ""
+    lingers: bool = False
 
 
 class Settlement(Record, frozen=True):

@@ -19,7 +19,7 @@ from everbell.core.attempts.sequence import Worker, perform
 from everbell.core.secrets.redaction import RedactedSink
 from everbell.domain.attempts.settle import Defaults
 from everbell.domain.errors import Bug
-from everbell.domain.job import Job
+from everbell.domain.job import Action, Job
 from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
@@ -28,9 +28,10 @@ from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt
+from everbell.engine.lanes import WorkerQueue
 from everbell.engine.service import until_available
 from everbell.ports.clock import Clock
-from everbell.ports.executor import AttemptRequest, OutputSink
+from everbell.ports.executor import AttemptRequest, LeaseInDoubt, Limited, NotStarted, OutputSink
 from everbell.ports.observer import LOG_HIDES
 from everbell.ports.store import Finish, NewRun, OutputChunk
 
@@ -49,13 +50,18 @@ class AttemptRunner:
         defaults: Defaults,
         catalog: Catalog,
         finisher: Finisher,
+        ready: WorkerQueue,
         events: RunEvents,
     ) -> None:
         self._clock = clock
         self._store = dependencies.store
         self._catalog = catalog
         self._finisher = finisher
-        self._executors = dependencies.executors
+        self._executors = executors = dependencies.executors
+        self._limited = {
+            tag: executor for tag, executor in executors.items() if isinstance(executor, Limited)
+        }
+        self._ready = ready
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
         self._preparation = Preparation(dependencies.store, keys, defaults)
         self._secret_key = dependencies.secret_key
@@ -68,6 +74,7 @@ class AttemptRunner:
         """Run one attempt and return its outcome.
 
         Return None if the database refused its start, or the run was dropped in the meantime.
+        Raises NotStarted if its executor has no room for it.
         """
         # 1. Prepare it: needs, secrets and input.
         run, has_secrets = attempt.run, self._catalog.has_secrets(job)
@@ -88,14 +95,18 @@ class AttemptRunner:
             attempt.redaction = prepared.redaction
             attempt.sink = RedactedSink(attempt.sink, prepared.redaction)
             LOG_HIDES.set(prepared.redaction.text)
-        check = prepared.check
+        check = None if attempt.local.is_checked else prepared.check
         # 3. A run that must not be repeated stores its start before its action, in case this node
         #    dies. A check can be repeated, so it comes first.
         runs_once = attempt.is_marked = job.definition.delivery == "at_most_once"
+        if runs_once or check is not None or attempt.local.lane in self._ready.gates:
+            self._require_room(prepared.action)
         if runs_once and check is None and not await self._store_start(attempt):
             return None
         # Up to here, stopping the job stops the run. Don't wait between this and the executor.
         attempt.started_us = self._clock.now_us()
+        if attempt.local.lane in self._ready.gates:
+            self._ready.on_accepted(attempt.local.lane)
         salts = self._catalog.salts.get(project.id)
         secret, old = signing_secrets(self._secret_key, project.uuid, salts, attempt.started_us)
         work = AttemptRequest(
@@ -117,6 +128,7 @@ class AttemptRunner:
             work_id=prepared.work_id,
             holds=partial(self._has_lease, attempt),
             kill=attempt.kill,
+            runs_once=runs_once,
         )
         if self._tracer is not None:
             attempt.trace = self._tracer.begin(attempt.run, job, project, attempt.started_us)
@@ -129,14 +141,29 @@ class AttemptRunner:
             clock=self._clock,
             cancel=attempt.cancel,
             may_continue=partial(self.may_continue, attempt),
-            store_start=partial(self._store_start, attempt) if runs_once else None,
+            store_start=None if check is None else partial(self._after_check, attempt, work),
         )
-        return await perform(worker, work, check, job.definition.expect)
+        try:
+            return await perform(worker, work, check, job.definition.expect)
+        except NotStarted:
+            self.store_output(attempt, last=True)
+            raise
+
+    def _require_room(self, action: Action) -> None:
+        if executor := self._limited.get(str(action.__struct_config__.tag)):
+            executor.require_room(action)
+
+    async def _after_check(self, attempt: Attempt, work: AttemptRequest) -> bool:
+        """Return whether the action may follow its check. Raises NotStarted."""
+        attempt.local.is_checked = True
+        self._require_room(work.action)
+        return not work.runs_once or await self._store_start(attempt)
 
     async def _store_start(self, attempt: Attempt) -> bool:
         """Mark the run as running in the database; return False if it must not start."""
         if not await self._finisher.begin(attempt.run, attempt.started_us or self._clock.now_us()):
             return False
+        attempt.has_stored_start = True
         await self.may_continue(attempt)
         return not attempt.is_dropped
 
@@ -179,7 +206,7 @@ class AttemptRunner:
             if not attempt.is_overrun or task is None or task.uncancel():
                 raise
             return outcome_of_error(TimeoutError(), work)
-        except Bug:
+        except (Bug, LeaseInDoubt, NotStarted):
             raise
         except Exception as error:  # noqa: BLE001  (executor boundary)
             return outcome_of_error(error, work)
@@ -238,11 +265,11 @@ class AttemptRunner:
                 OutputChunk(
                     key=attempt.run.key,
                     attempt=attempt.run.attempt,
-                    offset=attempt.output_offset,
+                    offset=attempt.local.output_offset,
                     stream=stream,
                     at_us=now_us,
                     data=data,
                 )
             )
-            attempt.output_offset += len(data)
+            attempt.local.output_offset += len(data)
         self._finisher.output(chunks)

@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
+from everbell.core.alerts.alerts import read_alerts
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreError
 from everbell.domain.job import Job, Record, compile_schedule
-from everbell.domain.projects.sharing import Lane, needs_worker
+from everbell.domain.projects.sharing import NO_LINE, Lane, lane_of, line_of
 from everbell.domain.records import Project
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
@@ -28,9 +29,18 @@ class Entry(Record, frozen=True):
 
     job: Job
     schedule: Schedule | None
-    needs_worker: bool
+    lane: Lane
     has_secrets: bool
     problem: str = ""
+
+    def needs_claim(self, retry: Run) -> bool:
+        """Return whether the claim of a waiting retry keeps other runs from starting."""
+        definition, schedule = self.job.definition, self.schedule
+        if definition.limits or definition.overlap == "allow":
+            return bool(definition.limits)
+        if schedule is None or retry.key.trigger_id:
+            return True
+        return schedule.next_us(retry.key.slot_us) is not None
 
 
 class Catalog:
@@ -53,6 +63,15 @@ class Catalog:
     async def start(self) -> None:
         """Read whether there are jobs of several projects. Raises StoreError."""
         self.has_several_projects = await self._store.has_several_projects()
+        # An alert that an earlier release has stored would wait behind what it has to report.
+        if alerts := await read_alerts(self._store, None):
+            await self._store.set_lines({job.id: line_of(job.definition) for job in alerts})
+
+    async def store_lines(self, runs: Iterable[Run]) -> None:
+        """Store the lines of these runs' jobs, which earlier releases don't. Raises StoreError."""
+        entries = (self.get(run.key.job_id, run.version) for run in runs)
+        if lines := {entry.job.id: entry.lane[2] for entry in entries if entry is not None}:
+            await self._store.set_lines(lines)
 
     async def read_salts(self) -> None:
         """Read which secrets sign callbacks, if that has changed. Raises StoreError."""
@@ -128,7 +147,7 @@ class Catalog:
     def lane(self, run: Run) -> Lane:
         """Return the lane of a run; a job that isn't cached is assumed to need a worker."""
         entry = self.latest(run.key.job_id)
-        return run.project_id, entry is None or entry.needs_worker
+        return (run.project_id, True, NO_LINE) if entry is None else entry.lane
 
     def has_secrets(self, job: Job) -> bool:
         """Return whether a job refers to secrets."""
@@ -158,7 +177,7 @@ def _entry(job: Job) -> Entry:
     return Entry(
         job=job,
         schedule=schedule,
-        needs_worker=needs_worker(job.definition),
+        lane=lane_of(job.project_id, job.definition),
         has_secrets=has_references(job.definition),
         problem=problem,
     )

@@ -74,7 +74,9 @@ class ChangeWatcher(Service):
         counter = await self._store.change_counter()
         claims, inflight = self._run_loop.claims, self._run_loop.inflight
         has_changed = self.counter is not None and counter != self.counter
-        if has_changed or self._must_verify or claims.has_unreturned():
+        if has_changed:
+            self._run_loop.lingering.wake()
+        if has_changed or self._must_verify:
             self._must_verify = self._is_distrusted = False
             try:
                 self._run_loop.wake()
@@ -82,6 +84,9 @@ class ChangeWatcher(Service):
             except BaseException:
                 self._must_verify = True
                 raise
+        elif claims.has_unreturned():
+            await claims.return_given_up()
+            self._run_loop.wake()
         if counter != self.counter:
             await self._run_loop.catalog.read_salts()
         self.counter = counter

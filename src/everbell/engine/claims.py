@@ -21,15 +21,20 @@ from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, kill_scope, may_start
+from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.finisher import Finisher
-from everbell.engine.inflight import InFlight, LocalRun
+from everbell.engine.inflight import Attempt, InFlight
+from everbell.engine.lanes import LocalRun
 from everbell.ports.clock import Clock
+from everbell.ports.executor import NotStarted
 from everbell.ports.store import Finish, Finished, RunFilter, Store
 
 log = logging.getLogger(__name__)
 
 LISTED_MAX = 10_000
+RETRIES_KEPT = 1000
+"""If more retries wait than this, those whose claim protects nothing wait in the database."""
 SEARCH_PAUSES_S = (0.25, 0.5, 1, 2, 4, 8, 16, 32, 32, 32)
 """A claim may be committed after its connection broke, so one search for it isn't enough. Together,
 these pauses between searches are longer than a database works on a statement."""
@@ -49,6 +54,7 @@ class Claims:
         finisher: Finisher,
         *,
         events: RunEvents,
+        catalog: Catalog,
         on_returned: Callable[[], None],
     ) -> None:
         self._clock = clock
@@ -56,6 +62,7 @@ class Claims:
         self._inflight = inflight
         self._finisher = finisher
         self._events = events
+        self._catalog = catalog
         self._on_returned = on_returned
         self._search_at_s = math.inf
         self._search_pauses_s: Iterator[float] = iter(())
@@ -70,7 +77,7 @@ class Claims:
     async def verify(self) -> None:
         """Drop claims that are gone, return claims of stopped jobs, and cancel runs."""
         store, inflight = self._store, self._inflight
-        await self._return()
+        await self.return_given_up()
         waiting = self._unstarted()
         if waiting:
             kept = set(await store.still_claimed([(run.key, run.token) for run in waiting]))
@@ -86,7 +93,7 @@ class Claims:
             known = [run for run in due if run.key.job_id in jobs]
             stopped = [run.key for run in known if not _may_start(run, jobs[run.key.job_id], holds)]
             inflight.drop(stopped, "returning")
-            await self._return()
+            await self.return_given_up()
         if inflight.running or waiting:
             cancelled = await store.cancel_flags(self._events.node_id)
             self.cancel(cancelled)
@@ -160,11 +167,41 @@ class Claims:
 
     # Returned by this node ----------------------------------------------------------------------
 
-    async def _return(self) -> None:
+    def wait_for_room(self, attempt: Attempt, refusal: NotStarted) -> None:
+        """Let a run wait, with the same attempt, because its executor has no room for it."""
+        inflight, local = self._inflight, attempt.local
+        inflight.ready.close(local.lane, refusal)
+        if attempt.is_dropped or attempt.stop_reason == "fenced":
+            return
+        inflight.wait_for_worker(local, local.lane)
+        if attempt.cancel.is_set() and attempt.stop_reason != "node_stopped":
+            self.cancel([local.run.key], attempt.stop_reason)
+        elif attempt.has_stored_start:
+            inflight.drop([local.run.key], "returning")  # that erases the start
+            self._events.on_unverified()
+
+    def wait_for_retry(self, retry: Run, before: Run, *, lingers: bool) -> None:
+        """Let the next attempt of a run wait for its time. ``lingers``: the last one still runs.
+
+        The claim keeps the run's place under ``max_running`` and shared limits. Lingering work has
+        that place itself, so then the retry has to wait for one in the queue.
+        """
+        inflight, entry = self._inflight, self._catalog.latest(retry.key.job_id)
+        is_cancelled = retry.cancel_requested or before.cancel_requested
+        is_crowded = inflight.waiting_retries >= RETRIES_KEPT
+        returns = lingers or (is_crowded and entry is not None and not entry.needs_claim(retry))
+        inflight.add([retry], starts=not returns)
+        if is_cancelled:
+            self.cancel([retry.key])
+        elif returns:
+            inflight.drop([retry.key], "returning")
+
+    async def return_given_up(self) -> None:
         """Return the runs that are ``returning``; locked ones are retried next time."""
         runs = self._inflight.select("returning")
         if not runs:
             return
+        await self._catalog.store_lines(runs)
         locked = set(await self._store.hand_back(runs, self._clock.now_us()))
         for run in runs:
             local = self._inflight.get(run.key)
@@ -179,7 +216,7 @@ class Claims:
     async def return_all(self) -> None:
         """Return all runs that haven't started. Raises StoreError."""
         self.give_up_unstarted()
-        await self._return()
+        await self.return_given_up()
 
     async def return_late(self) -> None:
         """Return runs that wait too long for a worker: another node may have a free one."""
@@ -192,7 +229,7 @@ class Claims:
                 reason = local.run.reason or ready.refusal(local.lane)
                 local.run = replace(local.run, reason=reason)
             self._inflight.drop([local.run.key for local in late], "returning")
-            await self._return()
+            await self.return_given_up()
 
     async def return_early(self, now_us: int) -> None:
         """Return claims for times in the future, made while the clock was ahead.
@@ -208,7 +245,7 @@ class Claims:
             replace(run, claimed_us=now_us, due_us=now_us + run.due_us - (run.claimed_us or 0))
             for run in retries
         )
-        await self._return()
+        await self.return_given_up()
 
     def has_unreturned(self) -> bool:
         """Return whether claims are still to be returned because their jobs were locked."""

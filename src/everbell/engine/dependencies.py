@@ -65,6 +65,10 @@ class RunEvents(Protocol):
         """Return whether this node takes new work."""
         ...
 
+    def may_claim_alerts(self) -> bool:
+        """Return whether this node sends messages to people: also if its load is too high."""
+        ...
+
     def may_start(self) -> bool:
         """Return whether the claims are valid: the lease holds, and all changes are known."""
         ...

@@ -18,6 +18,7 @@ from everbell.domain.records import LIVING, Node, name_scope
 from everbell.domain.run import Run, RunKey, Settlement
 from everbell.domain.runs.work import listing_of
 from everbell.engine.agents.silent import SilentAgents
+from everbell.engine.blocked_lines import BlockedLines
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.run_loop import RunLoop
@@ -210,6 +211,8 @@ class Reporter(Service):
         self._attempts = run_loop.attempts
         self._inflight = run_loop.inflight
         self._claims = run_loop.claims
+        self._run_loop = run_loop
+        self._blocked = BlockedLines(store, run_loop.inflight)
         self._idle_steps = 0
 
     async def step(self) -> float:
@@ -241,7 +244,8 @@ class Reporter(Service):
                     )
                     self._claims.cancel([key], "superseded")
         await self._claims.return_late()
-        self._idle_steps = 0 if running else self._idle_steps + 1
+        is_blocked = await self._blocked.update(self._run_loop.node_id, self.clock.monotonic())
+        self._idle_steps = 0 if running or is_blocked else self._idle_steps + 1
         return IDLE_S if self._idle_steps >= IDLE_STEPS else self.period_s
 
     def on_active(self) -> None:

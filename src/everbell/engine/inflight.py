@@ -5,17 +5,15 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections import OrderedDict, deque
-from collections.abc import Callable, Container, Iterable
-from itertools import takewhile
+from collections.abc import Callable, Iterable
 from operator import attrgetter
-from typing import Literal
 
 from everbell.core.secrets.redaction import Redaction
 from everbell.domain.job import US
 from everbell.domain.projects.sharing import Capacity, Lane
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.run_rules import Moment, is_claim_certain
+from everbell.engine.lanes import LocalRun, Phase, WorkerQueue
 from everbell.ports.clock import Clock
 from everbell.ports.executor import CaptureSink
 from everbell.ports.observer import Trace
@@ -26,29 +24,8 @@ BURST = 10
 """This many runs that are due at the same time get a more precise timer."""
 WAKE_UP_MS = 0.3
 """A timer fires about this much later than requested, so it is set this much earlier."""
-STUCK_US = 1_000_000
-LONG_US = 5_000_000
-WORKERS_PER_PREFETCH = 4
-"""One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
 _OLDEST_FIRST = attrgetter("run.key.slot_us", "run.key.job_id")
 """The order of runs that are due at the same time."""
-
-Phase = Literal["waiting", "ready", "running", "ending", "returning", "gone"]
-"""``waiting`` until it is due; ``ready`` until a worker is free; ``running``; ``ending`` until its
-result is stored; ``returning`` until it is back in the database's queue; ``gone`` from the table.
-"""
-
-
-class LocalRun:
-    """A claimed run on this node, since ``added_us`` (monotonic). It gets a ``lane`` when ready."""
-
-    __slots__ = ("added_us", "lane", "phase", "run")
-
-    def __init__(self, run: Run, added_us: int) -> None:
-        self.run = run
-        self.added_us = added_us
-        self.phase: Phase = "waiting"
-        self.lane: Lane
 
 
 class Attempt:
@@ -57,6 +34,7 @@ class Attempt:
     ``has_begun``: its task has started to run. ``started_us``: when its executor was called.
     ``deadline_s`` (monotonic): an executor that runs longer is abandoned, as ``is_overrun``.
     ``stop_reason``: why it was stopped. ``is_marked``: the database knows that it runs.
+    ``has_stored_start``: the run would be lost with this node, because it must not be repeated.
     ``only_waits``: nothing runs here, so it takes no capacity, and any node can continue it.
     """
 
@@ -64,12 +42,12 @@ class Attempt:
         "cancel",
         "deadline_s",
         "has_begun",
+        "has_stored_start",
         "is_marked",
         "is_overrun",
         "kill",
         "local",
         "only_waits",
-        "output_offset",
         "redaction",
         "run",
         "sink",
@@ -91,9 +69,8 @@ class Attempt:
         self.deadline_s = math.inf
         self.is_overrun = False
         self.stop_reason = ""
-        self.is_marked = False
+        self.is_marked = self.has_stored_start = False
         self.only_waits = False
-        self.output_offset = 0
         self.trace: Trace | None = None
         self.redaction: Redaction | None = None
         if local.run.cancel_requested:
@@ -129,6 +106,7 @@ class InFlight:
         *,
         on_due: Callable[[list[LocalRun]], None],
         on_unverified: Callable[[], None],
+        on_open: Callable[[], None] = lambda: None,
     ) -> None:
         self._clock = clock
         self._on_due = on_due
@@ -138,7 +116,8 @@ class InFlight:
             ("waiting", "ready", "running", "ending", "returning", "gone"), 0
         )
         self.running: dict[RunKey, Attempt] = {}
-        self.ready = WorkerQueue(capacity)
+        self.ready = WorkerQueue(capacity, on_open)
+        self.waiting_retries = 0
         self._polled = Moment(0, 0)
         # Runs by their due time, and a heap of these times: thousands of runs can have the same.
         # Runs that were dropped or replaced stay in these lists, and are ignored.
@@ -184,8 +163,8 @@ class InFlight:
             known[key] = 0 if local.phase in {"ending", "returning"} else local.run.token
         return known
 
-    def add(self, runs: Iterable[Run]) -> None:
-        """Add claimed runs. Those that are due start during this call."""
+    def add(self, runs: Iterable[Run], *, starts: bool = True) -> None:
+        """Add claimed runs. With ``starts``, those that are due start during this call."""
         added_us = int(self._clock.monotonic() * US)
         for run in runs:
             key = run.key
@@ -196,7 +175,9 @@ class InFlight:
                 self.move(known, "gone")
             local = self._runs[key] = LocalRun(run, added_us)
             self._counts["waiting"] += 1
-            self._wait_until_due(local)
+            self.waiting_retries += run.attempt > 1
+            if starts:
+                self._wait_until_due(local)
         self.start_due()
 
     def _wait_until_due(self, local: LocalRun) -> None:
@@ -262,6 +243,8 @@ class InFlight:
         if local.phase == "gone":
             return
         self._counts[local.phase] -= 1
+        if local.run.attempt > 1 and local.phase == "waiting":
+            self.waiting_retries -= 1
         local.phase = phase
         if phase == "gone":
             del self._runs[local.run.key]
@@ -311,123 +294,3 @@ class InFlight:
         if had_ready != self._counts["ready"]:
             self.ready.forget_dropped()
         return [local.run for local in dropped]
-
-
-class WorkerQueue:
-    """The order in which due runs get a worker: lanes take turns, and each starts its oldest run.
-
-    ``crowded``: lanes without free workers for so long that their runs went back to the database.
-    """
-
-    def __init__(self, capacity: Capacity) -> None:
-        self.capacity = capacity
-        self.crowded: set[Lane] = set()
-        # May contain runs that were dropped since; they are ignored.
-        self._lanes: OrderedDict[Lane, deque[LocalRun]] = OrderedDict()
-        # The first run of each lane, and since when it has been the first.
-        self._lane_heads: dict[Lane, tuple[LocalRun, int]] = {}
-
-    def add(self, local: LocalRun) -> None:
-        """Queue a run in its lane."""
-        line = self._lanes.get(local.lane)
-        if line is None:
-            self._lanes[local.lane] = deque((local,))
-        else:
-            line.append(local)
-
-    def clear(self) -> None:
-        """Forget all runs."""
-        self.crowded.clear()
-        self._lanes.clear()
-        self._lane_heads.clear()
-
-    def forget_dropped(self) -> None:
-        """Remove runs that are no longer ready, so that they don't count."""
-        for lane, line in list(self._lanes.items()):
-            left = deque(local for local in line if local.phase == "ready")
-            if left:
-                self._lanes[lane] = left
-            else:
-                del self._lanes[lane]
-
-    def start_next(self, running: Container[RunKey]) -> LocalRun | None:
-        """Remove the next run for which there is capacity, and reserve that capacity.
-
-        A run whose earlier attempt is still in ``running`` waits for its end.
-        """
-        for lane, line in self._lanes.items():
-            if self.capacity.refusal(lane):
-                continue
-            local = _first(line, running)
-            if local is None:
-                continue
-            if not line:
-                del self._lanes[lane]
-            elif len(self._lanes) > 1:
-                self._lanes.move_to_end(lane)
-            self.capacity.take(lane)
-            return local
-        return None
-
-    def room(self) -> Capacity:
-        """Return the capacity for runs that would start soon: what is free, and a little more."""
-        full = {needs_worker for _, needs_worker in self.crowded}
-        connections, workers = self.capacity.size
-        left = self.capacity.copy(
-            (
-                0 if False in full else connections // WORKERS_PER_PREFETCH,
-                0 if True in full else workers // WORKERS_PER_PREFETCH,
-            )
-        )
-        for lane, line in self._lanes.items():
-            left.take(lane, len(line))
-        return left
-
-    def late(self, now_us: int) -> list[LocalRun]:
-        """Return the runs that another node should start, and mark their lanes as ``crowded``.
-
-        These are all runs of lanes in which nothing has started for ``STUCK_US``, and runs that
-        have waited for ``LONG_US`` although others of their lane start. Call this regularly.
-        """
-
-        def is_long(local: LocalRun) -> bool:
-            return max(local.run.due_us, local.run.claimed_us or 0) <= now_us - LONG_US
-
-        found: list[LocalRun] = []
-        firsts: dict[Lane, tuple[LocalRun, int]] = {}
-        for lane, line in self._lanes.items():
-            if not line:
-                continue
-            first, since_us = self._lane_heads.get(lane, (None, now_us))
-            if first is not line[0]:
-                since_us = now_us
-            firsts[lane] = (line[0], since_us)
-            late = list(line if now_us - since_us >= STUCK_US else takewhile(is_long, line))
-            if late:
-                self.crowded.add(lane)
-                found += late
-        self._lane_heads = firsts
-        return found
-
-    def refusal(self, lane: Lane) -> Literal["", "worker", "project_limit"]:
-        """Return why runs of a lane are left to other nodes; "" = they aren't."""
-        return (self.capacity.refusal(lane) or "worker") if lane in self.crowded else ""
-
-    def clear_crowded(self, room: Capacity, served: set[Lane]) -> None:
-        """Note that the database had no more runs for this ``room`` than those of ``served``."""
-        self.crowded -= {lane for lane in self.crowded - served if not room.refusal(lane)}
-
-
-def _first(line: deque[LocalRun], running: Container[RunKey]) -> LocalRun | None:
-    """Remove and return the first run of a lane that can start."""
-    at = 0
-    while at < len(line):
-        local = line[at]
-        if local.phase != "ready":
-            del line[at]
-        elif local.run.key in running:
-            at += 1
-        else:
-            del line[at]
-            return local
-    return None

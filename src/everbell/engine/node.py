@@ -168,6 +168,7 @@ class NodeEngine:
                 self.run_loop,
                 self.run_loop.quarantine,
                 self.run_loop.needs,
+                self.run_loop.lingering,
                 self.reconciler,
                 self.holds,
                 self.retention,
@@ -302,9 +303,11 @@ class NodeEngine:
 
     def may_claim(self) -> bool:
         """See RunEvents."""
-        heartbeat = self.heartbeat
-        is_open = self._is_running and not heartbeat.throttled and not heartbeat.drained
-        return is_open and heartbeat.lease_holds()
+        return not self.heartbeat.throttled and self.may_claim_alerts()
+
+    def may_claim_alerts(self) -> bool:
+        """See RunEvents."""
+        return self._is_running and not self.heartbeat.drained and self.heartbeat.lease_holds()
 
     def may_start(self) -> bool:
         """See RunEvents."""

@@ -19,7 +19,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from everbell.config.schema import Settings
+from everbell.config.schema import Engine, Settings
 from everbell.core.defaults import job_defaults
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import StoreUnknownOutcome
@@ -38,14 +38,18 @@ from everbell.engine.claims import Claims
 from everbell.engine.dependencies import NodeDependencies, RunEvents, look_ahead_us
 from everbell.engine.earlier_jobs import EarlierJobs
 from everbell.engine.finisher import Finisher
-from everbell.engine.inflight import Attempt, InFlight, LocalRun
+from everbell.engine.inflight import Attempt, InFlight
+from everbell.engine.lanes import LocalRun
+from everbell.engine.lingering import LingeringWork
 from everbell.engine.loads import Loads
 from everbell.engine.needs import WaitingRuns
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.quarantine import Quarantine
+from everbell.engine.queued_runs import NEVER_US, QueuedRuns
 from everbell.engine.service import Service, until_available
 from everbell.engine.successors import Successors
 from everbell.ports.clock import Clock
+from everbell.ports.executor import NotStarted
 from everbell.ports.observer import LOG_SUBJECT
 from everbell.ports.store import Finish, Finished, Share
 
@@ -55,14 +59,9 @@ SLOTS_PER_PASS = 20_000
 """How many slots to decide before other services get their turn; an outage leaves many."""
 FAIR_SHARE_DIVISOR = 10
 """A project with more than a tenth of the due jobs must not delay the others."""
-OFFERS_MAX = 100
-"""Offers taken at once while no worker is free: callbacks don't need one."""
-EARLY_OFFER_US = US // 2
-"""Clocks differ, so an offered run may be claimed this long before its time by the local clock."""
 CALLBACKS_PER_GROUP = 50
 TURNS_PER_GROUP = 4
 """After a group of callbacks, turns of the event loop pass, so the next reuses its connections."""
-NEVER_US = 1 << 62
 NO_SLOTS = Share(shards=(), behind_us=1 << 60)
 """The share of a node that decides no slots."""
 
@@ -99,14 +98,6 @@ class RunLoop(Service):
         self.successors = Successors(clock, store)
         self.needs = WaitingRuns(clock, store, self.catalog, events.on_released)
         self.finisher = Finisher(clock, store, self.loads, self._observer)
-        self.attempts = AttemptRunner(
-            clock,
-            dependencies=dependencies,
-            defaults=job_defaults(settings),
-            catalog=self.catalog,
-            finisher=self.finisher,
-            events=events,
-        )
         self.is_scheduler = "scheduler" in settings.node.roles
         self.is_worker = "worker" in settings.node.roles
         self.quarantine = Quarantine(
@@ -119,11 +110,10 @@ class RunLoop(Service):
             look_ahead_us=look_ahead_us(settings),
             grace_us=int(engine.misfire_grace * US),
             waits="" if self.is_worker else "worker",
+            up_since_us=clock.now_us() if engine.misfire_grace == Engine().misfire_grace else None,
         )
         self._batch_size = engine.batch_size
-        self._max_queue = engine.max_queue
         self._poll_s = engine.poll
-        self._sweep_us = int(settings.redis.sweep * US)
         self.capacity = Capacity(
             engine.max_workers,
             settings.callbacks.max_connections,
@@ -131,10 +121,27 @@ class RunLoop(Service):
             is_contested=lambda: self.catalog.has_several_projects,
         )
         self.inflight = InFlight(
-            clock, self.capacity, on_due=self._on_due, on_unverified=events.on_unverified
+            clock,
+            self.capacity,
+            on_due=self._on_due,
+            on_unverified=events.on_unverified,
+            on_open=self._on_open,
+        )
+        self._queued = QueuedRuns(store, settings, self.catalog, self.inflight, self._labels)
+        self.attempts = AttemptRunner(
+            clock,
+            dependencies=dependencies,
+            defaults=job_defaults(settings),
+            catalog=self.catalog,
+            finisher=self.finisher,
+            ready=self.inflight.ready,
+            events=events,
         )
         parts = (clock, store, self.inflight, self.finisher)
-        self.claims = Claims(*parts, events=events, on_returned=notifier.notify)
+        self.claims = Claims(
+            *parts, events=events, catalog=self.catalog, on_returned=notifier.notify
+        )
+        self.lingering = LingeringWork(clock, dependencies, self.inflight, self.claims, events)
         self._share: Share | None = None
         self._can_start = True
         self._will_start = False
@@ -144,11 +151,8 @@ class RunLoop(Service):
         self._nothing_runs.set()
         # After a start, slots that passed while no node was running come first.
         self._is_starting = True
-        self._poll_requested = False
         self._is_idle = False
         self._has_overdue = False
-        # When the next queued run that is known here is due: no other node offers it.
-        self._expected_us = NEVER_US
         self._plan_singly: set[int] = set()
         self._others_at_s = 0.0
         self._read_until_us = 0
@@ -161,7 +165,7 @@ class RunLoop(Service):
 
     def poll_now(self) -> None:
         """Look for work at once, including queued runs that no other node offered."""
-        self._poll_requested = True
+        self._queued.is_requested = True
         self.wake()
 
     def set_share(self, share: Share | None) -> None:
@@ -185,37 +189,41 @@ class RunLoop(Service):
             raise
 
     async def _pass(self) -> float:
-        if not self._may_claim():
+        may_claim, node_id = self._may_claim(), self.node_id
+        if not (may_claim or (self.is_worker and self._events.may_claim_alerts())):
             return self._poll_s
-        node_id = self.node_id
         if self.claims.is_search_due():
             await self.claims.find_lost()
-        if self._is_idle and not self._poll_requested:
+        if not may_claim:
+            async with self.deciding:
+                self._accept(node_id, await self._queued.take_alerts(node_id, self.clock.now_us()))
+            return self._poll_s
+        if self._is_idle and not self._queued.is_requested:
             # Nothing was due for a while: one query shows whether that is still true.
             wait_s = await self._pause(None, progress=False)
             if self._is_idle:
                 return wait_s
         if not self.is_worker:
-            self._poll_requested = False
+            self._queued.is_requested = False
             progress, wait_us = await self._decide(node_id, self._batch_size)
             return await self._pause(wait_us, progress=progress)
         if self._is_starting:
             # Claim queued runs later: slots that passed earlier didn't overlap with a run that is
             # taken over only now.
-            progress, _ = await self._decide(node_id, self._queue_space())
+            progress, _ = await self._decide(node_id, self._queued.space())
             labels = self._decided_labels
             next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
             overdue = next_us is not None and next_us <= self.clock.now_us()
             self._is_starting = progress and overdue
-            self._poll_requested = True
+            self._queued.is_requested = True
             return 0.0
         async with self.deciding:
-            taken = await self._take_queued(node_id)
+            offers = self._notifier.receives_offers
+            taken = await self._queued.take(node_id, self.clock.now_us(), receives_offers=offers)
             if not self._accept(node_id, taken):
                 return 0.0
-        progress, wait_us = await self._decide(node_id, self._queue_space())
-        has_more = len(taken) == self._batch_size
-        return 0.0 if has_more else await self._pause(wait_us, progress=progress)
+        progress, wait_us = await self._decide(node_id, self._queued.space())
+        return 0.0 if self._queued.has_more else await self._pause(wait_us, progress=progress)
 
     async def _decide(self, node_id: str, free: int) -> tuple[bool, int | None]:
         """Do steps 1 to 3 for the slots of due jobs; claim at most ``free`` of them.
@@ -303,7 +311,7 @@ class RunLoop(Service):
             options = self._planning
             if self._is_starting:
                 options = replace(options, look_ahead_us=0)
-            waits = self.inflight.ready.refusal((job.project_id, entry.needs_worker))
+            waits = self.inflight.ready.refusal(entry.lane)
             is_own = self._labels is None or matches(entry.job.definition.run_on, self._labels)
             if waits or is_full or not is_own:
                 options = replace(options, waits=waits or "worker")
@@ -347,51 +355,16 @@ class RunLoop(Service):
                 self._notifier.offer(queued)
         return has_overlaps or bool(stored)
 
-    async def _take_queued(self, node_id: str) -> list[Run]:
-        """Claim queued runs: all if a poll was requested, else those whose offer seems lost."""
-        most, room = min(self._queue_space(), self._batch_size), self._room()
-        if most <= 0 or max(room.free) <= 0:
-            return []
-        now_us = self.clock.now_us()
-        take_all = self._poll_requested or self._expected_us <= now_us
-        self._poll_requested = False
-        is_offered = not take_all and self._notifier.receives_offers
-        until_us = now_us - (self._sweep_us if is_offered else 0)
-        try:
-            taken = await self._store.take_queued(
-                node_id, until_us, most, room=room, labels=self._labels
-            )
-        except BaseException:
-            self._poll_requested |= take_all
-            raise
-        if self._expected_us <= now_us:
-            self._expected_us = NEVER_US
-        self._poll_requested |= take_all and len(taken) == most  # there may be more of them
-        await self.catalog.load_claimed(taken)
-        if take_all and len(taken) < most and self.inflight.ready.crowded:
-            self.inflight.ready.clear_crowded(room, {self.catalog.lane(run) for run in taken})
-        return taken
-
     async def claim_offered(self, keys: Sequence[RunKey]) -> None:
-        """Claim queued runs that another node offered.
-
-        They are due by that node's clock. If the local clock is a little behind, they wait here,
-        like slots that are claimed ahead.
-        """
+        """Claim queued runs that another node offered."""
         async with self.claims.claiming:
-            node_id, now_us = self.node_id, self.clock.now_us()
-            latest_us = max((key.slot_us for key in keys), default=now_us)
-            at_us = max(now_us, min(latest_us, now_us + EARLY_OFFER_US))
+            node_id = self.node_id
             try:
-                room = self._room()
-                runs = await self._store.take_queued(
-                    node_id, at_us, len(keys), keys, room=room, labels=self._labels
-                )
+                runs = await self._queued.take_offered(node_id, self.clock.now_us(), keys)
             except StoreUnknownOutcome:
                 self.claims.expect_lost()
                 self.wake()
                 raise
-            await self.catalog.load_claimed(runs)
             self._accept(node_id, runs)
 
     # 4. Wait ----------------------------------------------------------------------------------
@@ -415,6 +388,11 @@ class RunLoop(Service):
         for local in due:
             self.inflight.wait_for_worker(local, self.catalog.lane(local.run))
         self.start_ready()
+
+    def _on_open(self) -> None:
+        self._start_after(1)
+        if self._has_overdue:
+            self.poll_now()
 
     # 5. Execute -------------------------------------------------------------------------------
 
@@ -480,6 +458,8 @@ class RunLoop(Service):
                 self._events.on_refused()
                 return
             await self._finish(attempt, outcome, job)
+        except NotStarted as refusal:
+            self.claims.wait_for_room(attempt, refusal)
         except asyncio.CancelledError:
             if attempt.stop_reason != "fenced":
                 raise
@@ -500,9 +480,12 @@ class RunLoop(Service):
 
     async def _finish(self, attempt: Attempt, outcome: Outcome, job: Job | None) -> None:
         """Decide what an outcome means for the run, and pass the result to the finisher."""
+        if outcome.lingers and job is not None:
+            await self.lingering.keep(attempt, job)
         if attempt.redaction is not None:
             outcome = attempt.redaction.outcome(outcome)
         now_us, run = self.clock.now_us(), attempt.run
+        self.inflight.ready.on_ended(attempt.local.lane)
         settlement = self.attempts.settle(attempt, outcome, job, now_us)
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
@@ -529,9 +512,8 @@ class RunLoop(Service):
                 self._notifier.notify()
         run = answer.run
         if answer.outcome == "stored" and run is not None and run.state == "claimed":
-            self.inflight.add([run])  # the next attempt: back to step 4
-            if run.cancel_requested or local.run.cancel_requested:
-                self.claims.cancel([run.key])
+            lingers = self.lingering.is_running(local.run)
+            self.claims.wait_for_retry(run, local.run, lingers=lingers)  # back to step 4
         if self._has_overdue:
             self.poll_now()  # the run may have blocked others
 
@@ -541,20 +523,9 @@ class RunLoop(Service):
         self.start_ready()
         return self._events.may_claim()
 
-    def _queue_space(self) -> int:
-        """Return how many more runs may wait on this node."""
-        return self._max_queue - self.inflight.unstarted()
-
-    def _room(self) -> Capacity:
-        """Return the capacity for queued runs."""
-        return self.inflight.ready.room().without(self.catalog.unreadable())
-
     def room(self) -> int:
         """Return how many offers of queued runs to take; 0 while this node may not claim."""
-        if not self.is_worker or not self._may_claim():
-            return 0
-        connections, workers = self.inflight.ready.room().free
-        return max(min(self._queue_space(), max(workers, min(connections, OFFERS_MAX))), 0)
+        return self._queued.offers_wanted() if self.is_worker and self._may_claim() else 0
 
     async def next_due_us(self) -> int | None:
         """Return when the next slot or queued run for this node is due; None = there is none."""
@@ -570,7 +541,7 @@ class RunLoop(Service):
         if next_us is None:
             return self._poll_s
         if next_us > now_us:
-            self._expected_us = next_us
+            self._queued.expected_us = next_us
         times = {"ahead_us": ahead_us, "read_us": self._read_until_us}
         seconds = pause_s(now_us, next_us, **times, wait_us=wait_us, progress=progress)
         return min(seconds, self._poll_s)

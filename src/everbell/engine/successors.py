@@ -16,7 +16,7 @@ from everbell.core.health.health import Examiner, keep_in_view, note_end, read_r
 from everbell.core.pipelines.chains import followers
 from everbell.domain.alerts.alerts import AlertEvent, has_event, output_event, reports
 from everbell.domain.health.health import OVERDUE_US, HealthRecord
-from everbell.domain.job import AlertOn, Job
+from everbell.domain.job import US, AlertOn, Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Decision, SlotDecision
 from everbell.domain.pipelines.chain import FAILED
@@ -25,6 +25,8 @@ from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock
 from everbell.ports.store import Store
 
+SHORT_GAP_US = 180 * US
+"""Missed slots of this period, about that of a reboot, aren't reported if the job catches up."""
 CACHED_S = 5.0
 """How long alerts are cached for successful runs. After a failed run, they are read."""
 
@@ -36,8 +38,18 @@ def _is_old(run: Run, now_us: int) -> bool:
 
 def _is_last_for_long(decision: Decision, now_us: int) -> bool:
     """Return whether no run follows a decision's missed slots before they are overdue."""
-    has_run = decision.claims or any(mark.state == "queued" for mark in decision.marks)
-    return not has_run and (decision.next_slot_us or math.inf) > now_us + OVERDUE_US
+    return not _has_run(decision) and (decision.next_slot_us or math.inf) > now_us + OVERDUE_US
+
+
+def _has_run(decision: Decision) -> bool:
+    return bool(decision.claims) or any(mark.state == "queued" for mark in decision.marks)
+
+
+def _catches_up(job: Job, decision: Decision, now_us: int) -> bool:
+    """Return whether a job's latest slot makes up for a short gap, as the job has asked."""
+    is_short = decision.cursor_us >= now_us - SHORT_GAP_US
+    continues = _has_run(decision) or decision.marks[-1].reason == "overlap"
+    return is_short and continues and job.definition.misfire.policy == "latest"
 
 
 class Successors(Service):
@@ -169,6 +181,8 @@ class Successors(Service):
         notes, reported = [], []
         for job in await store.get_jobs(list(missed if alerts else rare)) if alerts or rare else ():
             marks = [mark for mark in missed[job.id].marks if mark.state == "missed"]
+            if _catches_up(job, missed[job.id], now_us):
+                continue
             is_drained = await examiner.is_drained(job)
             if job.id in rare and (is_drained or marks[-1].slot_us < now_us - OVERDUE_US):
                 notes.append((job, marks, is_drained))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import TypeVar
 
 from everbell.domain.run import Outcome
@@ -12,36 +12,16 @@ T = TypeVar("T")
 
 NOT_STARTED = "cancelled before it was started"
 NOT_SENT = "cancelled before it was sent"
-NO_LEASE = "the node could not renew its lease"
 
 WATCH_AFTER_S = 0.2
 """Most callbacks end sooner, even in a burst. Each of the others gets a timer and a task."""
 
 
-class LeaseCheck:
-    """Checks whether the node still has the run; ``held`` is the last result."""
-
-    __slots__ = ("_holds", "held")
-
-    def __init__(self, holds: Callable[[], bool]) -> None:
-        self._holds = holds
-        self.held = True
-
-    def holds(self) -> bool:
-        """Return whether the run certainly still belongs to this node."""
-        self.held = self._holds()
-        return self.held
-
-
-def interrupted(deadline: Deadline, place: str, timeout_s: float, *, held: bool) -> Outcome:
-    """Return the outcome of an interrupted request; ``held`` False = it was never sent."""
+def interrupted(deadline: Deadline, place: str, timeout_s: float) -> Outcome:
+    """Return the outcome of an interrupted request."""
     if not deadline.timed_out:
-        return Outcome(
-            state="cancelled", error="cancelled, connection closed" if held else NOT_SENT
-        )
+        return Outcome(state="cancelled", error="cancelled, connection closed")
     error = f"no complete response from {place} within {timeout_s:g} s"
-    if not held:
-        error = f"not sent within {timeout_s:g} s: {NO_LEASE}"
     return Outcome(state="timed_out", error=error)
 
 

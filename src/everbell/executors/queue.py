@@ -20,7 +20,11 @@ from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_SENT, Deadline, WatchLater
 from everbell.executors.http.callback import iso
 from everbell.ports.clock import Clock
-from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
+from everbell.ports.executor import (
+    AttemptRequest,
+    LeaseInDoubt,
+    OutputSink,
+)
 from everbell.ports.queue import Message, MessageQueues
 
 MAX_MESSAGES = 1000
@@ -140,10 +144,12 @@ class QueueExecutor:
             while self._waiting:
                 with _log_if_slow(list(self._waiting)):
                     problem = await self._queues.reach()
-                sending = list(islice((one for one in self._waiting if one.holds()), MAX_MESSAGES))
-                if not sending:
-                    await self._clock.sleep(LEASE_RECHECK_S)
-                    continue
+                for doubtful in [pending for pending in self._waiting if not pending.holds()]:
+                    del self._waiting[doubtful]
+                    if not doubtful.error.done():
+                        doubtful.error.set_exception(LeaseInDoubt())
+                if not (sending := list(islice(self._waiting, MAX_MESSAGES))):
+                    break
                 for pending in sending:
                     del self._waiting[pending]
                     pending.sent = not problem

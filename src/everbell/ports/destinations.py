@@ -10,13 +10,12 @@ from everbell.domain.job import Record
 class DestinationState(Record, frozen=True):
     """One destination (scheme, host and port, as in ``https://example.com:443``) on this node.
 
-    ``failures``: failed requests in a row. ``waiting``: requests that wait for the rate budget.
+    ``failures``: failed requests in a row.
     """
 
     destination: str
     breaker: Literal["closed", "open", "half_open"]
     failures: int
-    waiting: int
 
 
 @runtime_checkable

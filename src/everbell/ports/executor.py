@@ -3,18 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from email.message import EmailMessage
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import msgspec
 
 from everbell.domain.job import Action, Leftovers, Record
-from everbell.domain.run import Outcome, Run
+from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.run_input import Parent
+from everbell.domain.runs.waiting import Obstacle
 
 LEASE_RECHECK_S = 0.1
 """Seconds between two checks whether a claim is valid again."""
+
+
+class LeaseInDoubt(Exception):
+    """The target wasn't contacted, because the node may have lost the run."""
+
+
+class NotStarted(Exception):
+    """The target wasn't contacted, because a limit is full. The run waits, and keeps its attempt.
+
+    After ``wait_s`` seconds, there may be room for ``runs`` runs. None = when another run ends.
+    """
+
+    def __init__(self, obstacle: Obstacle, wait_s: float | None = None, runs: int = 1) -> None:
+        super().__init__(obstacle)
+        self.obstacle = obstacle
+        self.wait_s = wait_s
+        self.runs = runs
 
 
 class AttemptRequest(Record, frozen=True):
@@ -28,6 +46,7 @@ class AttemptRequest(Record, frozen=True):
     ``work_id``: the id of the first run of the same work; empty = this run is the first.
     ``is_searched``: the sink must receive all output, even the part that it won't store.
     ``ends_with_account``: the attempt fails if the account of its user has expired.
+    ``runs_once``: the target must not receive it twice. ``is_alert``: it passes all limits.
     ``holds``, called on the event loop, returns whether this node certainly still has the run: its
     lease is valid, and no other node has taken the run over.
     ``kill`` is set if a cancelled run must end now, without the usual time to clean up.
@@ -49,6 +68,8 @@ class AttemptRequest(Record, frozen=True):
     is_searched: bool = False
     ends_with_account: bool = False
     owner: str = ""
+    runs_once: bool = False
+    is_alert: bool = False
     holds: Callable[[], bool] = lambda: True  # for runs that can't be taken over
     kill: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     work_id: str = ""
@@ -112,14 +133,14 @@ class Executor(Protocol):
     """Runs actions of one kind.
 
     - ``run`` returns an Outcome for everything that the target does; it only raises
-      ``RefusedError`` (never retried) or ``Bug``.
+      ``RefusedError`` (never retried), ``NotStarted``, ``LeaseInDoubt`` or ``Bug``.
     - It ends within ``timeout_s`` plus a short grace period, with ``timed_out``, and leaves no
       process, connection or file descriptor open.
     - When ``cancel`` is set, it stops the target and returns ``cancelled``.
     - When its task is cancelled, it stops the target first.
     - The target receives the run's id, slot, attempt and token.
     - After waiting for a connection or a queue, it doesn't contact the target while ``holds()`` is
-      False, because another node may have the run. It waits until that changes or the attempt ends.
+      False, because another node may have the run. It raises ``LeaseInDoubt`` instead.
     - ``check`` raises RefusedError or ValidationError if the action can never work on this node
       (unknown interpreter, missing program, refused address). It does no slow I/O.
     """
@@ -134,6 +155,24 @@ class Executor(Protocol):
 
     async def close(self) -> None:
         """Close connections. May be called twice."""
+        ...
+
+
+@runtime_checkable
+class Limited(Protocol):
+    """An executor with limits of its own."""
+
+    def require_room(self, action: Action) -> None:
+        """Raise NotStarted if ``run`` would do so now. This reserves nothing."""
+        ...
+
+
+@runtime_checkable
+class LeavesWork(Protocol):
+    """An executor that can't always stop its target; the outcome then has ``lingers`` set."""
+
+    def still_running(self) -> Collection[tuple[RunKey, int]]:
+        """Return the run and the number of each attempt that has ended, but whose work hasn't."""
         ...
 
 

@@ -45,6 +45,7 @@ from everbell.ports.output import OutputChunk, OutputStore
 from everbell.ports.run_filter import RunFilter as RunFilter  # noqa: PLC0414
 from everbell.ports.secrets import SecretStore
 from everbell.ports.unfinished import UnfinishedStore
+from everbell.ports.waiting import WaitingStore
 from everbell.ports.work import WorkStore
 
 __all__ = [  # noqa: RUF022  (grouped by port)
@@ -513,6 +514,7 @@ class Store(
     DefinitionStore,
     RunStore,
     NeedsStore,
+    WaitingStore,
     HealthStore,
     WorkStore,
     OutputStore,

@@ -79,6 +79,7 @@ class Reading(Record, frozen=True):
     throttled: bool
     destinations: list[DestinationState]
     followers: int = 0
+    rate_limited: int = 0
 
 
 class JobReading(Record, frozen=True):
@@ -304,7 +305,6 @@ class Exposition:
 
     def _gauges(self, now: Reading) -> Iterable[Metric]:
         yield _gauge("node_info", "This node.", ("version",), {(self._version,): 1})
-        waiting = sum(one.waiting for one in now.destinations)
         for name, text, value in (
             ("live_runs", "Running runs.", now.live),
             ("workers", "Maximum number of concurrent runs.", now.workers),
@@ -312,7 +312,7 @@ class Exposition:
             ("lease_seconds", "Duration of a lease.", now.lease_s),
             ("throttled", "Whether the node takes no new runs.", now.throttled),
             ("followers", "Clients following run output.", now.followers),
-            ("callbacks_waiting", "Callbacks that wait for a rate limit.", waiting),
+            ("callbacks_waiting", "Callbacks that wait for a rate limit.", now.rate_limited),
         ):
             yield _gauge(name, text, (), {(): value})
         queues = {("timer",): now.timed, ("worker",): now.waiting, ("store",): now.ending}

@@ -1,7 +1,6 @@
 """What waits on its way to a target is not handed over once the claim may be another node's."""
 
 import asyncio
-import time
 
 import pytest
 
@@ -10,9 +9,10 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import HttpAction, QueueAction
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.queue import QueueExecutor
+from everbell.ports.executor import LeaseInDoubt
 from everbell.telemetry.clock import SystemClock
 from support.contracts.queue_offers import until
-from support.executor_contract import Claim, ListSink, assignment
+from support.executor_contract import Claim, ListSink, assignment, leased
 from support.queue_rigs import RedisRig
 
 
@@ -52,7 +52,7 @@ def way(request):
 
 def begin(executor, action, claim):
     work = assignment(action, holds=claim)
-    return asyncio.ensure_future(executor.run(work, asyncio.Event(), ListSink()))
+    return asyncio.ensure_future(leased(executor, work, asyncio.Event(), ListSink()))
 
 
 async def test_nothing_is_sent_until_the_claim_is_confirmed(way):
@@ -109,30 +109,17 @@ async def test_a_claim_that_is_lost_while_a_connection_is_made_is_not_sent(serve
     await executor.close()
 
 
-async def test_an_unsent_request_is_reported_and_does_not_count_as_a_destination_failure(server):
+async def test_an_unsent_request_has_no_outcome_and_does_not_count_as_a_destination_failure(server):
     executor = HttpExecutor(Callbacks(breaker_failures=1), SystemClock(), "everbell/test")
     for batch in (False, True):
         action = HttpAction(url=server.url, batch=batch)
-        work = assignment(action, holds=Claim(), timeout_s=0.3)
-        outcome = await executor.run(work, asyncio.Event(), ListSink())
-        assert outcome.state == "timed_out"
-        assert outcome.error.startswith("not sent within 0.3 s")
+        work = assignment(action, holds=Claim())
+        with pytest.raises(LeaseInDoubt):
+            await executor.run(work, asyncio.Event(), ListSink())
     assert server.seen == []
     assert [one.failures for one in executor.destinations()] in ([], [0])
     outcome = await executor.run(assignment(action), asyncio.Event(), ListSink())
     assert outcome.state == "succeeded"
-    await executor.close()
-
-
-async def test_who_was_kept_back_keeps_the_rate_afterwards(server):
-    executor = HttpExecutor(Callbacks(rate=20, burst=1), SystemClock(), "everbell/test")
-    claim = Claim()
-    attempts = [begin(executor, HttpAction(url=server.url), claim) for _ in range(6)]
-    await until(lambda: claim.asked > 12)
-    claim.sure = True
-    began = time.monotonic()
-    assert {one.state for one in await asyncio.gather(*attempts)} == {"succeeded"}
-    assert time.monotonic() - began > 5 / 20 * 0.9
     await executor.close()
 
 

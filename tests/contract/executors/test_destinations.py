@@ -11,6 +11,7 @@ from everbell.domain.job import HttpAction
 from everbell.executors.http import destinations
 from everbell.executors.http.destinations import Gate
 from everbell.executors.http.executor import HttpExecutor
+from everbell.ports.executor import NotStarted
 from everbell.telemetry.clock import SystemClock
 from support.executor_contract import ListSink, assignment
 from support.free_ports import free_port
@@ -39,6 +40,14 @@ async def go(http, url, **more):
     return await http.run(assignment(HttpAction(url=url), **more), asyncio.Event(), ListSink())
 
 
+async def refusal(http, url):
+    with pytest.raises(NotStarted):
+        http.require_room(HttpAction(url=url))
+    with pytest.raises(NotStarted) as raised:
+        await go(http, url)
+    return raised.value.obstacle, raised.value.wait_s
+
+
 async def test_it_is_left_alone_then_tried_once_then_called_again(server, caplog):
     caplog.set_level(logging.INFO)
     clock, status = HandClock(), 500
@@ -51,13 +60,7 @@ async def test_it_is_left_alone_then_tried_once_then_called_again(server, caplog
         for _ in range(3):
             assert (await go(http, server.url)).code == 500
         clock.now += 5
-        outcome = await go(http, server.url)
-        assert (outcome.state, outcome.retryable, outcome.code) == ("failed", True, None)
-        assert outcome.retry_after_s == 15
-        assert outcome.error == (
-            f"not sent: callbacks to 127.0.0.1:{server.port} are paused for 15.0 s"
-            " after repeated failures (setting callbacks.breaker_failures)"
-        )
+        assert await refusal(http, server.url) == ("breaker", 15)
         assert len(server.seen) == 3
         assert http.destinations()[0].breaker == "open"
         clock.now += 15
@@ -91,8 +94,7 @@ async def test_only_one_probe_at_a_time(server):
         server.reply = reply
         probe = asyncio.ensure_future(http.run(hanging, cancel, sink))
         await gone.wait()
-        outcome = await go(http, f"{server.url}/ok")
-        assert outcome.retry_after_s == 20
+        assert await refusal(http, server.url) == ("breaker", destinations.PROBE_WAIT_S)
         assert http.destinations()[0].breaker == "half_open"
         cancel.set()
         assert (await probe).state == "cancelled"
@@ -104,7 +106,7 @@ async def test_other_destinations_are_called(server):
     async with executor(HandClock(), breaker_failures=1) as http:
         refused = f"http://127.0.0.1:{free_port()}/"
         assert "refused" in (await go(http, refused)).error
-        assert "are paused" in (await go(http, refused)).error
+        assert await refusal(http, refused) == ("breaker", 30)
         assert (await go(http, server.url)).state == "succeeded"
         assert [one.breaker for one in http.destinations()] == ["closed", "open"]
 
@@ -138,41 +140,11 @@ async def test_no_answer_in_time_is_a_failure_of_the_destination(server):
         assert http.destinations()[0].failures == 1
 
 
-async def test_a_rate_is_kept_in_order(server):
-    async with executor(rate=50, burst=2) as http:
-        loop = asyncio.get_running_loop()
-        started = loop.time()
-        runs = [asyncio.ensure_future(go(http, f"{server.url}/{n}")) for n in range(12)]
-        await asyncio.sleep(0)
-        outcomes = await asyncio.gather(*runs)
-        took = loop.time() - started
-    assert {one.state for one in outcomes} == {"succeeded"}
-    assert took >= 10 / 50 * 0.95
-    order = [int(seen.request.path[1:]) for seen in server.seen]
-    assert sorted(order[:2]) == [0, 1]
-    assert order[2:] == list(range(2, 12))
-
-
-async def test_waiting_for_the_rate_limit_counts_towards_the_timeout_and_blocks_no_other_run(
-    server,
-):
+async def test_a_request_above_the_rate_is_not_started_and_blocks_no_other_destination(server):
     async with executor(HandClock(), rate=0.5, burst=1) as http:
         assert (await go(http, server.url)).state == "succeeded"
-        outcome = await go(http, server.url, timeout_s=1)
-        assert (outcome.state, outcome.retryable) == ("failed", True)
-        assert 1.5 < outcome.retry_after_s <= 2
-        assert "callbacks.rate" in outcome.error
-        cancel = asyncio.Event()
-        waiting = asyncio.ensure_future(
-            http.run(assignment(HttpAction(url=server.url)), cancel, ListSink())
-        )
-        other = f"http://localhost:{server.port}/"
-        assert (await go(http, other)).state == "succeeded"
-        lines = {one.destination: one.waiting for one in http.destinations()}
-        assert lines == {server.url: 1, other.rstrip("/"): 0}
-        cancel.set()
-        assert (await waiting).state == "cancelled"
-        assert {one.waiting for one in http.destinations()} == {0}
+        assert await refusal(http, server.url) == ("rate", 2)
+        assert (await go(http, f"http://localhost:{server.port}/")).state == "succeeded"
     assert len(server.seen) == 2
 
 
@@ -180,7 +152,7 @@ async def test_destinations_are_bounded(monkeypatch):
     monkeypatch.setattr(destinations, "MAX_DESTINATIONS", 3)
     gate = Gate(Callbacks(rate=1, burst=1), HandClock())
     for number in range(10):
-        await gate.enter(URL(f"http://h{number}/"), 1)
+        gate.enter(URL(f"http://h{number}/"))
     assert [one.destination for one in gate.destinations()] == [
         "http://h9:80",
         "http://h8:80",

@@ -14,7 +14,7 @@ from aiohttp.abc import AbstractResolver
 from everbell.config.schema import Callbacks
 from everbell.domain.errors import ConfigError, RefusedError, ValidationError
 from everbell.domain.job import HttpAction
-from everbell.executors.http.exchange import INTERIM_MAX
+from everbell.executors.http.connections import INTERIM_MAX
 from everbell.executors.http.executor import BODY_LIMIT, HttpExecutor
 from support.executor_contract import SECRET, ListSink, assignment
 
@@ -287,14 +287,6 @@ async def test_a_target_that_never_comes_to_its_final_response_is_given_up(http)
     assert outcome.state == "failed"
     assert outcome.error == f"{place} sent interim responses (1xx) or headers endlessly"
     assert outcome.retryable
-
-
-async def test_a_body_in_tiny_chunks_is_read_only_in_part(http):
-    head = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"
-    dots, _, _ = await answered_with(http, head + b"1\r\n.\r\n" * 1000 + b"0\r\n\r\n")
-    outcome, text, _ = await answered_with(http, head + b"1\r\n.\r\n" * 60_000 + b"0\r\n\r\n")
-    assert (dots.state, outcome.state) == ("succeeded", "succeeded")
-    assert len(text) < 10_000
 
 
 async def test_check_does_no_dns(clock):

@@ -20,7 +20,7 @@ from everbell.domain.job import CommandAction, ScriptAction
 from everbell.executors.launcher import connection
 from everbell.executors.process import running as process
 from everbell.executors.process.commands import CommandExecutor
-from support.executor_contract import ListSink, assignment, settled
+from support.executor_contract import ListSink, assignment, leased, settled
 from support.offline.loopback_only import python_path
 
 AS_ON_MACOS = """
@@ -193,7 +193,7 @@ async def test_an_order_that_waited_too_long_needs_the_lease_again(command, monk
         return answers.pop() if answers else cancel.set()
 
     work = assignment(CommandAction(argv=("echo", "started")))
-    outcome = await command.run(replace(work, holds=holds), cancel, sink)
+    outcome = await leased(command, replace(work, holds=holds), cancel, sink)
     assert (outcome.state, sink.chunks, answers) == ("cancelled", [], [])
 
 

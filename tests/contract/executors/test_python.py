@@ -5,7 +5,6 @@ import importlib
 import logging
 import sys
 import threading
-import time
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +15,7 @@ from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import PythonAction
 from everbell.executors.python.executor import PythonExecutor
+from everbell.ports.executor import LeaseInDoubt, NotStarted
 from support.contracts.queue_offers import until
 from support.executor_contract import (
     Claim,
@@ -261,11 +261,12 @@ async def test_a_thread_cannot_be_killed_and_its_late_result_is_refused(executor
     assert "can't be killed" in outcome.error
     alive = [t for t in threading.enumerate() if t.name.startswith("everbell-python")]
     assert alive
+    assert (outcome.lingers, len(executor.still_running())) == (True, 1)
     # Another takes its place: both threads are there for others.
-    ends = await asyncio.gather(*(perform(executor, of("none")) for _ in range(5)))
+    ends = await asyncio.gather(*(perform(executor, of("none")) for _ in range(2)))
     assert {one.state for one, _ in ends} == {"succeeded"}
     targets.GATE.set()
-    await asyncio.to_thread(time.sleep, 1.0)
+    await settled(lambda: not executor.still_running())
     assert sink.text("result") == ""
     assert "late" not in sink.text()
 
@@ -280,43 +281,26 @@ async def crowded(executor, targets):
     await asyncio.gather(*held)
 
 
-async def test_a_call_that_waited_for_a_thread_waits_for_its_claim(crowded, targets):
+async def test_without_a_free_thread_a_call_is_not_started(crowded, targets):
+    with pytest.raises(NotStarted):
+        crowded.require_room(of("count"))
+    with pytest.raises(NotStarted):
+        await perform(crowded, of("count"))
+    crowded.require_room(of("ashow"))
+    assert targets.COUNTED == []
+
+
+async def test_a_call_whose_thread_is_late_needs_its_claim_again(executor, targets, monkeypatch):
+    monkeypatch.setattr("everbell.executors.python.threads.FRESH_S", -1)
     claim = Claim()
-    attempt = asyncio.ensure_future(perform(crowded, of("count"), holds=claim))
-    await asyncio.sleep(0.1)
-    targets.GATE.set()
-    await until(lambda: claim.asked > 2)
+    for _ in range(3):
+        with pytest.raises(LeaseInDoubt):
+            await perform(executor, of("count"), holds=claim)
     assert targets.COUNTED == []
     claim.sure = True
-    assert (await attempt)[0].state == "succeeded"
+    assert (await perform(executor, of("count"), holds=claim))[0].state == "succeeded"
     assert len(targets.COUNTED) == 1
     assert claim.threads == {threading.get_ident()}
-
-
-@pytest.mark.parametrize("how", ["fence", "cancel", "timeout"])
-async def test_what_is_given_up_while_it_waits_for_a_thread_never_begins(crowded, targets, how):
-    claim, cancel = Claim(), asyncio.Event()
-    work = assignment(of("count"), holds=claim, timeout_s=0.3 if how == "timeout" else 10.0)
-    attempt = asyncio.ensure_future(crowded.run(work, cancel, ListSink()))
-    await asyncio.sleep(0.1)
-    targets.GATE.set()
-    if how != "timeout":
-        await until(lambda: claim.asked > 1)
-    if how == "fence":
-        attempt.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await attempt
-    elif how == "cancel":
-        cancel.set()
-    claim.sure = how != "timeout"
-    if how != "fence":
-        outcome = await attempt
-        assert outcome.state == {"cancel": "cancelled", "timeout": "timed_out"}[how]
-        assert "start" in outcome.error or "not begun" in outcome.error
-    claim.sure = True
-    ends = await asyncio.gather(*(perform(crowded, of("none")) for _ in range(6)))
-    assert {one.state for one, _ in ends} == {"succeeded"}
-    assert targets.COUNTED == []
 
 
 async def test_a_worker_thread_survives_every_exception(executor):
@@ -328,7 +312,8 @@ async def test_a_worker_thread_survives_every_exception(executor):
 
 async def test_threads_are_bounded_and_end(executor):
     count = len(threading.enumerate())
-    await asyncio.gather(*(perform(executor, of("add", args=(1,))) for _ in range(50)))
+    for _ in range(25):
+        await asyncio.gather(*(perform(executor, of("add", args=(1,))) for _ in range(2)))
     assert len([t for t in threading.enumerate() if t.name.startswith("everbell-py")]) <= 4
     await executor.close()
     await settled(lambda: len(threading.enumerate()) <= count)

@@ -23,6 +23,10 @@ class TestQueue(contracts.QueueContract):
     """See the contract."""
 
 
+class TestWaiting(contracts.WaitingContract):
+    """See the contract."""
+
+
 class TestLedger(contracts.LedgerContract):
     """See the contract."""
 

@@ -22,6 +22,7 @@ from support.contracts.rewind import RewindContract
 from support.contracts.rules import RulesContract
 from support.contracts.secrets import SecretsContract
 from support.contracts.sharing import SharingContract
+from support.contracts.waiting import WaitingContract
 from support.contracts.work import WorkContract
 
 __all__ = [
@@ -42,5 +43,6 @@ __all__ = [
     "RulesContract",
     "SecretsContract",
     "SharingContract",
+    "WaitingContract",
     "WorkContract",
 ]

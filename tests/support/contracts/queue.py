@@ -115,7 +115,7 @@ class QueueContract:
         for job, due in zip(jobs, (NOW - 1, NOW), strict=True):
             await store.enqueue(new_run(job, due=due), NOW)
         room = Capacity(workers=9, connections=9)
-        room.take((1, True))
+        room.take((1, True, 0))
         [taken] = await store.take_queued("n1", NOW, 1, room=room)
         assert taken.project_id == 2
 
@@ -140,7 +140,7 @@ class QueueContract:
             for job in (a, b):
                 await store.enqueue(new_run(job, f"{job.name}{number}", due=NOW - 9), NOW)
         await store.enqueue(new_run(c, "c"), NOW)
-        taken = await store.take_queued("n1", NOW, 10, room=Capacity(workers=1, connections=2))
+        taken = await store.take_queued("n1", NOW, 10, room=Capacity(workers=1, connections=3))
         assert [run.key.trigger_id for run in taken] == ["a0", "b0", "b1"]
         no_workers = Capacity(workers=0, connections=9)
         changed = replace(b, definition=definition("b", overlap="allow", action=command))

@@ -13,16 +13,17 @@ from everbell.domain.cluster.placement import shard_of
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, blocked
-from everbell.domain.projects.sharing import Capacity, needs_worker, take_turns
+from everbell.domain.projects.sharing import Capacity, lane_of, take_turns
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 from support.memory_store.definitions import MemoryDefinitions
 from support.memory_store.limits import has_room
+from support.memory_store.waiting import MemoryWaiting
 
 
-class MemoryClaims(MemoryDefinitions):
+class MemoryClaims(MemoryDefinitions, MemoryWaiting):
     """Implements the deciding half of RunStore."""
 
     async def due(
@@ -43,7 +44,7 @@ class MemoryClaims(MemoryDefinitions):
                 version=job.version,
                 project_id=job.project_id,
                 next_slot_us=job.next_slot_us,
-                active=data.active(job.id),
+                active=data.busy(job.id),
                 queued=sum(
                     run.state == "queued" and run.key.slot_us <= until_us
                     for run in data.unfinished_of(job.id)
@@ -147,9 +148,9 @@ class MemoryClaims(MemoryDefinitions):
         for run, job in waiting:
             if job.id in full:
                 continue
-            lane = (job.project_id, needs_worker(job.definition))
+            lane = lane_of(job.project_id, job.definition)
             bounded = job.definition.active_limit is not None
-            if bounded and data.active(job.id) >= job.definition.max_running:
+            if bounded and data.busy(job.id) >= job.definition.max_running:
                 full.add(job.id)
                 continue
             if not has_room(data, job):

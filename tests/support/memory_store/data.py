@@ -14,6 +14,7 @@ from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecisio
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import may_plan, may_start, never_starts
+from everbell.domain.runs.waiting import BlockedLine, Lingering
 from everbell.ports.cluster import ShardAssignment
 from everbell.ports.health import PendingReport
 from everbell.ports.store import NewRun, OutputChunk
@@ -51,6 +52,8 @@ class Data:
         self.expired: dict[int, int] = {}
         self.reports: dict[tuple[int, int], PendingReport] = {}
         self.nodes: dict[str, Node] = {}
+        self.blocked_lines: dict[str, list[BlockedLine]] = {}
+        self.lingering: dict[tuple[RunKey, int], tuple[Lingering, tuple[str, ...]]] = {}
         self.answers = {}
         self.signing = {}
         self.drains: dict[str, str] = {}
@@ -116,6 +119,19 @@ class Data:
     def active(self, job_id: int) -> int:
         """Return how many runs of the job are claimed or running."""
         return sum(run.state in ACTIVE for run in self.unfinished_of(job_id))
+
+    def busy(self, job_id: int) -> int:
+        """Return how many runs of the job are active or linger."""
+        lingering = self.live_lingering() if self.lingering else ()
+        return self.active(job_id) + sum(work.key.job_id == job_id for work, _ in lingering)
+
+    def is_alive(self, node: str) -> bool:
+        """Return whether a node is known, and neither dead nor gone."""
+        return node in self.nodes and self.nodes[node].state not in {"dead", "left"}
+
+    def live_lingering(self) -> list[tuple[Lingering, tuple[str, ...]]]:
+        """Return the lingering work of live nodes, each with its shared limits."""
+        return [pair for _, pair in sorted(self.lingering.items()) if self.is_alive(pair[0].node)]
 
     def unfinished_of(self, job_id: int) -> Iterable[Run]:
         """Return the job's runs that are not final."""

@@ -34,6 +34,7 @@ from support.memory_store.audit import noted
 from support.memory_store.data import Data, by_id, stored
 from support.memory_store.limits import MemoryLimits
 from support.memory_store.secrets import MemorySecrets
+from support.memory_store.waiting import keep_active_runs
 
 
 class MemoryDefinitions(MemoryLimits, MemorySecrets):
@@ -336,6 +337,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
         version = data.jobs[job_id].version
         if expected_version is not None and version != expected_version:
             raise job_changed(job_id, version, expected_version)
+        keep_active_runs(data, data.jobs[job_id])
         runs = list(data.of_job(job_id).values())
         for run in runs:
             data.forget(run.key)

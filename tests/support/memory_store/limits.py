@@ -47,7 +47,7 @@ class MemoryLimits:
             project_id=project_id,
             name=name,
             most=self._data.limits.get((project_id, name), 1),
-            active=sum(self._data.active(job.id) for job in jobs),
+            active=_used(self._data, project_id, name),
             jobs=len(jobs),
         )
 
@@ -61,10 +61,15 @@ def sharing(data: Data, project_id: int, name: str) -> list[Job]:
     ]
 
 
+def _used(data: Data, project_id: int, name: str) -> int:
+    lingering = (work for work, limits in data.live_lingering() if name in limits)
+    active = sum(data.active(job.id) for job in sharing(data, project_id, name))
+    return active + sum(work.project_id == project_id for work in lingering)
+
+
 def has_room(data: Data, job: Job) -> bool:
     """Return whether every limit of the job allows another run."""
     return all(
-        sum(data.active(other.id) for other in sharing(data, job.project_id, name))
-        < data.limits.get((job.project_id, name), 1)
+        _used(data, job.project_id, name) < data.limits.get((job.project_id, name), 1)
         for name in job.definition.limits
     )

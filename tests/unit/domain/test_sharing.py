@@ -10,10 +10,10 @@ from everbell.domain.projects.sharing import (
 )
 
 CALL, COMMAND = HttpAction(url="http://x/"), CommandAction(argv=("true",))
-A, B, A_CALLS = (1, True), (2, True), (1, False)
+A, B, A_CALLS = (1, True, 0), (2, True, 0), (1, False, 0)
 
 
-def fill(room: Capacity, lane: tuple[int, bool]) -> int:
+def fill(room: Capacity, lane: tuple[int, bool, int]) -> int:
     """Start runs of a lane until one is refused; return how many were started."""
     count = 0
     while not room.refusal(lane):
@@ -51,13 +51,13 @@ def test_beside_others_a_project_leaves_some_workers_free(workers, first, second
 
 def test_ten_greedy_projects_still_leave_a_worker_for_a_new_one():
     room = Capacity(workers=100, connections=0, is_contested=lambda: True)
-    lanes = [(project, True) for project in range(10)]
+    lanes = [(project, True, 0) for project in range(10)]
     while any(not room.refusal(lane) for lane in lanes):
         for lane in lanes:
             if not room.refusal(lane):
                 room.take(lane)
     assert room.free[True] > 0
-    assert not room.refusal((99, True))
+    assert not room.refusal((99, True, 0))
 
 
 def test_a_limit_counts_all_runs_of_a_project():

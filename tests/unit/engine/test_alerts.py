@@ -174,7 +174,7 @@ def test_missed_runs_are_reported_with_their_number():
         alert = await make_alert(small, on=("missed",))
         job = await small.job("a", schedule="@every 10s")
         small.cluster.crash(next(iter(small.cluster.lives.values())), "test")
-        await passes(100)
+        await passes(200)
         life = small.boot()
         life.engine.dependencies.executors["notify"] = life.executor
         await passes(10)

@@ -12,7 +12,8 @@ from everbell.domain.job import US
 from everbell.domain.projects.sharing import Capacity, Lane
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.run_rules import Moment, is_claim_certain
-from everbell.engine.inflight import BURST, LONG_US, STUCK_US, InFlight, LocalRun, WorkerQueue
+from everbell.engine.inflight import BURST, InFlight
+from everbell.engine.lanes import LONG_US, STUCK_US, LocalRun, WorkerQueue
 from support.engine_bench import (
     BASE_US,
     SimClock,
@@ -21,7 +22,7 @@ from support.engine_bench import (
     virtually,
 )
 
-A, B, A_CALLS = (1, True), (2, True), (1, False)
+A, B, A_CALLS = (1, True, 0), (2, True, 0), (1, False, 0)
 
 
 def queue(workers: int, connections: int) -> WorkerQueue:

@@ -31,7 +31,7 @@ def test_one_probe_closes_it():
     breaker = opened()
     probe = begin(breaker, 10.0)
     assert breaker.state == "half_open"
-    assert breaker.wait_s(10.0) == 10.0
+    assert breaker.wait_s(10.0) == 1.0
     breaker.succeeded(probe)
     assert breaker.state == "closed"
     assert breaker.consecutive_failures == 0

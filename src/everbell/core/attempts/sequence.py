@@ -16,7 +16,7 @@ from everbell.domain.job import Action, Expect
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import Outcome
 from everbell.ports.clock import Clock
-from everbell.ports.executor import AttemptRequest, OutputSink
+from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, LeaseInDoubt, OutputSink
 
 NO_START = b"everbell: min_duration was not checked, because the job didn't report its start\n"
 _COLOUR = re.compile(rb"\x1b(?:\[[0-9;:]{0,60}[mK]|\(B)")
@@ -42,14 +42,14 @@ class Worker(NamedTuple):
 async def perform(
     worker: Worker, work: AttemptRequest, check: Action | None, expect: Expect | None
 ) -> Outcome | None:
-    """Return the outcome of an attempt; None = ``store_start`` has refused it.
+    """Return the outcome of an attempt; None = ``store_start`` has refused it. Raises NotStarted.
 
     Without a check, nothing waits between this call and the executor.
     """
     # 1. The check decides whether there is anything to do.
     if check is not None:
         request = replace(work, action=check, timeout_s=min(work.timeout_s, CHECK_TIMEOUT_S))
-        checked = await worker.call(request, worker.sink)
+        checked = await with_lease(worker, request, worker.sink)
         if worker.cancel.is_set() or (worker.may_continue and not await worker.may_continue()):
             return Outcome(state="cancelled")
         if (ended := _after_check(check, checked, worker.sink)) is not None:
@@ -60,8 +60,24 @@ async def perform(
     if worker.cancel.is_set():
         return Outcome(state="cancelled")
     if expect is None:
-        return await worker.call(work, worker.sink)
+        return await with_lease(worker, work, worker.sink)
     return await _call_expecting(worker, work, expect)
+
+
+async def with_lease(worker: Worker, work: AttemptRequest, sink: OutputSink) -> Outcome:
+    """Call an executor. If the lease kept it from starting, wait, and give it its whole time again.
+
+    The run keeps its place meanwhile, because no other run can start either.
+    """
+    while True:
+        try:
+            return await worker.call(work, sink)
+        except LeaseInDoubt:
+            await worker.clock.sleep(LEASE_RECHECK_S)
+        while not (worker.cancel.is_set() or work.holds()):
+            await worker.clock.sleep(LEASE_RECHECK_S)
+        if worker.cancel.is_set():
+            return Outcome(state="cancelled", error="cancelled before it was started")
 
 
 class TextSearch:
@@ -128,7 +144,7 @@ async def _call_expecting(worker: Worker, work: AttemptRequest, expect: Expect) 
     hiding = RedactedWriter(search, redaction) if texts and redaction is not None else None
     started_s = worker.clock.monotonic()
     both = _Both(worker.sink, hiding or search)
-    outcome = await worker.call(replace(work, is_searched=bool(texts)), both)
+    outcome = await with_lease(worker, replace(work, is_searched=bool(texts)), both)
     took_s: float | None = worker.clock.monotonic() - started_s
     if hiding is not None:
         hiding.flush()

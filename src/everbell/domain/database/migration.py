@@ -155,10 +155,20 @@ PARTS = (
 # Counters, which continue after the old values: deleted ids, and fencing tokens.
 CARRIED_FROM = frozenset({"fence", "sqlite_sequence"})
 CARRIED_INTO = frozenset({"counters", "partitions", "schema_version"})
-RECREATED = frozenset({"assignment", "shard_loads", "spare_leases"})
+RECREATED = frozenset(
+    {"assignment", "blocked_lines", "lingering", "lingering_limits", "shard_loads", "spare_leases"}
+)
 """Tables that nodes fill again after a migration."""
-UNSET = frozenset({("nodes", "presence"), ("jobs", "release_policy"), ("jobs", "release_until_us")})
-"""Columns of the target that keep their defaults, because only nodes of the target use them."""
+UNSET = frozenset(
+    {
+        ("nodes", "presence"),
+        ("jobs", "release_policy"),
+        ("jobs", "release_until_us"),
+        ("runs", "line"),
+        ("ended_runs", "line"),
+    }
+)
+"""Columns of the target that aren't copied: only its nodes use them, or a trigger sets them."""
 DAY_US = 86_400 * US
 COUNTED = ("projects", "credentials", "jobs", "holds", "audit")
 """Tables whose last id is copied, so that no id is used twice."""
@@ -184,7 +194,7 @@ def shapes(
     """
     found: list[Shape] = []
     problems: list[str] = []
-    taken: set[tuple[str, str]] = set()
+    taken = set(UNSET)
     for part in PARTS:
         columns = target.get(part.name)
         if columns is None:

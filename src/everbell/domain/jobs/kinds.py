@@ -17,6 +17,7 @@ class ActionKind(NamedTuple):
 
     ``rights``: ``EXEC`` if it runs code or feeds other programs; ``ANY_USER`` if that is as root.
     ``needs_worker``: it takes a process or a thread, instead of only waiting for a response.
+    ``target``: the field that names what it calls; runs with another target don't wait behind it.
     ``runs_on_agents``: it needs nothing from the database or the node's settings.
     ``runs_elsewhere``: Everbell doesn't start the work, and only waits for its pings.
     ``sends_messages``: it reports to people, as an alert does, and is never reported itself.
@@ -35,6 +36,7 @@ class ActionKind(NamedTuple):
     record: type[Action]
     rights: Rights
     needs_worker: bool
+    target: str
     runs_on_agents: bool
     runs_elsewhere: bool
     sends_messages: bool
@@ -69,6 +71,7 @@ KINDS = (
         record=job.HttpAction,
         rights=Rights.ORDINARY,
         needs_worker=False,
+        target="url",
         runs_on_agents=False,
         runs_elsewhere=False,
         sends_messages=False,
@@ -88,6 +91,7 @@ KINDS = (
         record=job.CommandAction,
         rights=Rights.EXEC,
         needs_worker=True,
+        target="",
         runs_on_agents=True,
         runs_elsewhere=False,
         sends_messages=False,
@@ -107,6 +111,7 @@ KINDS = (
         record=job.ScriptAction,
         rights=Rights.EXEC,
         needs_worker=True,
+        target="",
         runs_on_agents=True,
         runs_elsewhere=False,
         sends_messages=False,
@@ -127,6 +132,7 @@ KINDS = (
         record=job.ContainerAction,
         rights=Rights.ANY_USER,  # the engine's socket gives root access to the machine
         needs_worker=True,
+        target="",
         runs_on_agents=True,
         runs_elsewhere=False,
         sends_messages=False,
@@ -146,6 +152,7 @@ KINDS = (
         record=job.PythonAction,
         rights=Rights.EXEC,
         needs_worker=True,
+        target="function",
         runs_on_agents=False,
         runs_elsewhere=False,
         sends_messages=False,
@@ -165,6 +172,7 @@ KINDS = (
         record=job.QueueAction,
         rights=Rights.EXEC,
         needs_worker=False,
+        target="driver",
         runs_on_agents=False,
         runs_elsewhere=False,
         sends_messages=False,
@@ -184,6 +192,7 @@ KINDS = (
         record=job.ExternalAction,
         rights=Rights.ORDINARY,
         needs_worker=False,
+        target="",
         runs_on_agents=False,
         runs_elsewhere=True,
         sends_messages=False,
@@ -203,6 +212,7 @@ KINDS = (
         record=job.NotifyAction,
         rights=Rights.ORDINARY,
         needs_worker=False,
+        target="",
         runs_on_agents=False,
         runs_elsewhere=False,
         sends_messages=True,

@@ -29,6 +29,8 @@ SINGLE_ROWS_MAX = 10
 """If more slots than this in a row are skipped or missed, they share one row."""
 QUEUE_MAX = 1000
 """Maximum queued runs of one job; further slots are skipped."""
+STALL_US = 60 * US
+"""Under ``skip``, a slot is on time for this long if a node was up, as in cron."""
 PLANNING_ERRORS = (ValueError, OverflowError, ArithmeticError)
 """What ``plan`` may raise for a job with extreme values; this must not stop a node."""
 
@@ -38,13 +40,15 @@ class PlannerOptions(Record, frozen=True):
 
     ``ranges`` False = one row for each slot, because the store has rows within a range. ``waits``:
     why the node can't start the runs itself (such as ``worker``); slots are then queued when they
-    are due, for any node that can. Empty = they are claimed ahead.
+    are due, for any node that can. Empty = they are claimed ahead. ``up_since_us``: from when
+    ``STALL_US`` applies; None = the user has chosen the grace.
     """
 
     look_ahead_us: int
     grace_us: int
     ranges: bool = True
     waits: Literal["", "worker", "project_limit"] = ""
+    up_since_us: int | None = None
 
 
 class Plan(Struct, frozen=True):
@@ -95,8 +99,21 @@ def plan(
         slots = held[0][1] if held else rest
         if len(slots) > SLOTS_MAX:
             return _drop_backlog(due, definition.misfire, slots, (now_us, limits.ranges), schedule)
+    if definition.misfire.policy == "skip" and slots[0] < now_us - limits.grace_us:
+        limits = _after_stall(slots[bisect_left(slots, now_us + 1) - 1], schedule, now_us, limits)
     fires, marks = _choose(due, definition.misfire, slots, now_us, limits)
     return _Overlap(due, definition, now_us, limits).settle(slots, fires, marks, schedule)
+
+
+def _after_stall(
+    slot_us: int, schedule: Schedule, now_us: int, limits: PlannerOptions
+) -> PlannerOptions:
+    """Extend the grace to the latest passed slot, unless the next slot is nearer."""
+    late_us, next_us = now_us - slot_us, schedule.next_us(slot_us)
+    was_up = limits.up_since_us is not None and limits.up_since_us <= slot_us
+    if was_up and late_us <= STALL_US and (next_us is None or late_us <= next_us - now_us):
+        return replace(limits, grace_us=max(late_us, limits.grace_us))
+    return limits
 
 
 def _slots(cursor_us: int, schedule: Schedule, until_us: int) -> list[int]:

@@ -24,7 +24,13 @@ from everbell.domain.run_input import Parent
 from everbell.engine.agents.room import Room
 from everbell.ports.agents import MAX_ERROR, Claim, Order, Piece, Report, Result
 from everbell.ports.clock import Clock, Entropy
-from everbell.ports.executor import AttemptRequest, CaptureSink, Executor, OutputSink
+from everbell.ports.executor import (
+    AttemptRequest,
+    CaptureSink,
+    Executor,
+    LeaseInDoubt,
+    OutputSink,
+)
 from everbell.ports.observer import LOG_HIDES, LOG_SUBJECT
 
 StopReason = Literal["", "cancelled", "node_stopped"]
@@ -218,5 +224,7 @@ class AgentAttempt:
         try:
             async with asyncio.timeout(work.timeout_s + OVERRUN_GRACE_S):
                 return await executor.run(work, self._cancel, sink)
+        except LeaseInDoubt:
+            raise
         except Exception as error:  # noqa: BLE001  (executor boundary)
             return outcome_of_error(error, work)

@@ -20,7 +20,7 @@ from everbell.domain.cluster.formats import stored_form
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import US, Job
 from everbell.domain.machines.accounts import ends_with_account
-from everbell.domain.projects.sharing import Capacity
+from everbell.domain.projects.sharing import NO_LINE, Capacity
 from everbell.domain.records import Node, Project
 from everbell.domain.run import ACTIVE, Run
 from everbell.domain.runs.run_rules import kill_scope
@@ -97,6 +97,7 @@ class Dispatcher:
         valid = [(own[key], report) for key, report in reports.items() if key in own]
         ended, busy = await self._results.store(valid, sent_us)
         active = [it for run in own.values() if (it := ended.get(run.key, run)) is not None]
+        await self._results.end_lingering(node.id, message.runs)
         if message.is_leaving and not active:
             await self._sessions.leave(node)
             return Orders(is_over=True)
@@ -141,7 +142,7 @@ class Dispatcher:
         is_shared = agent.project_id is None and catalog.has_several_projects
         room = Capacity(free + len(held), 0, self._project_most, lambda: is_shared)
         for run in held:
-            room.take((run.project_id, True))
+            room.take((run.project_id, True, NO_LINE))
         runs = await self._store.take_queued(
             node.id, now_us, min(free, ORDERS_MAX), keys, room=room, labels=agent.labels
         )

@@ -86,6 +86,14 @@ class AgentResults:
             self._on_released()
         return ended, busy
 
+    async def end_lingering(self, session: str, reports: Sequence[Report]) -> None:
+        """Free the shared limits of deleted jobs whose commands have ended. Raises StoreError."""
+        running = {report.run for report in reports if report.result is None}
+        own = (work for work in await self._store.list_lingering() if work.node == session)
+        if ended := [work for work in own if work.key.id not in running]:
+            await self._store.end_lingering(ended)
+            self._on_released()
+
     async def end_without_agent(self, run: Run, job: Job, outcome: Outcome) -> None:
         """End a run that no agent reports on. A locked one stays as it is. Raises StoreError."""
         now_us = self._clock.now_us()

@@ -16,7 +16,11 @@ from everbell.executors.container.programs import Command, Setting, Start
 from everbell.executors.container.stopping import stop
 from everbell.executors.deadline import NOT_STARTED, Deadline
 from everbell.ports.clock import Clock
-from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
+from everbell.ports.executor import (
+    AttemptRequest,
+    LeaseInDoubt,
+    OutputSink,
+)
 
 _OFF = "containers are switched off on this machine"
 _OFF_HINT = "set containers.socket, such as /var/run/docker.sock"
@@ -63,8 +67,8 @@ class ContainerExecutor:
             program = Command(setting) if action.argv else Start(setting)
             if (refusal := await program.prepare()) is not None:
                 return refusal
-            while not work.holds():
-                await self._clock.sleep(LEASE_RECHECK_S)
+            if not work.holds():
+                raise LeaseInDoubt
             # In a task that outlasts the deadline: it reads the output while the program stops.
             running = asyncio.ensure_future(program.run())
             started.append((program, running, found.containers[0].name))

@@ -20,6 +20,7 @@ from everbell.domain.job import US, HttpAction
 from everbell.domain.run import Outcome, Run
 from everbell.executors.deadline import Deadline, interrupted
 from everbell.executors.http import callback
+from everbell.executors.http.destinations import Admission
 from everbell.executors.http.error_messages import where
 from everbell.executors.http.exchange import Exchange, Request, Signed
 from everbell.ports.clock import Clock
@@ -28,9 +29,7 @@ from everbell.ports.executor import AttemptRequest, OutputSink
 BATCH_KEEP = 4 * 1024
 """Bytes of the response that each run of a chunk stores."""
 
-Key = tuple[
-    str, str, tuple[tuple[str, str], ...], tuple[str, ...], str, str, bytes, bytes, tuple[str, ...]
-]
+Key = tuple[object, ...]
 
 
 class Shared(Struct, frozen=True):
@@ -46,12 +45,11 @@ class Shared(Struct, frozen=True):
 class BatchedRun:
     """One run of a chunk, with its element of the array. ``ended`` receives its outcome."""
 
-    __slots__ = ("element", "ended", "holds", "run", "sink", "timeout_s")
+    __slots__ = ("element", "ended", "holds", "run", "sink")
 
     def __init__(self, work: AttemptRequest, element: bytes, sink: OutputSink) -> None:
         self.run = work.run
         self.holds = work.holds
-        self.timeout_s = work.timeout_s
         self.element = element
         self.sink = sink
         self.ended: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
@@ -60,14 +58,31 @@ class BatchedRun:
 class Chunk:
     """One request that collects runs or is being sent. It also receives the response."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(
+        self,
+        shared: Shared,
+        sign: Callable[[Chunk], Signed],
+        admission: Admission | None,
+        *,
+        runs_once: bool,
+    ) -> None:
         self.shared = shared
+        self.request = Request(
+            method=shared.action.method,
+            target=shared.target,
+            sign=lambda: sign(self),
+            is_success=shared.is_success,
+            timed_out=lambda: self.timed_out,
+            keep_bytes=BATCH_KEEP,
+            holds=lambda: all(member.holds() for member in self.members),
+            admission=admission,
+            runs_once=runs_once,
+        )
         self.members: dict[BatchedRun, None] = {}
         self.size = 2
         self.closed = asyncio.Event()
         self.sent = 0
         self.timed_out = False
-        self.held = True
         self.task: asyncio.Task[Outcome] | None = None
 
     def fits(self, element: bytes, most: int, limit: int) -> bool:
@@ -89,13 +104,6 @@ class Chunk:
             self.task.cancel()
             await asyncio.wait({self.task})
 
-    def holds(self) -> bool:
-        """Return whether all runs still belong to this node; the chunk isn't sent until they do."""
-        self.held = all(member.holds() for member in self.members)
-        if not self.held:
-            self.sent = 0
-        return self.held
-
     def write(self, stream: str, data: bytes) -> None:
         """Pass a part of the response to every run."""
         for member in self.members:
@@ -103,6 +111,8 @@ class Chunk:
 
     def end(self, task: asyncio.Task[Outcome]) -> None:
         """Pass the outcome to every run that waits for it."""
+        if self.request.admission is not None:
+            self.request.admission.report("dropped")  # in case it was never sent
         # An interrupted run has stopped waiting a turn before it leaves the chunk.
         members, self.members = [one for one in self.members if not one.ended.done()], {}
         closing = Outcome(state="cancelled", error="the node is shutting down")
@@ -146,7 +156,8 @@ class Batcher:
         if not deadline.timed_out and chunk.sent > 1:
             error = f"cancelled after it was sent to {place}, with {chunk.sent - 1} other runs"
             return Outcome(state="cancelled", error=error)
-        return interrupted(deadline, place, work.timeout_s, held=chunk.held)
+        settled = chunk.request.settled if deadline.timed_out else None
+        return settled or interrupted(deadline, place, work.timeout_s)
 
     async def close(self) -> None:
         """Cancel all chunks and their runs. May be called twice."""
@@ -165,7 +176,9 @@ class Batcher:
             self._close(key, chunk)
             chunk = None
         if chunk is None:
-            chunk = self._open[key] = Chunk(shared)
+            gate, most = self._exchange.gate, self._callbacks.batch_max
+            admission = gate.enter(shared.target, most) if gate.active else None
+            chunk = self._open[key] = Chunk(shared, self._sign, admission, runs_once=work.runs_once)
             self._chunks.add(chunk)
             chunk.task = asyncio.ensure_future(self._drive(key, chunk))
             chunk.task.add_done_callback(chunk.end)
@@ -183,7 +196,7 @@ class Batcher:
         try:
             await self._gather(chunk)
             self._close(key, chunk)
-            return await self._send(chunk)
+            return await self._exchange.send(chunk.request, chunk)
         except RefusedError as error:
             return Outcome(state="failed", error=error.message, reason="refused", retryable=False)
         finally:
@@ -205,20 +218,6 @@ class Batcher:
             except TimeoutError:
                 if len(chunk.members) == here:
                     return
-
-    async def _send(self, chunk: Chunk) -> Outcome:
-        shared = chunk.shared
-        request = Request(
-            method=shared.action.method,
-            target=shared.target,
-            sign=lambda: self._sign(chunk),
-            is_success=shared.is_success,
-            max_wait_s=max(member.timeout_s for member in chunk.members),
-            timed_out=lambda: chunk.timed_out,
-            keep_bytes=BATCH_KEEP,
-            holds=chunk.holds,
-        )
-        return await self._exchange.send(request, chunk)
 
     def _sign(self, chunk: Chunk) -> Signed:
         chunk.sent = len(chunk.members)
@@ -245,6 +244,7 @@ def _key(work: AttemptRequest, shared: Shared) -> Key:
         action.success,
         action.format,
         work.project_uuid,
+        work.runs_once,
         work.webhook_secret,
         work.old_webhook_secret,
         # All runs store the response, and each hides only its own secrets in it.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from functools import lru_cache
 
@@ -19,7 +20,7 @@ from everbell.domain.jobs.action_rules import (
 )
 from everbell.domain.jobs.kinds import check_action
 from everbell.domain.run import Outcome
-from everbell.executors.deadline import NOT_SENT, Deadline, LeaseCheck, WatchLater, interrupted
+from everbell.executors.deadline import NOT_SENT, Deadline, WatchLater, interrupted
 from everbell.executors.http import callback
 from everbell.executors.http.addresses import AddressPolicy, check_literal
 from everbell.executors.http.batch import Batcher, Shared
@@ -30,7 +31,7 @@ from everbell.ports.destinations import DestinationState
 from everbell.ports.executor import AttemptRequest, OutputSink
 
 BODY_LIMIT = 64 * 1024
-"""Bytes of a response that are stored; the rest is not read."""
+"""Bytes of a response that are stored."""
 
 
 class HttpExecutor:
@@ -81,21 +82,32 @@ class HttpExecutor:
                 action, target, is_success, work.webhook_secret, work.old_webhook_secret
             )
             return await self._batcher.run(work, shared, deadline, sink)
-        claim = LeaseCheck(work.holds)
+        gate = self._exchange.gate
         request = Request(
             method=action.method,
             target=target,
             sign=self._signer(work, action),
             is_success=is_success,
-            max_wait_s=work.timeout_s,
             timed_out=lambda: deadline.timed_out,
             keep_bytes=BODY_LIMIT,
-            holds=claim.holds,
+            holds=work.holds,
+            admission=gate.enter(target) if gate.active and not work.is_alert else None,
+            runs_once=work.runs_once,
+            is_alert=work.is_alert,
         )
         outcome = await deadline.run(self._exchange.send(request, sink))
         if outcome is not None:
             return outcome
-        return interrupted(deadline, where(target), work.timeout_s, held=claim.held)
+        settled = request.settled if deadline.timed_out else None
+        return settled or interrupted(deadline, where(target), work.timeout_s)
+
+    def require_room(self, action: Action) -> None:
+        """See ``ports.executor.Limited``. A run may still fit into a batch that was admitted."""
+        if self._exchange.gate.active:
+            with contextlib.suppress(RefusedError, ValidationError):  # the attempt reports these
+                action, target, _ = self._read(action)
+                if not action.batch:
+                    self._exchange.gate.require_room(target)
 
     def destinations(self) -> list[DestinationState]:
         """Return the state of each destination: circuit breaker and rate limit."""

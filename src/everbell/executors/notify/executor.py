@@ -17,6 +17,7 @@ from msgspec import json
 from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
+from everbell.core.attempts.sequence import Worker, with_lease
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import RefusedError, StoreError, ValidationError
 from everbell.domain.job import US, Action, HttpAction, NotifyAction
@@ -296,12 +297,17 @@ class NotifyExecutor:
     ) -> Outcome:
         """Send a signed request, as the action ``http`` does."""
         data = {"title": message.title, "text": message.text(), "events": message.events}
-        request = replace(work, action=HttpAction(url=url), data=data, parent=None)
+        request = replace(work, action=HttpAction(url=url), data=data, parent=None, is_alert=True)
         if chat.TEAMS.match(url):
             # Other workflows have the same URLs, and read the usual fields.
             body = json.decode(callback.body_of(request)) | chat.teams_card(message)
             request = replace(request, action=HttpAction(url=url, body=json.encode(body).decode()))
-        outcome = await self._http.run(request, cancel, sink)
+
+        def call(request: AttemptRequest, sink: OutputSink) -> Awaitable[Outcome]:
+            return self._http.run(request, cancel, sink)
+
+        # Only this address waits for the lease: the others may have the message already.
+        outcome = await with_lease(Worker(call, sink, None, self._clock, cancel), request, sink)
         if outcome.state == "failed" and chat.converted(url):
             return replace(outcome, error=f"{outcome.error}; this service needs everbell[chat]")
         return outcome

@@ -18,7 +18,11 @@ from everbell.executors.launcher.connection import Launch, Launcher, kill_marked
 from everbell.executors.launcher.messages import MARKS, Order, Report, now_s
 from everbell.executors.process.programs import NOT_A_PROGRAM
 from everbell.executors.process.users import User
-from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, OutputSink
+from everbell.ports.executor import (
+    AttemptRequest,
+    LeaseInDoubt,
+    OutputSink,
+)
 
 ORDER_VALID_S = 0.5
 """If the launcher can't start a program within this time, the node checks its lease again."""
@@ -79,10 +83,10 @@ class ProcessRunner:
             if await asyncio.to_thread(kill_marked, marks, ids):
                 sink.write("err", b"everbell: killed what an earlier attempt had left running\n")
         while True:
-            while not holds() and not cancel.is_set():
-                await _wait(cancel, LEASE_RECHECK_S)
             if cancel.is_set():
                 return Outcome(state="cancelled", error=NOT_STARTED)
+            if not holds():
+                raise LeaseInDoubt
             try:
                 launch = self._launcher.start(self._order(spawn), sink, marks)
             except OSError as error:

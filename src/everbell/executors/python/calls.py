@@ -12,6 +12,7 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from everbell.core.attempts.functions import Function, refuse_unstarted
+from everbell.domain.run import Run
 from everbell.executors.python.threads import Threads
 
 WATCH_AFTER_S = 0.02
@@ -42,6 +43,7 @@ class Call(Struct, frozen=True):
     holds: Callable[[], bool]
     timeout_s: float
     grace_s: float
+    run: Run
 
 
 Result = tuple[StopReason, Ended | None]
@@ -203,7 +205,7 @@ async def in_thread(threads: Threads, call: Call) -> Result:
     finally:
         guard.close()
         if job.answer is None:
-            threads.abandon(job)
+            threads.abandon(job, (call.run.key, call.run.attempt))
     return guard.why, Ended(begun=False) if job.dropped else job.answer
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import difflib
 import importlib
 import inspect
@@ -32,14 +33,14 @@ from everbell.core.attempts.functions import describe as describe_function
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, PythonAction
 from everbell.domain.reasons import of_function
-from everbell.domain.run import Outcome
-from everbell.executors.deadline import NO_LEASE, NOT_STARTED
+from everbell.domain.run import Outcome, RunKey
+from everbell.executors.deadline import NOT_STARTED
 from everbell.executors.process.running import ProcessRunner
 from everbell.executors.python import calls
 from everbell.executors.python import isolated as python_process
 from everbell.executors.python.capture import CAPTURE, HOOKS, Capture
 from everbell.executors.python.threads import Threads
-from everbell.ports.executor import AttemptRequest, OutputSink
+from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
 
 log = logging.getLogger(__name__)
 
@@ -98,6 +99,17 @@ class PythonExecutor:
         with sentry_scope(work.run, work.job_name):
             return await self._run_in_process(function, action, work, cancel, sink)
 
+    def require_room(self, action: Action) -> None:
+        """See ``ports.executor.Limited``."""
+        python = _python(action)
+        with contextlib.suppress(RefusedError, ValidationError):  # the attempt reports these
+            if python.mode in {"auto", "thread"} and not self._find(python).is_async:
+                self._threads.require_room()
+
+    def still_running(self) -> set[tuple[RunKey, int]]:
+        """See ``ports.executor.LeavesWork``."""
+        return set(self._threads.stuck.values())
+
     async def close(self) -> None:
         """End idle threads and the launcher, and restore the standard streams."""
         await self._runner.close()
@@ -153,6 +165,7 @@ class PythonExecutor:
             work.holds,
             work.timeout_s,
             limits.kill_grace,
+            work.run,
         )
         why: calls.StopReason = ""
         ended: calls.Ended | None
@@ -177,7 +190,7 @@ class PythonExecutor:
     def _outcome(
         self, call: calls.Call, why: calls.StopReason, ended: calls.Ended | None, sink: OutputSink
     ) -> Outcome:
-        if why or ended is None:
+        if why or ended is None or not ended.begun:
             return _stopped(call, why, ended)
         if ended.error is not None:
             if isinstance(ended.error, Failure):
@@ -212,16 +225,16 @@ def _stopped(call: calls.Call, why: str, ended: calls.Ended | None) -> Outcome:
     if ended is not None and not ended.begun:
         if why == "cancelled":
             return Outcome(state="cancelled", error=NOT_STARTED)
-        error = f"not started within {call.timeout_s:g} s: no thread was free (python.threads), or"
-        return Outcome(state="timed_out", error=f"{error} {NO_LEASE}")
+        raise LeaseInDoubt
     rest = "stopped"
     if ended is None:
         kind = "task" if call.function.is_async else "thread"
         rest = f"but its {kind} can't be killed and still runs; its result will be ignored"
         log.warning("stopped waiting for a run of %s, %s", call.function.name, rest)
     if why == "timed_out":
-        return Outcome(state="timed_out", error=f"still running after {call.timeout_s:g} s, {rest}")
-    return Outcome(state="cancelled", error=f"cancelled, {rest}")
+        error = f"still running after {call.timeout_s:g} s, {rest}"
+        return Outcome(state="timed_out", error=error, lingers=ended is None)
+    return Outcome(state="cancelled", error=f"cancelled, {rest}", lingers=ended is None)
 
 
 def _raised(error: BaseException, sink: OutputSink) -> Outcome:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import queue
 import threading
 from collections import deque
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
 from typing import Any
 
-from everbell.ports.executor import LEASE_RECHECK_S
+from everbell.domain.run import RunKey
+from everbell.ports.executor import LEASE_RECHECK_S, NotStarted
 
 IDLE_END = None
 """In the queue, this value stops one thread."""
@@ -60,24 +61,31 @@ class Threads:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._queue: SimpleQueue[Call | None] = SimpleQueue()
+        self._queue: queue.SimpleQueue[Call | None] = queue.SimpleQueue()  # gevent replaces it
         self._done: deque[Call] = deque()
         self._collecting = False
         self._alive = 0
-        self._stuck = 0
+        self.stuck: dict[Call, tuple[RunKey, int]] = {}
+        """The abandoned calls that haven't returned, each with its run and attempt."""
         self._busy = 0
         self._loop: asyncio.AbstractEventLoop | None = None
+
+    def require_room(self) -> None:
+        """Raise NotStarted unless a thread is free."""
+        if self._busy >= min(self._limit, 2 * self._limit - len(self.stuck)):
+            raise NotStarted("threads")
 
     def submit(self, work: Callable[[], Any], holds: Callable[[], bool]) -> Call:
         """Run ``work``, which must not raise, in a thread. Call this in the event loop's thread.
 
-        If it has to wait for a thread, it only starts when ``holds`` returns True.
+        Raises NotStarted. If the thread is late, the call is dropped unless ``holds`` returns True.
         """
+        self.require_room()
         loop = asyncio.get_running_loop()
         self._loop = loop
         call = Call(work, holds, loop)
         self._busy += 1
-        useful = self._alive - self._stuck
+        useful = self._alive - len(self.stuck)
         if useful < min(self._busy, self._limit) and self._alive < 2 * self._limit:
             self._alive += 1
             name = f"everbell-python-{self._alive}"
@@ -85,17 +93,19 @@ class Threads:
         self._queue.put(call)
         return call
 
-    def abandon(self, call: Call) -> None:
+    def abandon(self, call: Call, attempt: tuple[RunKey, int]) -> None:
         """Stop waiting for a call. If it has started, its thread is busy until it returns."""
         call.abandoned = True
         self._busy -= 1
-        self._stuck += not call.drop()
+        if not call.drop():
+            self.stuck[call] = attempt
 
     def close(self) -> None:
         """Stop idle threads."""
         for _ in range(self._alive):
             self._queue.put(IDLE_END)
-        self._alive = self._stuck = 0
+        self._alive = 0
+        self.stuck.clear()
 
     def _serve(self) -> None:
         while (call := self._queue.get()) is not IDLE_END:
@@ -111,21 +121,18 @@ class Threads:
         loop = self._loop
         if loop is None or loop.time() - call.at <= FRESH_S:
             return call.take()
-        answer: SimpleQueue[bool] = SimpleQueue()
+        answer: queue.SimpleQueue[bool] = queue.SimpleQueue()
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(self._check_lease, call, answer, loop)
+            loop.call_soon_threadsafe(self._check_lease, call, answer)
             while not call.dropped:
-                with contextlib.suppress(Empty):
+                with contextlib.suppress(queue.Empty):
                     return answer.get(timeout=2 * LEASE_RECHECK_S)
         return False
 
-    def _check_lease(
-        self, call: Call, answer: SimpleQueue[bool], loop: asyncio.AbstractEventLoop
-    ) -> None:
-        if call.dropped or call.holds():
-            answer.put(call.take())
-        else:
-            loop.call_later(LEASE_RECHECK_S, self._check_lease, call, answer, loop)
+    def _check_lease(self, call: Call, answer: queue.SimpleQueue[bool]) -> None:
+        if not call.holds() and call.drop() and not call.end.done():
+            call.end.set_result(None)
+        answer.put(call.take())
 
     def _wake_loop(self) -> None:
         """Wake the event loop once for all calls that ended meanwhile."""
@@ -141,7 +148,7 @@ class Threads:
         while self._done:
             call = self._done.popleft()
             if call.abandoned:
-                self._stuck -= 1
+                self.stuck.pop(call, None)
                 continue
             self._busy -= 1
             if not call.end.done():

@@ -16,7 +16,7 @@ from everbell.domain.ledger.decision import (
 )
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import BoundRun, Decided, Share
-from everbell.stores import bound, rows
+from everbell.stores import bound, rows, waiting
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session, Sql
 
@@ -26,7 +26,8 @@ _COUNT = "(SELECT count(*) FROM runs r WHERE r.job_id = j.id AND r.{})"
 _WAITING = "state = 'queued' AND r.slot_us <= $1"
 _DUE = (
     "SELECT id, version, project_id, next_slot_us,"
-    f" {_COUNT.format(ACTIVE)} AS active, {_COUNT.format(_WAITING)} AS queued,"
+    f" {_COUNT.format(ACTIVE)} + {waiting.OF_JOB.format('j.id')} AS active,"
+    f" {_COUNT.format(_WAITING)} AS queued,"
     " (SELECT max(until_us) FROM releases) AS released FROM jobs j"
     f" WHERE {OPEN} AND next_slot_us IS NOT NULL AND next_slot_us <= $1{{}}"
     " ORDER BY next_slot_us, id LIMIT $2"

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from everbell.domain.errors import NotFoundError, no_such
 from everbell.domain.records import Limit
-from everbell.stores import rows
-from everbell.stores.postgres import locks
+from everbell.stores import rows, waiting
+from everbell.stores.postgres import lines, locks
 from everbell.stores.postgres.session import Sql
 
 _ACTIVE = (
@@ -20,11 +20,16 @@ _MAXIMUM = (
     " AND m.name = {0}.name), 1)"
 )
 _LIST = (
-    f"SELECT project_id, name, {_MAXIMUM.format('n')} AS most, {_ACTIVE.format('n')} AS active,"
+    f"SELECT project_id, name, {_MAXIMUM.format('n')} AS most,"
+    f" {_ACTIVE.format('n')} + {{}} AS active,"
     " (SELECT count(*) FROM job_limits u WHERE u.project_id = n.project_id AND u.name = n.name)"
     " AS jobs"
     " FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) n"
 )
+
+
+async def _list(sql: Sql) -> str:
+    return _LIST.format(waiting.OF_LIMIT.format("n") if await lines.has_tables(sql) else 0)
 
 
 async def set_limit(sql: Sql, limit: Limit) -> Limit:
@@ -40,7 +45,7 @@ async def set_limit(sql: Sql, limit: Limit) -> Limit:
         limit.most,
     )
     row = await sql.row(
-        f"{_LIST} WHERE project_id = $1 AND name = $2", limit.project_id, limit.name
+        f"{await _list(sql)} WHERE project_id = $1 AND name = $2", limit.project_id, limit.name
     )
     return rows.limit(row)
 
@@ -56,7 +61,7 @@ async def delete_limit(sql: Sql, project_id: int, name: str) -> None:
 async def list_limits(sql: Sql, project_ids: tuple[int, ...] | None) -> list[Limit]:
     """See DefinitionStore.list_limits."""
     found = await sql.rows(
-        f"{_LIST} WHERE $1::bigint[] IS NULL OR project_id = ANY ($1::bigint[])"
+        f"{await _list(sql)} WHERE $1::bigint[] IS NULL OR project_id = ANY ($1::bigint[])"
         " ORDER BY project_id, name",
         project_ids,
     )

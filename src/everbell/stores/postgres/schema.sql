@@ -556,6 +556,15 @@ CREATE FUNCTION instr(text, text) RETURNS integer
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     AS $_$SELECT strpos($1, $2)$_$;
 
+CREATE FUNCTION join_line() RETURNS trigger
+    LANGUAGE plpgsql
+    AS $$
+BEGIN
+    NEW.line := coalesce((SELECT line FROM jobs WHERE id = NEW.job_id), 0);
+    RETURN NEW;
+END
+$$;
+
 CREATE FUNCTION keep_ended_once() RETURNS trigger
     LANGUAGE plpgsql
     SET search_path TO 'everbell', 'pg_temp'
@@ -582,7 +591,11 @@ BEGIN
             AND m.name = l.name), 1)
         <= (SELECT count(*) FROM job_limits u JOIN runs r ON r.job_id = u.job_id
                 AND r.state IN ('claimed', 'running')
-            WHERE u.project_id = l.project_id AND u.name = l.name));
+            WHERE u.project_id = l.project_id AND u.name = l.name)
+        + (SELECT count(*) FROM lingering g
+            JOIN lingering_limits k USING (slot_us, job_id, trigger_id, attempt)
+            WHERE g.project_id = l.project_id AND k.name = l.name
+                AND g.node IN (SELECT n.id FROM nodes n WHERE n.state NOT IN ('dead', 'left'))));
 END
 $$;
 
@@ -699,7 +712,8 @@ CREATE TABLE jobs (
     updated_us bigint NOT NULL,
     needs_worker boolean DEFAULT true NOT NULL,
     run_on text DEFAULT ''::text NOT NULL,
-    copy_of bigint DEFAULT 0 NOT NULL
+    copy_of bigint DEFAULT 0 NOT NULL,
+    line bigint DEFAULT 0 NOT NULL
 )
 WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
 
@@ -728,7 +742,8 @@ CREATE TABLE runs (
     cancel_requested boolean DEFAULT false NOT NULL,
     crashes bigint DEFAULT 0 NOT NULL,
     parent text DEFAULT ''::text NOT NULL,
-    input text
+    input text,
+    line bigint DEFAULT 0 NOT NULL
 )
 WITH (autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
 
@@ -965,7 +980,9 @@ BEGIN
         SELECT j.* INTO job FROM jobs j WHERE j.id = run.job_id FOR NO KEY UPDATE SKIP LOCKED;
         allowed := CASE WHEN FOUND THEN may_start_3(job, run) END;
         IF allowed AND job.max_active IS NOT NULL THEN
-            SELECT count(*) < job.max_active INTO allowed FROM runs r
+            SELECT count(*) + (SELECT count(*) FROM lingering g WHERE g.job_id = job.id
+                AND g.node IN (SELECT n.id FROM nodes n WHERE n.state NOT IN ('dead', 'left')))
+                < job.max_active INTO allowed FROM runs r
             WHERE r.job_id = job.id AND r.state IN ('claimed', 'running');
         END IF;
         IF allowed AND job.limited THEN
@@ -1052,6 +1069,13 @@ ALTER TABLE audit ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     CACHE 1
 );
 
+CREATE TABLE blocked_lines (
+    project_id bigint NOT NULL,
+    line bigint NOT NULL,
+    node text NOT NULL,
+    obstacle text NOT NULL
+);
+
 CREATE TABLE counters (
     name text NOT NULL,
     value bigint NOT NULL
@@ -1121,7 +1145,8 @@ CREATE TABLE ended_runs (
     cancel_requested boolean DEFAULT false NOT NULL,
     crashes bigint DEFAULT 0 NOT NULL,
     parent text DEFAULT ''::text NOT NULL,
-    input text
+    input text,
+    line bigint
 )
 PARTITION BY RANGE (slot_us);
 
@@ -1150,7 +1175,8 @@ CREATE TABLE ended_runs_rest (
     cancel_requested boolean DEFAULT false NOT NULL,
     crashes bigint DEFAULT 0 NOT NULL,
     parent text DEFAULT ''::text NOT NULL,
-    input text
+    input text,
+    line bigint
 );
 
 CREATE TABLE expired_work (
@@ -1228,7 +1254,8 @@ CREATE VIEW ledger AS
     runs.cancel_requested,
     runs.crashes,
     runs.parent,
-    runs.input
+    runs.input,
+    runs.line
    FROM runs
 UNION ALL
  SELECT ended_runs.slot_us,
@@ -1255,13 +1282,35 @@ UNION ALL
     ended_runs.cancel_requested,
     ended_runs.crashes,
     ended_runs.parent,
-    ended_runs.input
+    ended_runs.input,
+    ended_runs.line
    FROM ended_runs;
 
 CREATE TABLE limits (
     project_id bigint NOT NULL,
     name text NOT NULL COLLATE pg_catalog."C",
     most bigint NOT NULL
+);
+
+CREATE TABLE lingering (
+    slot_us bigint NOT NULL,
+    job_id bigint NOT NULL,
+    trigger_id text NOT NULL,
+    attempt bigint NOT NULL,
+    node text NOT NULL,
+    project_id bigint NOT NULL,
+    job_name text NOT NULL,
+    started_us bigint NOT NULL,
+    cause text NOT NULL,
+    cancel_requested boolean DEFAULT false NOT NULL
+);
+
+CREATE TABLE lingering_limits (
+    slot_us bigint NOT NULL,
+    job_id bigint NOT NULL,
+    trigger_id text NOT NULL,
+    attempt bigint NOT NULL,
+    name text NOT NULL
 );
 
 CREATE TABLE meta (
@@ -1431,6 +1480,9 @@ ALTER TABLE ONLY attempts_rest
 ALTER TABLE ONLY audit
     ADD CONSTRAINT audit_pkey PRIMARY KEY (id);
 
+ALTER TABLE ONLY blocked_lines
+    ADD CONSTRAINT blocked_lines_pkey PRIMARY KEY (project_id, line, node);
+
 ALTER TABLE ONLY counters
     ADD CONSTRAINT counters_pkey PRIMARY KEY (name);
 
@@ -1487,6 +1539,12 @@ ALTER TABLE ONLY jobs
 
 ALTER TABLE ONLY limits
     ADD CONSTRAINT limits_pkey PRIMARY KEY (project_id, name);
+
+ALTER TABLE ONLY lingering_limits
+    ADD CONSTRAINT lingering_limits_pkey PRIMARY KEY (job_id, slot_us, trigger_id, attempt, name);
+
+ALTER TABLE ONLY lingering
+    ADD CONSTRAINT lingering_pkey PRIMARY KEY (job_id, slot_us, trigger_id, attempt);
 
 ALTER TABLE ONLY meta
     ADD CONSTRAINT meta_pkey PRIMARY KEY (key);
@@ -1605,6 +1663,8 @@ CREATE INDEX run_links_of_work ON run_links USING btree (job_id, work_slot_us, w
 
 CREATE INDEX runs_active ON runs USING btree (job_id) WHERE (state = ANY (ARRAY['claimed'::text, 'running'::text]));
 
+CREATE INDEX runs_in_line ON runs USING btree (project_id, line, due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
+
 CREATE INDEX runs_of_job ON runs USING btree (job_id, slot_us, trigger_id);
 
 CREATE INDEX runs_queued ON runs USING btree (due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
@@ -1628,6 +1688,8 @@ ALTER INDEX ended_runs_pkey ATTACH PARTITION ended_runs_rest_pkey;
 ALTER INDEX output_of_job ATTACH PARTITION output_rest_job_id_idx;
 
 ALTER INDEX output_pkey ATTACH PARTITION output_rest_pkey;
+
+CREATE TRIGGER join_line BEFORE INSERT OR UPDATE OF state ON runs FOR EACH ROW WHEN ((new.state = 'queued'::text)) EXECUTE FUNCTION join_line();
 
 CREATE TRIGGER keep_ended_once BEFORE INSERT ON runs FOR EACH ROW WHEN ((current_setting('everbell.schema'::text, true) IS NULL)) EXECUTE FUNCTION keep_ended_once();
 
@@ -1654,6 +1716,9 @@ ALTER TABLE ONLY jobs
 
 ALTER TABLE ONLY limits
     ADD CONSTRAINT limits_project_id_fkey FOREIGN KEY (project_id) REFERENCES projects(id) ON DELETE CASCADE;
+
+ALTER TABLE ONLY lingering_limits
+    ADD CONSTRAINT lingering_limits_job_id_slot_us_trigger_id_attempt_fkey FOREIGN KEY (job_id, slot_us, trigger_id, attempt) REFERENCES lingering(job_id, slot_us, trigger_id, attempt) ON DELETE CASCADE;
 
 ALTER TABLE ONLY pending_reports
     ADD CONSTRAINT pending_reports_alert_id_fkey FOREIGN KEY (alert_id) REFERENCES jobs(id) ON DELETE CASCADE;

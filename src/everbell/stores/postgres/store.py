@@ -28,6 +28,7 @@ from everbell.stores.postgres import (
     jobs,
     ledger,
     limits,
+    lines,
     needs,
     output,
     projects,
@@ -260,6 +261,16 @@ class PostgresStore(Connected):
     pending_reports = reads(health.pending_reports)
     move_reports = writes(health.move_reports)
     end_reports = writes(health.end_reports)
+
+    # --- waiting ---
+
+    set_lines = writes(lines.set_lines)
+    set_blocked_lines = writes(lines.set_blocked_lines)
+    obstacle = reads(lines.obstacle)
+    add_lingering = writes(lines.add_lingering)
+    list_lingering = reads(lines.list_lingering)
+    cancel_lingering = writes(lines.cancel_lingering)
+    end_lingering = writes(lines.end_lingering)
 
     # --- after a restore ---
 

@@ -10,24 +10,39 @@ from itertools import islice
 from typing import Any
 
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.projects.sharing import Capacity, Lane, take_turns
+from everbell.domain.projects.sharing import ALERTS, Capacity, Lane, take_turns
 from everbell.domain.run import Run, RunKey
+from everbell.stores import waiting
 from everbell.stores.postgres import arrays, queue
 from everbell.stores.postgres.claims import MATCHES_LABELS, TAKEABLE
 from everbell.stores.postgres.session import Session, Sql
 
-_COLUMNS = "r.slot_us, r.job_id, r.trigger_id, r.due_us, r.project_id, needs_worker, max_active"
+_COLUMNS = (
+    "r.slot_us, r.job_id, r.trigger_id, r.due_us, r.project_id, needs_worker, max_active, jobs.line"
+)
 _ORDER = "r.due_us, r.slot_us, r.job_id, r.trigger_id"
+_FIRST_RUNS = (
+    f"SELECT {_COLUMNS} FROM runs r JOIN jobs ON id = r.job_id WHERE r.state = 'queued' AND {{}}"
+    f" AND r.due_us <= $1 AND r.job_id <> ALL ($2::bigint[]) AND {TAKEABLE}"
+    f" AND {MATCHES_LABELS.format('$3')} ORDER BY {{}}{_ORDER} LIMIT $4"
+)
+# With a range and in this order, only the index of lines can serve it. With an equality, the plan
+# may read the project's whole queue to find the runs of one line.
+_OF_LINE = _FIRST_RUNS.format("r.project_id = $5 AND r.line BETWEEN number AND number", "r.line, ")
+_OF_LINES = (
+    "SELECT r.* FROM ({} AND number <> ALL ($6::bigint[])) l"
+    f" CROSS JOIN LATERAL ({_OF_LINE}) r ORDER BY {_ORDER} LIMIT $4"
+)
+_OPEN_LINES = _OF_LINES.format(waiting.lines_of("$5"))
+_ALERTS = _OF_LINES.format(f"SELECT number FROM (VALUES ({ALERTS}::bigint)) v (number) WHERE true")
 # Find the projects with queued runs first, with one index lookup for each.
 _WAITING = (
     "WITH RECURSIVE p (project) AS ("
     "(SELECT project_id FROM runs WHERE state = 'queued' ORDER BY project_id LIMIT 1)"
     " UNION ALL SELECT (SELECT project_id FROM runs WHERE state = 'queued'"
     " AND project_id > p.project ORDER BY project_id LIMIT 1) FROM p WHERE p.project IS NOT NULL)"
-    f" SELECT w.* FROM p CROSS JOIN LATERAL (SELECT {_COLUMNS} FROM runs r"
-    " JOIN jobs ON id = r.job_id WHERE r.state = 'queued' AND r.project_id = p.project"
-    f" AND r.due_us <= $1 AND r.job_id <> ALL ($2::bigint[]) AND {TAKEABLE}"
-    f" AND {MATCHES_LABELS.format('$3')} ORDER BY {_ORDER} LIMIT $4) w"
+    " SELECT w.* FROM p CROSS JOIN LATERAL"
+    f" ({_FIRST_RUNS.format('r.project_id = p.project', '')}) w"
 )
 _WANTED = (
     f"SELECT {_COLUMNS} FROM unnest($4::bigint[], $5::bigint[], $6::text[]) AS a (slot, job, what)"
@@ -42,6 +57,8 @@ CONFLICT_RETRIES = 20
 """How many times other runs are selected right away if some could not be claimed."""
 LOCKED_RETRIES = 3
 """How many times runs that another session has locked are retried."""
+PAGES_MAX = 20
+"""How many pages of a project are read to get past its full lines."""
 PAGE = 100
 """Minimum number of queued runs of each project that are considered for a claim."""
 
@@ -111,13 +128,13 @@ class QueueClaimer:
         """Return runs to claim. They aren't locked, so another node may be faster."""
         while True:
             full = len(self._full)
-            waiting: dict[int, list[Any]] = {}
+            of_project: dict[int, list[Any]] = {}
             for row in await self._find(sql, limit):
-                waiting.setdefault(row[4], []).append(row)
+                of_project.setdefault(row[4], []).append(row)
             room = self._capacity.copy()
             lines = [
-                (project_id, found[0][3], self._line(found, room))
-                for project_id, found in waiting.items()
+                (project, page[0][3], self._line(await self._past_full(sql, page, limit), room))
+                for project, page in of_project.items()
             ]
             chosen = list(islice(take_turns(lines, room), limit))
             if chosen or len(self._full) == full:
@@ -129,11 +146,34 @@ class QueueClaimer:
             return await sql.rows(_WANTED, *at, *self._key_columns)
         return await sql.rows(_WAITING, *at, max(limit, PAGE))
 
+    async def _past_full(self, sql: Sql, page: list[Any], limit: int) -> list[Any]:
+        """Return the first page of a project's runs, and the runs that full lines hide in it."""
+        size, project_id, room = max(limit, PAGE), page[0][4], self._capacity.copy()
+        known, full = dict[Any, Any](), set[int]()
+        for _ in range(PAGES_MAX):
+            new = {row[:3]: row for row in page if row[:3] not in known}
+            known |= new
+            if len(page) < size or self._key_columns:
+                break
+            before = len(full)
+            for lane, count in Counter(
+                (project_id, row[5], row[7]) for row in new.values()
+            ).items():
+                fitting = room.fitting(lane, count)
+                room.take(lane, fitting)
+                full |= {lane[2]} if fitting < count else set()
+            if len(full) == before:
+                break
+            query = _ALERTS if room.is_full(project_id) else _OPEN_LINES
+            at = (self._now_us, list(self._full), self._labels)
+            page = await sql.rows(query, *at, size, project_id, list(full))
+        return list(known.values())
+
     def _line(self, found: Iterable[Any], room: Capacity) -> Iterator[RunKey]:
         """Return runs of a project, and of each job no more than can be active."""
         chosen: Counter[int] = Counter()
-        for slot_us, job_id, trigger_id, _, project_id, needs_worker, most in found:
-            key, lane = RunKey(slot_us, job_id, trigger_id), (project_id, needs_worker)
+        for slot_us, job_id, trigger_id, _, project_id, needs_worker, most, line in found:
+            key, lane = RunKey(slot_us, job_id, trigger_id), (project_id, needs_worker, line)
             if key in self._lanes:
                 # It couldn't be claimed and is still queued, so its job or a limit is full.
                 self._full.add(job_id)

@@ -13,7 +13,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.ledger.decision import Decision, DueJob, blocked, claimed, with_releases
 from everbell.domain.run import Run
 from everbell.ports.store import BoundRun, Decided, NewRun, Share
-from everbell.stores import bound, rows
+from everbell.stores import bound, rows, waiting
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.connection import insert_rows
 from everbell.stores.sqlite.work import add_links
@@ -25,7 +25,8 @@ _PLANNABLE = (
     " AND next_slot_us IS NOT NULL"
 )
 _DUE = (
-    f"SELECT id, version, project_id, next_slot_us, {_COUNT_ACTIVE},"
+    "SELECT id, version, project_id, next_slot_us,"
+    f" {_COUNT_ACTIVE} + {waiting.OF_JOB.format('jobs.id')},"
     " (SELECT count(*) FROM runs WHERE runs.job_id = jobs.id AND state = 'queued'"
     " AND slot_us <= ?1),"
     " (SELECT max(until_us) FROM releases)"
@@ -152,8 +153,8 @@ def next_due_us(
         values = (rows.json_list(labels or ()), behind, _mask(share))
         own = sql.execute(_NEXT_OWN.format(mine), values).get
         planned = behind if own is None else own
-    waiting = _next_queued_us(sql, mine, given) if queued else None
-    return min((at for at in (planned, waiting) if at is not None), default=None)
+    queued_us = _next_queued_us(sql, mine, given) if queued else None
+    return min((at for at in (planned, queued_us) if at is not None), default=None)
 
 
 def _next_queued_us(sql: apsw.Cursor, mine: str, given: tuple[str, ...]) -> int | None:

@@ -34,6 +34,10 @@ _END_IF = (
     " output_bytes = ?, truncated = ?"
     f" WHERE {_FENCE} AND token > 0 AND {_ACTIVE} AND cancel_requested = 0"
 )
+_REQUEUE = (
+    "UPDATE runs SET state = 'queued', node = '', claimed_us = NULL, started_us = NULL,"
+    " line = (SELECT line FROM jobs WHERE id = job_id), reason = ?"
+)
 _MAY_START = f" AND EXISTS (SELECT 1 FROM jobs WHERE id = job_id AND {TAKEABLE})"
 STALE = Finished(outcome="stale")
 
@@ -298,8 +302,7 @@ def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey
     """See RunStore.hand_back."""
     for run in runs:
         sql.execute(
-            "UPDATE runs SET state = 'queued', node = '', claimed_us = NULL, started_us = NULL,"
-            f" reason = ? WHERE {_FENCE} AND {_ACTIVE}",
+            f"{_REQUEUE} WHERE {_FENCE} AND {_ACTIVE}",
             (run.reason, *key_of(run), run.attempt, run.token),
         )
     for job_id in {run.key.job_id for run in runs}:
@@ -342,8 +345,7 @@ def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
             continue
         _keep_attempt(sql, found, ("lost", found.started_us, now_us, None, reason))
         sql.execute(
-            "UPDATE runs SET state = 'queued', attempt = attempt + 1, crashes = crashes + 1,"
-            f" reason = ?, node = '', claimed_us = NULL, started_us = NULL WHERE {_KEY}",
+            f"{_REQUEUE}, attempt = attempt + 1, crashes = crashes + 1 WHERE {_KEY}",
             (reason, *key_of(run)),
         )
     list_failures(sql, verdicts)

@@ -9,12 +9,12 @@ import apsw
 
 from everbell.domain.errors import NotFoundError, no_such
 from everbell.domain.records import Limit
-from everbell.stores import rows
+from everbell.stores import rows, waiting
 
 ACTIVE = (
-    "(SELECT count(*) FROM job_limits u JOIN runs ON runs.job_id = u.job_id"
+    "((SELECT count(*) FROM job_limits u JOIN runs ON runs.job_id = u.job_id"
     f" AND state IN {rows.ACTIVE_STATES} WHERE u.project_id = {{0}}.project_id"
-    " AND u.name = {0}.name)"
+    f" AND u.name = {{0}}.name) + {waiting.OF_LIMIT})"
 )
 MAXIMUM = (
     "coalesce((SELECT most FROM limits m WHERE m.project_id = {0}.project_id"

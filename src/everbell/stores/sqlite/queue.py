@@ -10,9 +10,9 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.projects.sharing import Capacity, take_turns
+from everbell.domain.projects.sharing import ALERTS, NO_LINE, Capacity, take_turns
 from everbell.domain.run import RunKey
-from everbell.stores import rows
+from everbell.stores import rows, waiting
 from everbell.stores.sqlite import limits
 
 Line = tuple[int, int, Iterator[tuple[int, int, str]]]
@@ -23,32 +23,30 @@ _ORDER = "due_us, slot_us, job_id, trigger_id"
 _ROWS = (
     f"SELECT {_ORDER}, runs.project_id, needs_worker, max_active, limited,"
     f" {rows.MAY_START} AND quarantined = '', run_on,"
-    f" {rows.IGNORES_STOP} OR (enabled = 1 AND parked = '') FROM ({{}})"
+    f" {rows.IGNORES_STOP} OR (enabled = 1 AND parked = ''), jobs.line FROM ({{}})"
     " CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = what"
     f" CROSS JOIN jobs ON id = job_id WHERE state = 'queued' AND due_us <= ?1 ORDER BY {_ORDER}"
 )
-_OF_PROJECT = (
-    f"FROM runs WHERE state = 'queued' AND project_id = ?2 AND due_us <= ?1"
-    f" AND ({_ORDER}) > (?3, ?4, ?5, ?6)"
-)
-# The inner query only reads the index, so runs of full jobs cost little.
 _PAGE = _ROWS.format(
-    "SELECT slot_us AS slot, job_id AS job, trigger_id AS what FROM"
-    f" (SELECT {_ORDER} {_OF_PROJECT} ORDER BY {_ORDER} LIMIT ?7)"
+    "SELECT slot_us AS slot, job_id AS job, trigger_id AS what FROM ({} LIMIT ?7)"
     f" WHERE job_id NOT IN (SELECT value FROM json_each(?8)) ORDER BY {_ORDER} LIMIT ?9"
+)
+# This query only reads an index, so runs of full jobs cost little.
+_QUEUE = (
+    f"SELECT {_ORDER} FROM runs INDEXED BY {{}} WHERE state = 'queued' AND project_id = ?2{{}}"
+    f" AND due_us <= ?1 AND ({_ORDER}) > (?3, ?4, ?5, ?6) ORDER BY {_ORDER}"
 )
 _WANTED = _ROWS.format(
     "SELECT DISTINCT value ->> 0 AS slot, value ->> 1 AS job, value ->> 2 AS what"
     " FROM json_each(?2)"
 )
-_END = f"SELECT {_ORDER} {_OF_PROJECT} ORDER BY {_ORDER} LIMIT 1 OFFSET ?7 - 1"
 _NEXT_PROJECT = (
     "SELECT project_id, due_us FROM runs WHERE state = 'queued' AND project_id > ?"
     " ORDER BY project_id, due_us LIMIT 1"
 )
 _ACTIVE = (
-    "SELECT job_id, count(*) FROM runs WHERE job_id IN (SELECT value FROM json_each(?))"
-    f" AND state IN {rows.ACTIVE_STATES} GROUP BY job_id"
+    "SELECT value, (SELECT count(*) FROM runs WHERE job_id = value"
+    f" AND state IN {rows.ACTIVE_STATES}) + {waiting.OF_JOB.format('value')} FROM json_each(?)"
 )
 _BEGIN: Position = (-rows.MAX_ID, 0, 0, "")
 PAGE = 256
@@ -80,6 +78,7 @@ class RunSelector:
         self._left = dict.fromkeys(self._room.without_jobs, 0)
         self._limits = limits.SharedLimits(sql)
         self._skips: Counter[int] = Counter()
+        self._full_lines: dict[int, set[int]] = {}
 
     def startable(self, limit: int, keys: Sequence[RunKey] | None) -> list[tuple[int, int, str]]:
         """Return the keys of queued runs that can start, in the order of their turns."""
@@ -95,12 +94,12 @@ class RunSelector:
 
     def _by_keys(self, keys: Iterable[RunKey]) -> Iterator[Line]:
         wanted = rows.json_list((it.slot_us, it.job_id, it.trigger_id) for it in keys)
-        waiting: dict[int, list[Any]] = {}
+        of_project: dict[int, list[Any]] = {}
         found: list[Any] = self._sql.execute(_WANTED, (self._now_us, wanted)).fetchall()
         self._load_capacity(found)
         for row in found:
-            waiting.setdefault(row[4], []).append(row)
-        for project_id, line in waiting.items():
+            of_project.setdefault(row[4], []).append(row)
+        for project_id, line in of_project.items():
             yield project_id, line[0][0], self._line(project_id, line)
 
     def _queue(self, project_id: int) -> Iterator[Any]:
@@ -117,16 +116,29 @@ class RunSelector:
         """Yield runs page by page. Return where the part ended; None = there are no more."""
         often: list[int] = []
         for _ in range(0, SCAN_MAX, PAGE):
-            at = (self._now_us, project_id, *after, SCAN_MAX)
-            full = rows.json_list(often)
-            page: list[Any] = self._sql.execute(_PAGE, (*at, full, PAGE)).fetchall()
+            at = (self._now_us, project_id, *after, SCAN_MAX if often else PAGE)
+            full, queue = rows.json_list(often), self._open_lines(project_id)
+            page: list[Any] = self._sql.execute(_PAGE.format(queue), (*at, full, PAGE)).fetchall()
             self._load_capacity(page)
             yield from page
             if len(page) < PAGE:
-                return self._sql.execute(_END, at).fetchone() if often else None
+                last = f"{queue} LIMIT 1 OFFSET ?7 - 1"
+                return self._sql.execute(last, at).fetchone() if often else None
             after = page[-1][:4]
             often = [job_id for job_id, times in self._skips.items() if times >= SKIPS_MAX]
         return after
+
+    def _open_lines(self, project_id: int) -> str:
+        """Return the query for a project's queue, without the lines that are known to be full."""
+        full = self._full_lines.get(project_id, set())
+        if self._room.is_full(project_id):
+            lines = "-1" if ALERTS in full else str(ALERTS)
+        elif full:
+            numbers = ", ".join(f"{line:d}" for line in sorted(full))
+            lines = f"{waiting.lines_of('?2')} AND number NOT IN ({numbers})"
+        else:
+            return _QUEUE.format("runs_queued_of", "")
+        return _QUEUE.format("runs_in_line", f" AND line IN ({lines})")
 
     def _line(self, project_id: int, found: Iterable[Any]) -> Iterator[tuple[int, int, str]]:
         """Yield the runs that can start, and reserve capacity for them."""
@@ -142,11 +154,12 @@ class RunSelector:
             is_open,
             run_on,
             serves,
+            line,
         ) in found:
-            lane = (project_id, bool(needs_worker))
+            lane = (project_id, bool(needs_worker), line)
             if self._room.refusal(lane):
-                if self._room.refusal((project_id, not needs_worker)):
-                    return
+                if line != NO_LINE:
+                    self._full_lines.setdefault(project_id, set()).add(line)
             elif (
                 not is_open
                 or (run_on and self._labels is not None and run_on not in self._labels)

@@ -17,6 +17,7 @@ from everbell.stores.sqlite import (
     jobs,
     ledger,
     limits,
+    lines,
     needs,
     output,
     projects,
@@ -140,6 +141,16 @@ class SqlStore(Connected):
     pending_reports = reads(health.pending_reports)
     move_reports = writes(health.move_reports)
     end_reports = writes(health.end_reports)
+
+    # --- waiting ---
+
+    set_lines = writes(lines.set_lines)
+    set_blocked_lines = writes(lines.set_blocked_lines)
+    obstacle = reads(lines.obstacle)
+    add_lingering = writes(lines.add_lingering)
+    list_lingering = reads(lines.list_lingering)
+    cancel_lingering = writes(lines.cancel_lingering, affects_claims=True)
+    end_lingering = writes(lines.end_lingering)
 
     # --- cluster ---
 

@@ -1,0 +1,111 @@
+"""Claims runs from the queue in the database, as far as this node has room for them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.config.schema import Settings
+from everbell.domain.job import US
+from everbell.domain.projects.sharing import Capacity, Lane
+from everbell.domain.run import Run, RunKey
+from everbell.engine.catalog import Catalog
+from everbell.engine.inflight import InFlight
+from everbell.ports.store import Store
+
+EARLY_OFFER_US = US // 2
+"""Clocks differ, so an offered run may be claimed this long before its time by the local clock."""
+CLAIMS_MAX = 100
+"""Queued runs that one pass claims. They go through each step of an attempt together, and other
+runs wait for the event loop meanwhile."""
+OFFERS_MAX = 100
+"""Offers taken at once while no worker is free: callbacks don't need one."""
+NEVER_US = 1 << 62
+
+
+class QueuedRuns:
+    """Claims queued runs: manual, chained, returned or taken over. Methods raise StoreError.
+
+    ``is_requested``: look at all of them next time, also at those that no other node has offered.
+    ``expected_us``: when the next queued run that is known here is due; no other node offers it.
+    ``has_more``: the last look stopped at the size of a batch, or left lanes out.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        settings: Settings,
+        catalog: Catalog,
+        inflight: InFlight,
+        labels: tuple[str, ...] | None,
+    ) -> None:
+        self._store = store
+        self._catalog = catalog
+        self._inflight = inflight
+        self._labels = labels
+        self._batch_size = min(settings.engine.batch_size, CLAIMS_MAX)
+        self._max_queue = settings.engine.max_queue
+        self._sweep_us = int(settings.redis.sweep * US)
+        self.is_requested = self.has_more = False
+        self.expected_us = NEVER_US
+        # The lanes that filled the last batch. They pause for one batch, or they might fill all.
+        self._served: set[Lane] = set()
+
+    def space(self) -> int:
+        """Return how many more runs may wait on this node. Retries that aren't due don't count."""
+        return self._max_queue - self._inflight.unstarted() + self._inflight.waiting_retries
+
+    def offers_wanted(self) -> int:
+        """Return how many offers of queued runs to take."""
+        connections, workers = self._inflight.ready.room(self.space()).free
+        return max(workers, min(connections, OFFERS_MAX), 0)
+
+    def _room(self) -> Capacity:
+        return self._inflight.ready.room(self.space()).without(self._catalog.unreadable())
+
+    async def take(self, node_id: str, now_us: int, *, receives_offers: bool) -> list[Run]:
+        """Claim due runs: all if that was requested, else those whose offer seems lost."""
+        room, ready = self._room(), self._inflight.ready
+        for lane in self._served:
+            room.ration(lane, 0)
+        take_all = self.is_requested or self.expected_us <= now_us
+        self.is_requested = False
+        until_us = now_us - (self._sweep_us if receives_offers and not take_all else 0)
+        try:
+            taken = await self._claim(node_id, until_us, room)
+        except BaseException:
+            self.is_requested |= take_all
+            raise
+        if self.expected_us <= now_us:
+            self.expected_us = NEVER_US
+        lanes, is_whole_batch = set(map(self._catalog.lane, taken)), len(taken) == self._batch_size
+        self.has_more = is_whole_batch or bool(self._served)
+        self._served = lanes if is_whole_batch and not self._served else set()
+        self.is_requested |= take_all and self.has_more
+        if take_all and not self.has_more and ready.crowded:
+            ready.clear_crowded(room, lanes)
+        return taken
+
+    async def take_alerts(self, node_id: str, now_us: int) -> list[Run]:
+        """Claim only messages to people."""
+        room = self._room()
+        room.free = [0, 0]
+        return await self._claim(node_id, now_us, room)
+
+    async def take_offered(self, node_id: str, now_us: int, keys: Sequence[RunKey]) -> list[Run]:
+        """Claim runs that are due by the clock of the node that offered them.
+
+        If the local clock is a little behind, they wait here, like slots that are claimed ahead.
+        """
+        latest_us = max((key.slot_us for key in keys), default=now_us)
+        at_us = max(now_us, min(latest_us, now_us + EARLY_OFFER_US))
+        return await self._claim(node_id, at_us, self._room(), keys)
+
+    async def _claim(
+        self, node_id: str, at_us: int, room: Capacity, keys: Sequence[RunKey] | None = None
+    ) -> list[Run]:
+        most = self._batch_size if keys is None else len(keys)
+        runs = await self._store.take_queued(
+            node_id, at_us, most, keys, room=room, labels=self._labels
+        )
+        await self._catalog.load_claimed(runs)
+        return runs

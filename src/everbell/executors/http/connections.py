@@ -1,0 +1,177 @@
+"""Connections on which no target can block the event loop, and no request is repeated unseen."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, cast
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+from aiohttp.connector import Connection
+from aiohttp.http import RawResponseMessage
+from aiohttp.streams import StreamReader
+from aiohttp.tracing import Trace
+
+from everbell.executors.http.error_messages import HEAD_MAX, EndlessAnswer, HeadTooLarge
+from everbell.ports.executor import LeaseInDoubt
+
+INTERIM_MAX = 20
+"""Interim responses (1xx) accepted before the final one."""
+LARGE = 1024 * 1024
+"""Bytes of a response that are read without a pause; also the most without any content."""
+PIECE = 8 * 1024
+"""Bytes parsed between two checks of these limits; also the usual overhead of a body."""
+LARGE_BYTES_PER_S, TINY_BYTES_PER_S = 100e6, 1e6
+"""How fast all large responses together are read, and all those in tiny chunks."""
+
+
+class Sending:
+    """One request on its way. ``holds`` returns whether it may still be sent."""
+
+    __slots__ = ("holds", "reader")
+
+    def __init__(self, holds: Callable[[], bool]) -> None:
+        self.holds = holds
+        self.reader: AnswerReader | None = None
+
+
+SENDING: ContextVar[Sending] = ContextVar("sending")
+
+
+class AnswerReader(ResponseHandler):
+    """Reads costly bodies slowly, and closes the connection after endless headers.
+
+    aiohttp parses everything that arrives, which can block the event loop for seconds.
+    ``book`` reserves seconds of reading time, and returns when these are over.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, book: Callable[[float], float]) -> None:
+        super().__init__(loop)
+        self._book = book
+        self.requests = 0
+        self._interim = self._received = self._head = self._content_at = 0
+        self._body: StreamReader | None = None
+        self._unparsed = b""
+        self._pause: asyncio.TimerHandle | None = None
+
+    @property
+    def has_tiny_chunks(self) -> bool:
+        """Whether the body is mostly overhead. A tiny chunk costs as much as a large one."""
+        body = self._body
+        return body is not None and self._received - self._head > PIECE + 2 * body.total_bytes
+
+    def set_response_params(self, **params: Any) -> None:
+        """Prepare for the next response."""
+        self.requests += 1
+        self._interim = self._received = self._head = self._content_at = 0
+        self._body = None
+        super().set_response_params(**params)
+
+    def data_received(self, data: bytes) -> None:
+        """Parse received data, up to the limits."""
+        if not data:  # aiohttp continues to parse what was counted before
+            super().data_received(data)
+        elif self._pause is not None:  # TLS may deliver data that it has decrypted already
+            self._unparsed += data
+        else:
+            self._parse(data)
+
+    def feed_data(self, data: tuple[RawResponseMessage, StreamReader], size: int = 0) -> None:
+        """Record the head of a response, interim or final."""
+        if data[0].code < 200:
+            self._interim += 1
+            self._head = self._received
+        else:
+            self._head, self._body = self._received, data[1]
+        super().feed_data(data, size)
+
+    def resume_reading(self, *args: Any, **named: Any) -> None:
+        """Let aiohttp end its own pause, but not this reader's."""
+        super().resume_reading(*args, **named)
+        if self._pause is not None and self.transport is not None:
+            self.transport.pause_reading()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Parse the rest first, because it may complete the response."""
+        if self._pause is not None:
+            self._pause.cancel()
+            rest, self._unparsed, self._pause = self._unparsed, b"", None
+            if self.transport is not None:  # otherwise, the request was given up
+                super().data_received(rest)
+        super().connection_lost(exc)
+
+    def _parse(self, data: bytes) -> None:
+        for start in range(0, len(data), PIECE):
+            piece, body = data[start : start + PIECE], self._body
+            content = 0 if body is None else body.total_bytes
+            self._received += len(piece)
+            super().data_received(piece)
+            if body is not None and body.total_bytes > content:
+                self._content_at = self._received
+            if self._interim > INTERIM_MAX or self._received - self._content_at > LARGE:
+                self._abort(EndlessAnswer())
+                return
+            # Counted in whole pieces, so a head may be up to one piece larger.
+            if self._body is None and self._received - self._head > HEAD_MAX:
+                self._abort(HeadTooLarge())
+                return
+            if body is not None and self.has_tiny_chunks and not body.is_eof():
+                self._wait(len(piece) / TINY_BYTES_PER_S, data[start + PIECE :])
+                return
+        if self._received > LARGE and data and self._body and not self._body.is_eof():
+            self._wait(len(data) / LARGE_BYTES_PER_S, b"")
+
+    def _wait(self, seconds: float, rest: bytes) -> None:
+        if self.transport is not None:
+            self.transport.pause_reading()
+            self._unparsed = rest
+            self._pause = self._loop.call_at(self._book(seconds), self._continue)
+
+    def _continue(self) -> None:
+        rest, self._unparsed, self._pause = self._unparsed, b"", None
+        self._parse(rest)
+        self._resume_unless_paused()
+
+    def _resume_unless_paused(self) -> None:
+        if self._pause is None and self.transport is not None and not self._reading_paused:
+            self.transport.resume_reading()
+
+    def _abort(self, error: Exception) -> None:
+        for waiting in (self, self._body):
+            if waiting is not None:
+                waiting.set_exception(error)
+        if self.transport is not None:
+            self.transport.abort()
+
+
+class Connector(aiohttp.TCPConnector):
+    """Checks, whenever a request gets a connection, whether it may be sent."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._booked_s = 0.0
+        reader: Callable[..., ResponseHandler] = AnswerReader
+        self._factory = partial(reader, self._loop, self._book)
+
+    def _book(self, seconds: float) -> float:
+        self._booked_s = max(self._booked_s, self._loop.time()) + seconds
+        return self._booked_s
+
+    async def connect(
+        self, req: aiohttp.ClientRequest, traces: list[Trace], timeout: aiohttp.ClientTimeout
+    ) -> Connection:
+        """Return a connection. Raises LeaseInDoubt."""
+        sending = SENDING.get()
+        # aiohttp repeats a GET, PUT or DELETE whose connection closed without a response. That is
+        # right only after a reused connection, which the target may just have closed as idle.
+        if sending.reader is not None and sending.reader.requests <= 1:
+            raise aiohttp.ServerDisconnectedError
+        connection = await super().connect(req, traces, timeout)
+        if not sending.holds():
+            connection.close()
+            raise LeaseInDoubt
+        sending.reader = cast("AnswerReader", connection.protocol)
+        return connection

@@ -1,0 +1,93 @@
+"""An attempt is one whole exchange, judged by what the target got and could finish."""
+
+import asyncio
+import contextlib
+from typing import get_args
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.domain.job import HttpAction, Method
+from support.executor_contract import ListSink, assignment
+
+BODIES = {"rows": [b"row " * 25_000] * 30, "dots": [b"."] * 30_000}
+OK = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
+
+
+@contextlib.asynccontextmanager
+async def target(respond):
+    """Yield the URL of a server that answers requests until ``respond`` returns False."""
+
+    async def serve(reader, writer):
+        with contextlib.suppress(OSError, EOFError), contextlib.closing(writer):
+            while head := (await reader.readuntil(b"\r\n\r\n")).lower():
+                await reader.readexactly(int((head.partition(b"length:")[2] or b"0").split()[0]))
+                if not await respond(writer):
+                    break
+
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    with contextlib.closing(server):
+        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+
+
+async def call(http, action, sink=None, **fields):
+    work = replace(assignment(action, timeout_s=600), **fields)
+    return await http.run(work, asyncio.Event(), sink or ListSink())
+
+
+def chunked(body, kind="text/plain"):
+    head = f"HTTP/1.1 200 OK\r\ncontent-type: {kind}\r\ntransfer-encoding: chunked\r\n\r\n"
+    return head.encode() + b"".join(b"%x\r\n%s\r\n" % (len(part), part) for part in BODIES[body])
+
+
+@pytest.mark.parametrize("batch", [False, True])
+@pytest.mark.parametrize("body", BODIES)
+@pytest.mark.parametrize(("end", "state"), [(b"0\r\n\r\n", "succeeded"), (b"", "failed")])
+async def test_only_a_response_that_has_ended_is_a_success(http, batch, body, end, state):
+    async def respond(writer):
+        writer.write(chunked(body) + end)
+
+    sink = ListSink()
+    async with target(respond) as url:
+        assert (await call(http, HttpAction(url=url, batch=batch), sink)).state == state
+    assert 1000 < len(sink.text()) < 66_000
+
+
+@pytest.mark.parametrize("body", BODIES)
+async def test_a_declared_stream_need_not_end(http, body):
+    async def result(kind, timeout_s):
+        async def respond(writer):
+            writer.write(chunked(body, kind))
+            return True
+
+        async with target(respond) as url:
+            return (await call(http, HttpAction(url=url), timeout_s=timeout_s)).state
+
+    assert await result("audio/mpeg", 600) == "succeeded"
+    assert await result("text/html", 0.3) == "timed_out"
+    for timeout_s in (0.3, 3, 30):  # a busy machine needs longer for the beginning
+        if (state := await result("text/event-stream", timeout_s)) == "succeeded":
+            break
+    assert state == "succeeded"
+
+
+@pytest.mark.parametrize("method", get_args(Method))
+@pytest.mark.parametrize("runs_once", [False, True])
+@pytest.mark.parametrize("earlier", [0, 1])
+async def test_a_request_is_repeated_only_if_its_idle_connection_may_have_been_closed(
+    http, method, runs_once, earlier, monkeypatch
+):
+    monkeypatch.setattr("everbell.executors.http.exchange.KEEP_ALIVE_S", 600)
+    received = []
+
+    async def respond(writer):
+        received.append(method)
+        writer.write(OK * (len(received) != earlier + 1))
+        return len(received) <= earlier
+
+    async with target(respond) as url:
+        for _ in range(earlier + 1):
+            outcome = await call(http, HttpAction(url=url, method=method), runs_once=runs_once)
+    repeats = bool(earlier) and not runs_once and method not in {"POST", "PATCH"}
+    assert len(received) == earlier + 1 + repeats
+    assert outcome.state == ("succeeded" if repeats else "failed")

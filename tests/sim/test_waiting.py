@@ -1,0 +1,144 @@
+"""What waits says so, what still runs still counts, and a short stall loses nothing."""
+
+import pytest
+
+from everbell.core.health.health import Examiner
+from everbell.domain.job import US, Misfire, NotifyAction, Retry
+from everbell.engine import claims
+from everbell.usecases.context import LOCAL
+from everbell.usecases.health.status import status
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.explain_run import why, why_run
+from everbell.usecases.projects import projects
+from everbell.usecases.runs import runs
+from support.receivers import HEALTHY, SICK, THREAD, call, play
+
+
+@pytest.mark.parametrize(
+    ("setting", "value", "action"),
+    [
+        ("callbacks.rate", 0.1, call(SICK, "ok")),
+        ("callbacks.breaker_failures", 1, call(SICK, "fails")),
+        ("callbacks.max_connections", 2, call(SICK, "hangs")),
+        ("python.threads", 1, THREAD),
+    ],
+)
+def test_why_names_the_setting_that_a_run_waits_for(setting, value, action):
+    async def story(world):
+        job = await world.job("job", action, overlap="allow")
+        for _ in range(2):
+            [run] = await world.request(job)
+            await world.clock.sleep(4)
+        assert setting in await why_run(world.services, await world.store.get_run(run.key), job)
+        assert setting in (await why(world.services, job)).blocked
+        later = Examiner(world.store, world.clock.now_us())
+        assert setting in (await later.facts(job)).obstacle
+
+    play(story, {setting: value, "callbacks.burst": 1})
+
+
+def test_many_retries_wait_in_the_database_unless_their_claim_protects_something(monkeypatch):
+    monkeypatch.setattr(claims, "RETRIES_KEPT", 0)
+
+    async def story(world):
+        states, retry = {}, Retry(max=1, delay_s=10, jitter=0)
+        for name, fields in {
+            "free": {"overlap": "allow"},
+            "limited": {"overlap": "allow", "limits": ("db",)},
+            "alone": {},
+        }.items():
+            job = await world.job(name, call(SICK, "fails"), retry=retry, **fields)
+            await world.request(job, 2)
+            await world.clock.sleep(1)
+            states[name] = sorted((run.state, run.attempt) for run in await world.ledger(job))
+        assert states["free"] == [("queued", 2)] * 2
+        assert states["limited"] == states["alone"] == [("claimed", 2), ("queued", 1)]
+        world.recover()
+        await world.clock.sleep(12)
+        assert len(set(world.done["fails"])) == len(world.done["fails"]) == 6
+
+    play(story)
+
+
+@pytest.mark.parametrize("retries", [0, 3])
+@pytest.mark.parametrize("end", ["returns", "resolved"])
+def test_a_thread_past_its_timeout_keeps_its_place(retries, end):
+    async def story(world):
+        policies = {"timeout_s": 1, "retry": Retry(max=retries), "limits": ("db",)}
+        job = await world.job("slow", THREAD, schedule="@every 2s", **policies)
+        await world.clock.sleep(3)
+        await world.request(await world.job("other", call(HEALTHY, "other"), limits=("db",)))
+        await world.clock.sleep(10)
+        [run_id] = world.arrived["thread"]
+        assert not world.arrived["other"]
+        assert [run.id for run in (await status(world.services, LOCAL)).lingering] == [run_id]
+        later = Examiner(world.store, world.clock.now_us() + 700 * US)
+        assert f"thread of run {run_id}" in (await later.problems(job))[0].cause
+        if end == "returns":
+            world.recover()
+        else:
+            await jobs.resolve(world.services, LOCAL, job.id)
+        await world.clock.sleep(3)
+        assert len(world.arrived["thread"]) > 1
+        assert world.done["other"]
+
+    play(story, {"execution.kill_grace": 1})
+
+
+@pytest.mark.parametrize("end", ["returns", "cancelled"])
+def test_the_run_of_a_deleted_job_keeps_its_limit_and_can_be_cancelled(end, caplog):
+    async def story(world):
+        job = await world.job("gone", call(SICK, "hangs"), limits=("db",))
+        [run] = await world.request(job)
+        await world.clock.sleep(2)
+        await world.request(await world.job("other", call(HEALTHY, "other"), limits=("db",)))
+        await jobs.delete(world.services, LOCAL, job.id)
+        await world.clock.sleep(3)
+        assert f"everbell run cancel {run.id}" in caplog.text
+        assert not world.arrived["other"]
+        assert [run.job for run in (await status(world.services, LOCAL)).lingering] == ["gone"]
+        if end == "returns":
+            world.recover()
+        else:
+            await runs.cancel(world.services, LOCAL, run.id)
+        await world.clock.sleep(2)
+        assert (len(world.done["other"]), len(world.done["hangs"])) == (1, end == "returns")
+
+    play(story)
+
+
+@pytest.mark.parametrize(
+    ("stall_s", "settings", "runs_late"),
+    [(8, {}, True), (70, {}, False), (8, {"engine.misfire_grace": 2}, False)],
+)
+def test_a_short_stall_drops_no_daily_run_and_raises_no_alarm(stall_s, settings, runs_late):
+    async def story(world):
+        await world.job("alert", NotifyAction(to=(call(HEALTHY, "alert").url,), jobs=("often",)))
+        skip = Misfire(policy="skip")
+        await world.job("daily", call(HEALTHY, "daily"), schedule="3 0 8 * * *", misfire=skip)
+        often = await world.job("often", call(HEALTHY, "often"), schedule="@every 1s")
+        await world.clock.sleep(2)
+        world.database.is_down = True
+        await world.clock.sleep(stall_s)
+        world.database.is_down = False
+        await world.clock.sleep(10)
+        assert len(world.done["daily"]) == runs_late
+        assert "missed" in {run.state for run in await world.ledger(often)}
+        assert not world.arrived["alert"]
+
+    play(story, settings)
+
+
+def test_runs_keep_their_order_and_the_rate_and_projects_take_turns():
+    async def story(world):
+        requested = {}
+        for name in "ab":
+            await projects.create(world.services, LOCAL, name)
+            job = await world.job(name, call(SICK, name), name, overlap="allow")
+            requested[name] = sorted(run.id for run in await world.request(job, 30))
+        await world.clock.sleep(2)
+        assert 18 <= len(world.done["a"]) <= 22 >= len(world.done["b"]) >= 18
+        await world.clock.sleep(1.2)
+        assert world.done == requested
+
+    play(story, {"callbacks.rate": 20, "callbacks.burst": 1})

@@ -1,0 +1,68 @@
+"""Blocked lines and lingering work in memory."""
+
+from msgspec.structs import replace
+
+from everbell.domain.run import ACTIVE
+from everbell.domain.runs.waiting import Lingering
+from support.memory_store.audit import noted
+
+
+class MemoryWaiting:
+    """Implements WaitingStore."""
+
+    async def set_lines(self, lines):
+        """Do nothing: this store derives each line from the job."""
+
+    async def set_blocked_lines(self, node, lines):
+        self._data.blocked_lines[node] = list(lines)
+
+    async def obstacle(self, project_id, line):
+        obstacles = (
+            blocked.obstacle
+            for node, lines in self._data.blocked_lines.items()
+            for blocked in lines
+            if self._data.is_alive(node)
+            and (blocked.project_id, blocked.line) == (project_id, line)
+        )
+        return min(obstacles, default="")
+
+    async def add_lingering(self, work):
+        _keep(self._data, work)
+
+    async def list_lingering(self):
+        return [work for work, _ in self._data.live_lingering()]
+
+    @noted
+    async def cancel_lingering(self, key):
+        self._data.own_changes += 1
+        for name, (work, limits) in self._data.lingering.items():
+            if work.key == key:
+                self._data.lingering[name] = replace(work, cancel_requested=True), limits
+
+    @noted
+    async def end_lingering(self, ended):
+        for work in ended:
+            self._data.lingering.pop((work.key, work.attempt), None)
+
+
+def _keep(data, work):
+    job = data.jobs.get(work.key.job_id)
+    data.lingering.setdefault(
+        (work.key, work.attempt), (work, job.definition.limits if job else ())
+    )
+
+
+def keep_active_runs(data, job):
+    for run in data.unfinished_of(job.id):
+        if run.state in ACTIVE and run.node in data.nodes and data.nodes[run.node].format >= 4:
+            work = Lingering(
+                key=run.key,
+                attempt=run.attempt,
+                node=run.node,
+                project_id=run.project_id,
+                job_name=job.name,
+                started_us=run.started_us or run.due_us,
+                cause="job_deleted",
+                cancel_requested=run.cancel_requested,
+            )
+            _keep(data, work)

@@ -1,0 +1,166 @@
+"""A whole node in virtual time, with real callbacks, threads and SQL. Receivers count its work."""
+
+import asyncio
+import contextlib
+import threading
+from collections import defaultdict
+
+import msgspec
+from aiohttp import web
+
+from everbell import context
+from everbell.config.schema import Settings
+from everbell.core.attempts.functions import Functions, describe
+from everbell.domain.errors import StoreUnavailable
+from everbell.domain.job import Definition, HttpAction, PythonAction
+from everbell.engine.dependencies import NodeDependencies
+from everbell.engine.heartbeat import Identity
+from everbell.engine.node import NodeEngine
+from everbell.executors.output import BoundedSink
+from everbell.executors.registry import build_executors
+from everbell.ports.store import RunFilter
+from everbell.shapes.job import Draft
+from everbell.stores.sqlite import SqliteStore
+from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
+from everbell.usecases.context import LOCAL, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.runs import runs
+from support.virtual_network import NetworkLoop
+
+BASE_US = 1_800_000_000_000_000
+SICK, HEALTHY = 8001, 8002
+THREAD = PythonAction(function="receivers:work", app="test")
+
+
+def call(port, path, **fields):
+    return HttpAction(url=f"http://127.0.0.1:{port}/{path}", **fields)
+
+
+class Load(SimLoad):
+    is_high = False
+
+    def rss_bytes(self):
+        return 1 << (40 if self.is_high else 20)
+
+    def cpu_percent(self):
+        return 100.0 * self.is_high
+
+
+class Database:
+    """The store as the node sees it."""
+
+    def __init__(self, store):
+        self._store = store
+        self.is_down = False
+
+    def __getattr__(self, name):
+        method = getattr(self._store, name)
+
+        async def unless_down(*args, **named):
+            if self.is_down:
+                message = "the database is down"
+                raise StoreUnavailable(message)
+            return await method(*args, **named)
+
+        return unless_down if asyncio.iscoroutinefunction(method) else method
+
+
+class World:
+    """Until ``recover``, the paths `fails` and `hangs` do that, and so does the function.
+
+    ``arrived`` and ``done`` have the ids of runs, by path; the function's path is `thread`.
+    ``requests`` has the time of each request, by port.
+    """
+
+    def __init__(self, settings):
+        sections = defaultdict(dict)
+        for key, value in settings.items():
+            section, name = key.split(".")
+            sections[section][name] = value
+        self.settings = settings = msgspec.convert(sections, Settings)
+        self.clock, self.load, self.store = SimClock(BASE_US), Load(), SqliteStore.in_memory()
+        self.database = Database(self.store)
+        self.arrived, self.done, self.requests = (defaultdict(list) for _ in range(3))
+        self._recovered, self._threads_may_end = asyncio.Event(), threading.Event()
+        functions = Functions()
+        functions.add("test", describe(THREAD.function, self._work))
+        executors = build_executors(settings, self.clock, "1", functions, store=self.database)
+        self._threads = executors["python"]._threads
+        shared = {"clock": self.clock, "entropy": SimEntropy("x"), "secret_key": b"k" * 32}
+        parts = NodeDependencies(
+            store=self.database,
+            load=self.load,
+            executors=executors,
+            new_sink=lambda _: BoundedSink(10_000),
+            **shared,
+        )
+        self.node = NodeEngine(settings, parts, Identity("node", "host", 1, "1", 1))
+        checks = {kind: executor.check for kind, executor in executors.items()}
+        self.services = Services(
+            store=self.store, settings=settings, checks=checks, hints=self.node, **shared
+        )
+
+    def _work(self):
+        self.arrived["thread"].append(context().run_id)
+        self._threads_may_end.wait()
+        self.done["thread"].append(context().run_id)
+
+    def threads_are_busy(self):
+        blocked = 0 if self._threads_may_end.is_set() else len(self.arrived["thread"])
+        return self._threads._busy + len(getattr(self._threads, "stuck", ())) > blocked
+
+    async def receive(self, request):
+        path, body = request.path[1:], await request.json()
+        ids = [sent["run"]["id"] for sent in (body if isinstance(body, list) else [body])]
+        self.arrived[path] += ids
+        if path != "alert":
+            self.requests[request.url.port].append(self.clock.monotonic())
+        if path == "fails" and not self._recovered.is_set():
+            return web.Response(status=503)
+        if path == "hangs":
+            await self._recovered.wait()
+        self.done[path] += ids
+        return web.Response()
+
+    def recover(self):
+        self.load.is_high = False
+        self._recovered.set()
+        self._threads_may_end.set()
+
+    async def job(self, name, action, project=None, **fields):
+        draft = Draft(definition=Definition(name=name, action=action, **fields), project=project)
+        return (await jobs.create(self.services, LOCAL, [draft]))[0]
+
+    async def request(self, job, count=1):
+        return [await runs.trigger(self.services, job) for _ in range(count)]
+
+    async def ledger(self, job):
+        return await self.store.list_runs(RunFilter(job_id=job.id), 10_000)
+
+    async def until(self, condition, seconds):
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not condition():
+                    await self.clock.sleep(0.5)
+
+
+def play(story, settings=None):
+    """Run ``story(world)`` on a node with these settings, such as {"engine.max_queue": 1}."""
+
+    async def whole():
+        loop, world = asyncio.get_running_loop(), World(settings or {})
+        server = web.Server(world.receive, handler_cancellation=True, access_log=None)
+        loop.servers = dict.fromkeys((SICK, HEALTHY), server)
+        loop.threads_are_busy = world.threads_are_busy
+        await world.node.start()
+        try:
+            await story(world)
+            assert not world.node.failure
+        finally:
+            world.recover()
+            await world.node.stop()
+            await server.shutdown(1)
+            await world.store.close()
+
+    with asyncio.Runner(loop_factory=NetworkLoop) as runner:
+        runner.run(whole())

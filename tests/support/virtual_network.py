@@ -1,0 +1,50 @@
+"""Virtual time for real HTTP clients and servers, which talk over pairs of sockets."""
+
+import asyncio
+import selectors
+import socket
+
+
+class _Selector(selectors.DefaultSelector):
+    def __init__(self, threads_are_busy):
+        super().__init__()
+        self.now = 0.0
+        self._threads_are_busy = threads_are_busy
+
+    def select(self, timeout=None):
+        if timeout and self._threads_are_busy():
+            return super().select(0.001)
+        events = super().select(0)
+        if not events:
+            self.now += timeout
+        return events
+
+
+class NetworkLoop(asyncio.SelectorEventLoop):
+    """Jumps to the next timer when no socket has data, unless ``threads_are_busy``.
+
+    ``servers`` has a protocol factory for each port that accepts connections.
+    """
+
+    def __init__(self):
+        self.threads_are_busy = bool
+        self._clock = _Selector(lambda: self.threads_are_busy())
+        self.servers = {}
+        self._called = {}
+        super().__init__(self._clock)
+
+    def time(self):
+        return self._clock.now
+
+    async def sock_connect(self, sock, address):
+        if address[1] not in self.servers:
+            raise ConnectionRefusedError
+        self._called[sock] = self.servers[address[1]]
+
+    async def create_connection(self, protocol_factory, *, sock, **options):
+        server = self._called.pop(sock)
+        sock.close()
+        near, far = socket.socketpair()
+        self._make_socket_transport(far, server())
+        far.setblocking(False)
+        return await super().create_connection(protocol_factory, sock=near)
