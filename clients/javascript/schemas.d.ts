@@ -1147,7 +1147,7 @@ export interface InsteadIn {
   reason?: string
 }
 
-/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. */
+/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `lingering`: work that still runs, although its run has timed out or its job was deleted. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. */
 export interface StatusOut {
   nodes: Array<NodeOut>
   holds: Array<HoldOut>
@@ -1159,6 +1159,7 @@ export interface StatusOut {
   parked: Array<JobOut>
   overdue: Array<JobOut>
   timezone?: string
+  lingering?: Array<RunOut>
   attention?: Array<StallOut>
   future_runs?: number
   failed_work?: FailedCountOut

@@ -18,7 +18,7 @@ from support import program
 from support.free_ports import free_port
 from support.nodes import NodeProcess, until
 from support.rqlite_cluster import PROGRAM
-from support.scheduler0 import SCHEDULER0
+from support.scheduler0 import SCHEDULER0, example_program
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]
 
@@ -86,6 +86,7 @@ def test_a_cluster_is_founded_restored_resized_and_moved(tmp_path: Path) -> None
     *three, fourth = machines = [Machine(tmp_path / str(number)) for number in range(4)]
     try:
         _follow_scheduler0(three)
+        _call_back_beside_dead_targets(three, tmp_path)
         _back_up_and_restore(*three)
         _stop_all_at_once(three)
         _add_and_remove(three, fourth)
@@ -122,6 +123,23 @@ def _follow_scheduler0(three: list[Machine]) -> None:
         client = NewAPIClientWithAccount(f"http://127.0.0.1:{one.port}", "v1", key, secret, "1")
         assert until(client.list_projects, 30, "its client")["data"]["total"] == 1
     three[2].await_run()
+
+
+def _call_back_beside_dead_targets(three: list[Machine], folder: Path) -> None:
+    """With `MaxQueue: 1`, there are more waiting retries than places in all queues."""
+    first, down = three[0], {"kind": "http", "url": f"http://127.0.0.1:{free_port()}/"}
+    names = [f"down{number}" for number in range(6)]
+    failing = {"action": down, "retry": {"max": 3, "delay": 600}}
+    first.ok("POST", "/jobs", [job(name) | failing for name in names])
+
+    def retries() -> int:
+        return sum(run["attempt"] > 1 for run in first.ok("GET", "/runs?state=claimed"))
+
+    until(lambda: retries() >= len(names), 30, "the retries")
+    with example_program(three[1], folder / "program.log") as slots:
+        until(lambda: len(set(slots())) >= 3, 30, "three callbacks")
+    added = [str(job["id"]) for job in first.ok("GET", "/jobs") if len(job["name"]) > 1]
+    first.run(f"job delete {' '.join(added)} --yes")
 
 
 def _back_up_and_restore(first: Machine, second: Machine, third: Machine) -> None:

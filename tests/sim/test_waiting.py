@@ -3,6 +3,7 @@
 import pytest
 
 from everbell.core.health.health import Examiner
+from everbell.domain.health.health import problems
 from everbell.domain.job import US, Misfire, NotifyAction, Retry
 from everbell.engine import claims
 from everbell.usecases.context import LOCAL
@@ -31,8 +32,8 @@ def test_why_names_the_setting_that_a_run_waits_for(setting, value, action):
             await world.clock.sleep(4)
         assert setting in await why_run(world.services, await world.store.get_run(run.key), job)
         assert setting in (await why(world.services, job)).blocked
-        later = Examiner(world.store, world.clock.now_us())
-        assert setting in (await later.facts(job)).obstacle
+        examiner = Examiner(world.store, world.clock.now_us())
+        assert setting in (await examiner.facts(job)).obstacle
 
     play(story, {setting: value, "callbacks.burst": 1})
 
@@ -72,8 +73,9 @@ def test_a_thread_past_its_timeout_keeps_its_place(retries, end):
         [run_id] = world.arrived["thread"]
         assert not world.arrived["other"]
         assert [run.id for run in (await status(world.services, LOCAL)).lingering] == [run_id]
-        later = Examiner(world.store, world.clock.now_us() + 700 * US)
-        assert f"thread of run {run_id}" in (await later.problems(job))[0].cause
+        now_us = world.clock.now_us()
+        facts = await Examiner(world.store, now_us).facts(await world.store.get_job(job.id))
+        assert f"thread of run {run_id}" in problems(facts, now_us + 700 * US)[0].cause
         if end == "returns":
             world.recover()
         else:

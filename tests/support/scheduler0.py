@@ -1,4 +1,11 @@
-"""The keys and values of Scheduler0's sample `config.yml`, for one node."""
+"""The keys and values of Scheduler0's sample `config.yml`, for one node, and its example."""
+
+import contextlib
+import os
+import subprocess
+from pathlib import Path
+
+CLIENT = Path(__file__).parents[1] / "e2e/seed_client"
 
 SCHEDULER0 = """\
 LogLevel: DEBUG
@@ -31,3 +38,25 @@ Replicas:
     RaftAddress: 127.0.0.1:7071
     NodeId: 1
 """
+
+
+@contextlib.contextmanager
+def example_program(node, log):
+    """Run a JavaScript program for Scheduler0; yield a function that lists its callbacks' slots."""
+    environment = {
+        **os.environ,
+        "NODE_PATH": str(CLIENT / "node_modules"),
+        "API_ENDPOINT": f"http://127.0.0.1:{node.port}",
+        "API_KEY": node.headers["x-api-key"],
+        "API_SECRET": node.headers["x-secret-key"],
+        "SPEC": "@every 1s",
+    }
+    with log.open("wb") as out:
+        program = subprocess.Popen(
+            ["node", "program.js"], cwd=CLIENT, env=environment, stdout=out, stderr=out
+        )
+    try:
+        yield lambda: [line.split()[1] for line in log.read_text().splitlines() if "called" in line]
+    finally:
+        program.kill()
+        program.wait(60)

@@ -64,6 +64,7 @@ SECTIONS = (
     "nodes",
     "holds",
     "running",
+    "lingering",
     "waiting",
     "long_runs",
     "stalled",
@@ -170,6 +171,7 @@ def status() -> None:
     if state().form == "json":
         print_json({"data": data})
         return
+    lingering = data.pop("lingering")
     totals, has_uncounted = data.pop("totals"), data.pop("has_uncounted")
 
     def show(
@@ -195,6 +197,7 @@ def status() -> None:
         len(running),
         "run list --state running",
     )
+    _show_section("lingering", [f"{run['job']}  {run['why']}" for run in lingering])
     lines = []
     for one in waiting[:SHOWN]:
         lines += [f"{one['id']}  {one['job']}", f"  {one['why'] or 'starts now'}"]

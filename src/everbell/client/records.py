@@ -1184,7 +1184,8 @@ class Status(Record, frozen=True, kw_only=True):
     ``timezone``: that of jobs that are created without one. ``attention``: why enabled jobs
     need attention, for up to 100; ``failing`` lists these jobs, and ``stalled`` those with
     overdue work. ``future_runs``: how many runs are requested for a later time; they aren't
-    ``waiting``. ``totals``: the whole length of each list that can be cut, by its name.
+    ``waiting``. ``lingering``: work that still runs, although its run has timed out or its job
+    was deleted. ``totals``: the whole length of each list that can be cut, by its name.
     ``has_uncounted``: only 1,000 jobs were checked for overdue work, so more may be stalled and
     failing.
     """
@@ -1199,6 +1200,7 @@ class Status(Record, frozen=True, kw_only=True):
     parked: tuple[Job, ...] = ()
     overdue: tuple[Job, ...] = ()
     timezone: str = "UTC"
+    lingering: tuple[Run, ...] = ()
     attention: tuple[Stall, ...] = ()
     future_runs: int = 0
     failed_work: FailedCount | None = None

@@ -24,6 +24,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     ``timezone``: that of jobs that are created without one. ``attention``: why enabled jobs need
     attention, for up to 100; ``failing`` lists these jobs, and ``stalled`` those with overdue work.
     ``future_runs``: how many runs are requested for a later time; they aren't ``waiting``.
+    ``lingering``: work that still runs, although its run has timed out or its job was deleted.
     ``totals``: the whole length of each list that can be cut, by its name. ``has_uncounted``: only
     1,000 jobs were checked for overdue work, so more may be stalled and failing.
     """
@@ -38,6 +39,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     parked: tuple[JobOut, ...]
     overdue: tuple[JobOut, ...]
     timezone: str = "UTC"
+    lingering: tuple[RunOut, ...] = ()
     attention: tuple[StallOut, ...] = ()
     future_runs: int = 0
     failed_work: FailedCountOut = msgspec.field(default_factory=FailedCountOut)

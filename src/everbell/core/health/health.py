@@ -10,6 +10,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from everbell.core.waiting import obstacle_text
 from everbell.domain.errors import NotFoundError
 from everbell.domain.health.health import (
     OVERDUE_US,
@@ -32,6 +33,7 @@ from everbell.domain.records import Hold, Node
 from everbell.domain.remembered import ATTENTION, FOREVER_US, topic
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, State
 from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.waiting import Lingering
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 
 JUDGED = 1000
@@ -153,6 +155,7 @@ class Examiner:
         self._read_back = read_back
         self._now_us = now_us
         self._nodes: list[Node] | None = None
+        self._lingering: list[Lingering] | None = None
         self._holds: list[Hold] | None = None
         self._resumed: list[_Resume] | None = None
         self._busy_limits: dict[int, set[str]] = {}
@@ -215,6 +218,8 @@ class Examiner:
             is_paused=await self.is_paused(job),
             no_machine=await self._no_machine(job),
             has_busy_limit=bool(unfinished) and await self._has_busy_limit(job),
+            obstacle=await obstacle_text(store, job) if unfinished else "",
+            threads=await self._threads(job),
         )
         return await with_record(store, facts, record)
 
@@ -261,6 +266,11 @@ class Examiner:
         """Return whether a person holds the job, or drains the machines that could run it."""
         holds = (it for it in await self._all_holds() if not self._has_ended(it))
         return any(hold.covers(job) for hold in holds) or await self.is_drained(job)
+
+    async def _threads(self, job: Job) -> list[Lingering]:
+        if self._lingering is None:
+            self._lingering = await self._store.list_lingering()
+        return [work for work in self._lingering if work.key.job_id == job.id]
 
     async def _all_holds(self) -> list[Hold]:
         if self._holds is None:

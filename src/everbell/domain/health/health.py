@@ -24,6 +24,7 @@ from everbell.domain.pipelines.needs import has_given_up
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import ACTIVE, PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_later, is_of_slot
+from everbell.domain.runs.waiting import Lingering
 from everbell.domain.runs.work import gave_way
 from everbell.domain.times import time_text
 
@@ -117,6 +118,7 @@ class Facts(Record, frozen=True):
     runs were last heard. ``undecided_us``: the first slot without a row. ``is_paused``: a person
     holds the job, or drains its machines. ``no_machine``: why nothing can take its runs.
     ``has_busy_limit``: a run within its usual duration uses one of its shared limits.
+    ``obstacle``: the full limit that its runs wait for. ``threads``: those past their timeout.
     ``remembered``: the runs that are only known from ``record``; ``deleted``: those of them that
     are known to have left the history.
     """
@@ -135,6 +137,8 @@ class Facts(Record, frozen=True):
     is_paused: bool = False
     no_machine: str = ""
     has_busy_limit: bool = False
+    obstacle: str = ""
+    threads: Sequence[Lingering] = ()
 
 
 def problems(facts: Facts, now_us: int) -> list[Problem]:
@@ -315,6 +319,9 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
     job, code = facts.job, _waiting_code(facts)
     if job.enabled and facts.undecided_us is not None:
         yield _stall(job, code, facts.undecided_us, facts.no_machine or "no node plans its runs")
+    for thread in facts.threads[:1] if job.enabled else ():
+        stall = _stall(job, "hanging", thread.started_us, thread.text)
+        yield replace(stall, hint=f"everbell job resolve {quote(job.name)}")
     if job.definition.on_each:  # only its copies run, so a run from before never starts
         for run in facts.unfinished if job.enabled else ():
             cause = f"run {run.id} can't start, because the job now runs on each machine"
@@ -397,10 +404,10 @@ def _explained(
     if running:
         return _blocked(job, since_us, running[0])
     for run in sorted(facts.unfinished, key=lambda it: it.due_us)[:1]:
-        if run.state == "queued":
+        if run.state == "queued" or (facts.obstacle and run.attempt == 1):
             limits = " or ".join(f"`{it}`" for it in job.definition.limits)
             usual = f"waiting for the shared limit {limits}" if limits else "no node takes its runs"
-            cause = facts.no_machine or reason_text(run) or usual
+            cause = facts.no_machine or facts.obstacle or reason_text(run) or usual
             return _stall(job, _waiting_code(facts), since_us, cause, run)
         cause = f"run {run.id} is claimed, but its node doesn't start it"
         if run.attempt > 1:

@@ -173,7 +173,8 @@ def _waited_for(run: Run) -> str:
     """Return what a run waits or waited for; "" = nothing, or the reason is a user's text."""
     if has_waited(run):
         return _WAITS_FOR[NEEDS]
-    return _WAITS_FOR.get(run.reason, "") if run.trigger in PLANNED or run.attempt > 1 else ""
+    is_code = run.trigger in PLANNED or run.attempt > 1 or run.reason in {"worker", "project_limit"}
+    return _WAITS_FOR.get(run.reason, "") if is_code else ""
 
 
 def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> str:

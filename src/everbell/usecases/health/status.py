@@ -21,7 +21,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.ledger.explain_run import why_run
-from everbell.usecases.runs import failed_work, future_runs
+from everbell.usecases.runs import failed_work, future_runs, lingering
 
 UNSTARTED_US = 300 * US
 """The field ``overdue`` has the jobs that should have started this long ago. It is no verdict."""
@@ -61,6 +61,10 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         nodes=tuple(map(views.node, (await nodes.survey(services, actor)).members)),
         holds=tuple(await views.holds(services, held)),
         running=tuple(await views.runs(services, running)),
+        lingering=tuple(
+            replace(views.run(work.as_run(), None), job=work.job_name, why=work.text)
+            for work in await lingering.list_all(services, actor)
+        ),
         waiting=await _explained(services, await runs("waiting", queued)),
         future_runs=await future_runs.count(services, actor, RunFilter(future=True)),
         failed_work=await failed_work.summary(services, actor, failed_work.Selection()),

@@ -51,6 +51,7 @@ from everbell.usecases.pipelines.chains import refuse_cycles
 from everbell.usecases.pipelines.needs_checks import refuse_bad_needs
 from everbell.usecases.projects import projects, quotas
 from everbell.usecases.rights import control
+from everbell.usecases.runs import lingering
 from everbell.usecases.secrets import refuse_unknown
 
 TRIES = 5
@@ -361,6 +362,8 @@ async def resolve(
         )
 
     resolved = await _swap(services, _Request(actor, "job.resolve", expected), found, apply)
+    if threads := await lingering.of_job(services, found):
+        await services.store.end_lingering(threads)
     if resolved is not found:
         await note_resolved(services.store, found.id, resolved.updated_us)
     return resolved
@@ -390,6 +393,7 @@ async def delete(
     except StoreConflict as error:
         raise VersionMismatch(error.message, hint=error.hint) from error
     await keep_name(services, "job", job.id, job.name)
+    await lingering.warn_after_deletion(services, job)
     services.hints.changed(Change(jobs=(job.id,)))
     for copy in copied:
         with contextlib.suppress(NotFoundError):

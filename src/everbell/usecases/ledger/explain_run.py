@@ -10,6 +10,7 @@ from everbell.core.health.failures import Comparison, compare, last_line, with_l
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
 from everbell.core.runs import read_work
+from everbell.core.waiting import obstacle_text
 from everbell.domain.agents.agents import is_online
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import (
@@ -109,7 +110,7 @@ async def why_run(services: Services, run: Run, job: Job) -> str:
             cause = f", but {blocked}" if blocked else ""
         return f"{attempt}starts at {time_text(run.due_us)}{cause}"
     if run.state == "claimed":
-        return ""
+        return await obstacle_text(store, job) if run.due_us <= now_us else ""
     if blocked := blocked_text(job, await store.list_holds(), planned=not ignores_stop(run)):
         return blocked
     if job.definition.active_limit is not None:
@@ -121,7 +122,9 @@ async def why_run(services: Services, run: Run, job: Job) -> str:
             return f"waiting for an earlier run of the job to end ({', '.join(active[:3])})"
     no_node = no_node_text(await store.list_nodes(), now_us)
     no_machine = await without_machine(store, [job.definition], now_us, job.project_id)
-    return no_node or no_machine.get(job.name) or reason_text(run)
+    return (
+        no_node or no_machine.get(job.name) or await obstacle_text(store, job) or reason_text(run)
+    )
 
 
 async def last_error(store: Store, run: Run) -> str:
@@ -187,8 +190,9 @@ class _Explainer:
             no_machine = await without_machine(
                 self._store, [self._job.definition], self._now_us, self._job.project_id
             )
-            now = no_machine.get(self._job.name, "")
+            now = no_machine.get(self._job.name) or await obstacle_text(self._store, self._job)
         verdict = Summary("", self._no_slot(at_us, version)) if slot is None else slot.summary
+        verdict = await self._with_obstacle(verdict, run)
         if run is not None and now and is_waiting(run, self._now_us):
             verdict, now = Summary(run.state, f": it {now}"), blocked
         facts = [f"now: {now}"] if now not in verdict.detail else []
@@ -234,6 +238,13 @@ class _Explainer:
                 self._store, run, shows_machines=self._actor.project_id is None
             ),
         )
+
+    async def _with_obstacle(self, verdict: Summary, run: Run | None) -> Summary:
+        """Name the limit for which a run waits: its row only says that it waits for a place."""
+        if run is None or (run.state, run.reason) != ("queued", "worker"):
+            return verdict
+        obstacle = await obstacle_text(self._store, self._job)
+        return Summary(verdict.state, f": {obstacle}") if obstacle else verdict
 
     # --- slots, from the schedules of all versions ---
 

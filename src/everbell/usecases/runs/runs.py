@@ -27,6 +27,7 @@ from everbell.usecases.ids import short_id
 from everbell.usecases.jobs.validate import run_problems
 from everbell.usecases.pipelines.slot_graph import downstream_of
 from everbell.usecases.rights import control
+from everbell.usecases.runs import lingering
 
 
 async def trigger(
@@ -187,7 +188,12 @@ async def _queue(services: Services, job: Job, new: NewRun, store: Store) -> Run
 async def cancel(services: Services, actor: Actor, run_id: str) -> Run:
     """Cancel a run. Raises NotFoundError, and ConflictError if it has ended."""
     actor.require("run")
-    run = await find(services, actor, run_id)
+    try:
+        run = await find(services, actor, run_id)
+    except NotFoundError:
+        if of_deleted_job := await lingering.cancel(services, actor, run_id):
+            return of_deleted_job
+        raise
     if run.state == "cancelled":
         return run
     if run.state not in FINAL:

@@ -1,20 +1,6 @@
 -- Queued runs wait in lines, such as one for each destination, so that a node can pass over a line
 -- that is blocked. 0 = an earlier release has stored the job; a node corrects that when runs wait.
 ALTER TABLE jobs ADD COLUMN line bigint NOT NULL DEFAULT 0;
-ALTER TABLE runs ADD COLUMN line bigint NOT NULL DEFAULT 0;
-ALTER TABLE ended_runs ADD COLUMN line bigint;  -- unused: functions move whole rows there
-CREATE OR REPLACE VIEW ledger AS SELECT * FROM runs UNION ALL SELECT * FROM ended_runs;
-CREATE INDEX runs_in_line ON runs (project_id, line, due_us, slot_us, job_id, trigger_id)
-    WHERE state = 'queued';
-
-CREATE FUNCTION join_line() RETURNS trigger LANGUAGE plpgsql AS $$
-BEGIN
-    NEW.line := coalesce((SELECT line FROM everbell.jobs WHERE id = NEW.job_id), 0);
-    RETURN NEW;
-END
-$$;
-CREATE TRIGGER join_line BEFORE INSERT OR UPDATE OF state ON runs
-    FOR EACH ROW WHEN (NEW.state = 'queued') EXECUTE FUNCTION join_line();
 
 -- The lines whose runs a node can't start now.
 CREATE TABLE blocked_lines (
