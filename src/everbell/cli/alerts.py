@@ -19,6 +19,7 @@ from everbell.cli.values import default_help
 from everbell.client.errors import Conflict, Invalid
 from everbell.domain.errors import OLDER_NODE
 from everbell.domain.job import NEW_ALERT_ON, AlertOn, NotifyAction
+from everbell.domain.reasons import read_reason
 from everbell.domain.run import FINAL
 
 if TYPE_CHECKING:
@@ -186,7 +187,12 @@ def test(key: str, project: str | None) -> int:
             say(f"the test message is queued: {shown}")
         api.sleep(POLL_S)
     is_sent = run["state"] == "succeeded"
-    say("test message sent" if is_sent else f"test message not sent: {run['why']}")
+    if not is_sent:
+        say(f"test message not sent: {run['why']}")
+    elif limits := read_reason(run["reason"]).note:
+        say(f"test message handed over: {limits}")
+    else:
+        say("test message sent")
     if state().form != "table":
         print_answer({"data": run}, [("ID", "id"), ("STATE", "state")])
     return EXIT_OK if is_sent else EXIT_RUN_FAILED

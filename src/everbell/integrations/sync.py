@@ -195,9 +195,6 @@ def _wanted(job: Job, draft: Draft) -> Draft:
     tags = [tag for tag in draft.definition.tags if tag != OUTPUT_TAG]
     tags += [OUTPUT_TAG] if OUTPUT_TAG in job.definition.tags else []
     definition = replace(draft.definition, override=job.definition.override, tags=tuple(tags))
-    if not definition.repeat and definition.start_us is None:
-        # A job that runs once counts from its creation, or from its last change of schedule.
-        definition = replace(definition, start_us=job.definition.start_us)
     is_kept = action_of(job).retired in {"", RETIRED_WHILE_DISABLED}
     enabled = job.enabled if is_kept else draft.enabled
     return replace(draft, definition=with_stored_parts(definition, job), enabled=enabled)

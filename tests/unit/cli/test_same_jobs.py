@@ -349,6 +349,10 @@ def test_jobs_and_warnings_are_the_same(ways, name):
     assert stored == dict.fromkeys(stored, stored["api"])
     wanted, found = values_of(case.body), values_of(stored["api"])
     assert {key: found[key] for key in wanted if key != "check"}.items() <= wanted.items()
+    if case.options is not None:
+        again = [word for word in shlex.split(case.options) if word != "--disabled"]
+        assert ways.cli("job", "edit", "j", "--project", "command", *again) == 0
+        assert as_body(ways.jobs("command")["j"]) == stored["api"]
     if page is not None:
         assert warnings_in(page) == list(map(plain, notes))
         assert ways.cli("job", "edit", "j", "--project", "form", "--tag", "t", "--json") == 0

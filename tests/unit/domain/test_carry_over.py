@@ -12,7 +12,6 @@ from everbell.domain.job import US, Job, JobVersion, compile_schedule
 from everbell.domain.jobs.carry_over import (
     DAY_US,
     PINS_MAX,
-    REACH_US,
     Past,
     carry_over,
     follows_days,
@@ -20,6 +19,7 @@ from everbell.domain.jobs.carry_over import (
 )
 from everbell.domain.ledger.planner import SINGLE_ROWS_MAX
 from everbell.domain.schedule.base import to_us
+from everbell.domain.schedule.occurrences import REACH_US
 from everbell.domain.times import time_text
 from support.contracts import making
 from support.effort import EFFORT

@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from concurrent.futures import Future
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
 from everbell.core.alerts.alerts import messages, read_alerts
 from everbell.domain.alerts.alerts import AlertEvent
 from everbell.domain.job import NEW_ALERT_ON, CommandAction, Definition, HttpAction, NotifyAction
 from everbell.domain.run import Outcome
+from everbell.domain.run_input import RunInput
 from everbell.executors.notify import chat
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.executor import ProgramMail
 from everbell.shapes.job import Draft
+from everbell.usecases.alerts import undelivered
+from everbell.usecases.alerts.health_alerts import check_failing
+from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
+from everbell.usecases.runs import future_runs, runs
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story
 
@@ -27,10 +34,11 @@ A, B, MAIL = "https://a.example/hook", "https://b.example/hook", "ops@example.co
 
 
 class Receivers:
-    """Stands for all addresses of an alert. Those in ``down`` fail."""
+    """Stands for all addresses of an alert. Those in ``down`` fail, and ``refusing`` for good."""
 
     def __init__(self, small):
         self.small, self.down, self.received, self.bodies = small, set(), [], []
+        self.refusing = set()
         self.connect(small.cluster.lives[0])
         small.services.checks["notify"] = lambda _: None
 
@@ -48,6 +56,8 @@ class Receivers:
         )
 
     async def request(self, work, cancel, sink):
+        if work.action.url in self.refusing:
+            return Outcome(state="failed", code=404, error="HTTP 404", retryable=False)
         if work.action.url in self.down:
             return Outcome(state="failed", error="down")
         self.bodies.append(work.action.body)
@@ -340,5 +350,117 @@ def test_an_event_that_is_stored_late_does_not_pass_for_the_one_that_was_sent(ea
             await passes(5)
         await passes(3600)
         assert ["failed" in title for title in receivers.titles(MAIL)] == [False, True]
+
+    story(tell)
+
+
+async def check_on_two_nodes(small):
+    await passes(11)
+    await asyncio.gather(*(undelivered.report_again(small.services) for _ in range(2)))
+    await check_failing(small.services)
+    await passes(5)
+
+
+async def edit_alert(small, **fields):
+    def edit(alert):
+        action = replace(alert.definition.action, **fields)
+        return Draft(definition=replace(alert.definition, action=action))
+
+    await jobs.change(small.services, LOCAL, "ops", edit)
+
+
+@pytest.mark.parametrize("cure", ["edit", "time"])
+def test_a_lasting_problem_reaches_each_address_once_although_one_refused_it(cure, monkeypatch):
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(A, MAIL, per_hour=3600)
+        to.refusing.add(A)
+        lasting, passing, third = [
+            await small.job(name) for name in ("lasting", "passing", "third")
+        ]
+        for job, outcome in (
+            (passing, FAILED),
+            (lasting, FAILED),
+            (passing, DONE),
+            (third, FAILED),
+        ):
+            await to.run(job, outcome)
+        await to.run(lasting, FAILED)
+        await edit_alert(small, per_hour=3599)
+        await check_on_two_nodes(small)  # it is refused again
+        to.refusing.clear()
+        to.received.clear()
+        await check_on_two_nodes(small)
+        assert to.received == []
+
+        if cure == "edit":
+            await edit_alert(small, to=(B, MAIL))
+        else:
+            monkeypatch.setattr(undelivered, "HOUR_US", 1)
+        for _ in range(2):
+            await check_on_two_nodes(small)
+        [(address, title, text)] = to.received
+        assert (address, title) == (B if cure == "edit" else A, "2 jobs failed")
+        assert "passing" not in text
+        [alert] = await read_alerts(small.store, None)
+        assert await small.store.pending_reports(alert.id, 10) == []
+
+    story(tell)
+
+
+@pytest.mark.parametrize("fails_first", [True, False])
+def test_an_alert_that_is_enabled_reports_the_failure_that_it_has_missed(fails_first):
+    async def tell(small):
+        to, job = Receivers(small), await small.job("monthly")
+        await to.alert(A, quiet="07:00-08:01")
+        if fails_first:
+            await to.run(job, FAILED)
+        await jobs.set_enabled(small.services, LOCAL, "ops", enabled=False)
+        if not fails_first:
+            await to.run(job, FAILED)
+        await jobs.set_enabled(small.services, LOCAL, "ops", enabled=True)
+        await check_on_two_nodes(small)
+        assert to.received == []
+        for _ in range(5):
+            await check_on_two_nodes(small)
+        assert to.titles(A) == ["monthly failed"]
+
+    story(tell)
+
+
+def test_a_recovery_says_how_much_work_is_still_undone():
+    async def tell(small):
+        to, job = Receivers(small), await small.job("remind")
+        await to.alert(A, per_hour=3600)
+        small.script["remind", "work"] = [(0, FAILED)]
+        await runs.trigger(small.services, job, given=RunInput(data=1))
+        await passes(5)
+        await to.run(job, DONE, 5)
+        _, title, text = to.received[-1]
+        assert title == "remind works again, but 1 failed run is still not done"
+        assert "everbell failed retry --job remind" in text
+
+    story(tell)
+
+
+@pytest.mark.parametrize("pause", ["drain", "disable"])
+def test_a_run_that_a_person_made_wait_is_not_reported(pause):
+    async def tell(small):
+        services, to = small.services, Receivers(small)
+        await to.alert(A, per_hour=3600)
+        slow = await small.job("slow")
+        small.script["slow", "work"] = [(130, DONE)]
+        await future_runs.run_at(services, LOCAL, slow, small.clock.now_us() + 5_000_000)
+        await small.job("frequent", schedule="* * * * *")
+        [node] = await small.store.list_nodes()
+        if pause == "drain":
+            await nodes.drain(services, LOCAL, node.id, "")
+        await jobs.set_enabled(services, LOCAL, slow.id, enabled=pause == "drain")
+        await passes(310)
+        await jobs.set_enabled(services, LOCAL, slow.id, enabled=True)
+        await nodes.resume(services, LOCAL, node.id)
+        await passes(140)
+        assert [run.state for run in await small.rows(slow)] == ["succeeded"]
+        assert to.received == []
 
     story(tell)

@@ -243,7 +243,7 @@ _EDIT = Layout(
         **_HEADINGS,
         "Removing and replacing settings": "--name --no-schedule --no-override --no-exclude"
         " --no-on-day-off --no-check --no-container --no-then --no-needs --no-expect --no-limit"
-        " --new-ping-url --new-start-url",
+        " --add-tag --remove-tag --new-ping-url --new-start-url",
     },
     {
         "Run at another time": 'everbell job edit backup --schedule "daily at 03:30"',
@@ -301,6 +301,8 @@ def create(
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @project_option
 @click.option("--name", "new_name", help="New name.")
+@click.option("--add-tag", metavar="TAG", multiple=True, help="Add a tag, and keep the others.")
+@click.option("--remove-tag", metavar="TAG", multiple=True, help="Remove only this tag.")
 @click.option("--no-schedule", is_flag=True, help="Remove the schedule: run only on request.")
 @click.option("--no-override", is_flag=True, help="Remove the override of the schedule.")
 @click.option("--no-exclude", is_flag=True, help="Remove all excluded times.")
@@ -321,7 +323,7 @@ def edit(
     new_name: str | None,
     **given: Any,
 ) -> None:
-    """Change the given settings of a job. A list, such as its tags, is replaced as a whole."""
+    """Change the given settings of a job. An option for a list, such as --tag, replaces it."""
     is_off = any(given[name] is False for name in ("start_url", "once", "keep_background"))
     is_given = any(value is not False and value not in (None, ()) for value in given.values())
     if not (command or new_name or is_off or is_given):
@@ -334,6 +336,7 @@ def edit(
         body["name"] = new_name
     _remove_fields(body, given, found)
     keep_timer_weekdays(body, found)
+    _change_tags(body, given["add_tag"], given["remove_tag"], found)
     if given["new_ping_url"]:
         if "ping_url" not in found:
             raise UsageError(f"job `{found['name']}` has no ping URL")
@@ -353,6 +356,22 @@ def edit(
     is_labeled = (found.get("owner") or "").startswith(OWNER_PREFIX)
     if is_labeled and body.keys() - {"override", "start_url_number"}:
         note("this job comes from a container's labels, which undo your change within a minute")
+
+
+def _change_tags(
+    body: dict[str, Any], added: tuple[str, ...], removed: tuple[str, ...], stored: dict[str, Any]
+) -> None:
+    """Put the stored tags into a change, with some added and removed. Raises UsageError."""
+    if not (added or removed):
+        return
+    if "tags" in body:
+        raise UsageError("--tag replaces all tags", hint="use it, or --add-tag and --remove-tag")
+    for tag in removed:
+        if tag in added:
+            raise UsageError(f"the tag `{tag}` can't be added and removed")
+        if tag not in stored["tags"]:
+            note(f"job `{stored['name']}` has no tag `{tag}`")
+    body["tags"] = [tag for tag in dict.fromkeys((*stored["tags"], *added)) if tag not in removed]
 
 
 def _remove_fields(body: dict[str, Any], given: dict[str, Any], stored: dict[str, Any]) -> None:

@@ -6,10 +6,11 @@ import re
 from collections import Counter
 from collections.abc import Collection, Sequence
 
+from everbell.domain.jobs.tags import MOVED_TAG
+
 MARK = "#moved-to-everbell# "
 """Turns a line into a comment."""
-TAG = "moved-to-everbell"
-"""The tag of a job whose original is switched off. No import of its crontab removes it."""
+TAG = MOVED_TAG
 MAX_PAIRS = 250_000
 """Comparisons of edited lines with jobs. With more, only equal commands and names match."""
 REDIRECT = re.compile(r"[12&]?>>?\s*/dev/null|2>&1")

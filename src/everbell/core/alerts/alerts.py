@@ -14,6 +14,7 @@ from everbell.domain.alerts.alerts import (
     FIRST,
     HOUR_US,
     MARGIN_US,
+    PROBLEMS,
     REST,
     TURNS,
     URGENT_US,
@@ -38,6 +39,7 @@ from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import PLANNED, UNFINISHED, NewRun, Run, RunKey
 from everbell.domain.runs.keys import is_later
 from everbell.ports.clock import Clock
+from everbell.ports.health import PendingReport
 from everbell.ports.store import DefinitionStore, JobFilter, RunFilter, Store
 
 
@@ -87,7 +89,7 @@ async def runs_before(store: Store, run: Run, count: int) -> list[Run]:
 
 
 async def messages(
-    store: DefinitionStore, clock: Clock, alert: Job, event: AlertEvent, reason: str
+    store: Store, clock: Clock, alert: Job, event: AlertEvent, reason: str
 ) -> tuple[NewRun, ...]:
     """Store an event, and return the runs that report the events of its period.
 
@@ -115,6 +117,17 @@ async def messages(
         await clock.sleep(max(period.end_us + MARGIN_US - clock.now_us(), 0) / US)
         if name_of(event) in map(name_of, await close_period(store, scope, clock.now_us())):
             break
+    if event.on in PROBLEMS:
+        await store.add_report(
+            PendingReport(
+                alert_id=alert.id,
+                job_id=event.job_id,
+                event=event.on,
+                message_slot_us=period.start_us,
+                alert_version=alert.version,
+                queued_us=clock.now_us(),
+            )
+        )
     runs = [(REST, summary_due_us(definition.action, definition.timezone, period))]
     if not period.is_quiet:
         runs.insert(0, (FIRST, event.at_us))

@@ -25,6 +25,8 @@ TURNS = frozenset({"failure", "parked", "recovered"})
 """The events that say how the runs of a job end."""
 OF_HEALTH = TURNS | {"missed"}
 """The events that say whether a job works. Those of one job are reported in their order."""
+PROBLEMS = OF_HEALTH - {"recovered"}
+"""The events that are reported again if their message doesn't arrive."""
 MARGIN_US = 2 * US
 """How long after the end of a period its other events are reported: clocks of nodes differ."""
 HOUR_US = 3600 * US
@@ -165,6 +167,14 @@ def quiet_at(quiet: str, timezone: str, at_us: int) -> Period | None:
 def scope_of(key: RunKey) -> Topic:
     """Return the name under which the store remembers the events of a period."""
     return topic("alert", key.job_id, key.slot_us)
+
+
+def sent_scope(message: Run | RunKey) -> Topic:
+    """Return the name under which the store remembers the channels that received a message.
+
+    A key with a space is about a refusal, or about a part of that very message.
+    """
+    return topic("sent", message.id)
 
 
 def name_of(event: AlertEvent) -> str:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from datetime import timedelta
 from itertools import count
 from shlex import quote
 from typing import NamedTuple
@@ -20,18 +19,23 @@ from msgspec.structs import replace
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Definition, Job, JobVersion, Pin, compile_schedule
 from everbell.domain.jobs.edits import first_slot, reschedules
+from everbell.domain.jobs.one_time import keep_run
 from everbell.domain.ledger.decision import UndecidedSlots
 from everbell.domain.ledger.planner import due_slots, skip_marks
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import DAY_S, EPOCH, MAX_US, aware
-from everbell.domain.schedule.occurrences import Month, can_move, can_name, occurrences
+from everbell.domain.schedule.occurrences import (
+    REACH_US,
+    Month,
+    can_move,
+    can_name,
+    months_around,
+    occurrences,
+)
 from everbell.domain.schedule.phrases import counts_days, counts_weeks
-from everbell.domain.schedule.working_days import MOVE_MAX
 from everbell.domain.times import local_text, time_text
 
 DAY_US = DAY_S * US
-REACH_US = 2 * (MOVE_MAX + 1) * DAY_US
-"""How far both versions are compared on each side: one may move a slot back, the other forward."""
 PINS_MAX = 1000
 _NOTES_MAX = 3
 Times = Mapping[str, int | None]
@@ -43,6 +47,7 @@ class Past(NamedTuple):
 
     ``rows``: the slots from ``from_us`` on that a row has decided. Before ``complete_us``, rows
     may have been deleted or merged. ``can_pin``: every node that needs the job can read pins.
+    ``skipped``: the coming slots that a person has skipped; it is always known.
     """
 
     can_pin: bool = True
@@ -50,6 +55,7 @@ class Past(NamedTuple):
     rows: Collection[int] = ()
     versions: Sequence[JobVersion] = ()
     complete_us: int = 0
+    skipped: Collection[int] = ()
 
 
 class Carried(NamedTuple):
@@ -94,6 +100,7 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
 
     # 1. Occurrences with a name keep their times where the calendar would repeat or lose them.
     moved: dict[int, int] = {}
+    times: Times = {}
     is_named = (
         before is not None and calendar is not None and _has_names(old, new, before, calendar)
     )
@@ -108,6 +115,10 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
         notes += _limited(new, _pin_notes(new, calendar, fresh, moment))
         notes += _other_days(new, calendar, was, wanted, now_us)
         new = _with(new, pins=pins if past.can_pin else ())
+    elif old.definition.is_one_time and not (old.definition.on_each and new.definition.on_each):
+        new, _, about_run = _with_its_run(old, new, past, now_us)
+        notes += about_run
+    notes += forgotten_notes(old, new, past.skipped, now_us, times)
 
     # 2. A due slot that the new version still has stays due, and it gets no others in the past.
     schedule, after_us = compiled(new), max(now_us, old.ranged_until_us)
@@ -136,9 +147,18 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
         *skip_marks(gone[split:], reason, ranges=False),
     )
     # With the old cursor, the store refuses the change if a node has decided a slot meanwhile.
-    is_guarded = cursor_us is not None and (due or is_named)
+    is_guarded = cursor_us is not None and (due or is_named or old.definition.is_one_time)
     undecided = UndecidedSlots(cursor_us=cursor_us or 0, marks=marks) if is_guarded else None
     return Carried(new, undecided, tuple(notes))
+
+
+def _with_its_run(old: Job, new: Job, past: Past, now_us: int) -> Carried:
+    """Return a changed one-time job whose only run is where it belongs."""
+    pins, note = keep_run(old, new, now_us, past.skipped)
+    if pins and not past.can_pin:
+        note = f"the only run of {_the(new)} is repeated or lost{_OLDER}; set its schedule again"
+        return Carried(new, notes=(note,))
+    return Carried(_with(new, pins=pins), notes=(note,) if note else ())
 
 
 def _with(job: Job, **fields: object) -> Job:
@@ -188,13 +208,7 @@ def _has_names(old: Job, new: Job, before: Schedule, calendar: Schedule) -> bool
 def _months(past: Past, now_us: int) -> list[Month]:
     """Return the months whose occurrences can meet the compared time, or a row in the future."""
     spans = [(past.from_us, now_us + REACH_US), *((it, it) for it in past.rows if it > now_us)]
-    days = {
-        day
-        for first_us, last_us in spans
-        for day in range((first_us - REACH_US) // DAY_US, (last_us + REACH_US) // DAY_US + 14, 14)
-        if 0 <= day * DAY_US < MAX_US
-    }
-    return sorted({((at := EPOCH + timedelta(day)).year, at.month) for day in days})
+    return months_around(spans)
 
 
 def _times(job: Job, months: Sequence[Month]) -> Times:
@@ -339,6 +353,46 @@ def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Momen
             now = f"everbell job run-instead {name} --slot {time_text(it.at_us)}"
             advice = f"; to run it now: `{now}`" if it.at_us > now_us else ""
             yield f"the run of {_the(job)} stays on {stays}, because {other} has passed{advice}"
+
+
+def forgotten_notes(
+    old: Job, new: Job, skipped: Collection[int], now_us: int, times: Times
+) -> list[str]:
+    """Return a warning for each pin and each skip that no longer holds after a change.
+
+    ``times``: the occurrences that the new version has taken over. A job and its copies for each
+    machine share neither pins nor rows.
+    """
+    has_rows = old.id == new.id and not new.definition.on_each
+    if not (old.definition.pins or skipped) or (
+        has_rows and not reschedules(old.definition, new.definition)
+    ):
+        return []
+    before, after = _readable(old), _readable(_with(new, run_on=""))
+    if before is None or after is None:
+        return []
+    zone, name, notes = ZoneInfo(after.tz), quote(new.name), []
+    skip, run = f"`everbell job skip-next {name}`", f"`everbell job run {name} --at TIME`"
+
+    def is_coming(schedule: Schedule, at_us: int) -> bool:
+        return at_us > now_us and schedule.next_us(at_us - 1) == at_us
+
+    for pin in () if old.definition.is_one_time else old.definition.pins:
+        if not pin.name or pin.at_us is None or times.get(pin.name) is not None:
+            continue
+        stayed, other_us = local_text(pin.at_us, zone), pin.calendar_us or 0
+        if is_coming(after, other_us) and pin.at_us <= now_us and not pin.is_shared:
+            other = local_text(other_us, zone)
+            notes.append(f"{_the(new)} repeats the run of {stayed} on {other}; see {skip}")
+        elif other_us <= now_us < pin.at_us and not is_coming(after, pin.at_us):
+            notes.append(f"{_the(new)} loses the run that had stayed on {stayed}; see {run}")
+    notes += [
+        f"the run of {local_text(at_us, zone)} was skipped or moved, which doesn't apply to the new"
+        f" runs of {_the(new)}; see {skip}"
+        for at_us in sorted(skipped)
+        if is_coming(before, at_us) and not (has_rows and is_coming(after, at_us))
+    ]
+    return _limited(new, notes)
 
 
 def _other_days(job: Job, calendar: Schedule, was: Times, wanted: Times, now_us: int) -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.job import INTERNAL, Definition, Job, compile_schedule
@@ -29,6 +28,7 @@ _SCHEDULE_FIELDS = (
 def with_stored_parts(new: Definition, stored: Job) -> Definition:
     """Return a definition with the hidden values, URL numbers and internal fields of a job."""
     new = without_revoked_url(unmasked(new, stored.definition), stored)
+    new = _with_stored_start(new, stored, stored.updated_us)
     return replace(new, **{it: getattr(stored.definition, it) for it in INTERNAL})
 
 
@@ -42,11 +42,34 @@ def reschedules(old: Definition, new: Definition) -> bool:
     return any(getattr(old, name) != getattr(new, name) for name in _SCHEDULE_FIELDS)
 
 
+def has_same_run(old: Definition, new: Definition) -> bool:
+    """Return whether a one-time job keeps its one run. A new schedule or start gives another."""
+    if not (old.is_one_time and new.is_one_time):
+        return False
+    return (old.override or old.schedule, old.start_us) == (
+        new.override or new.schedule,
+        new.start_us,
+    )
+
+
 def restarted(job: Job, new: Definition, now_us: int) -> Definition:
-    """Let a changed one-time job start from now instead of from its creation."""
-    if new.repeat or new.active_schedule is None or not reschedules(job.definition, new):
+    """Let a one-time job with a new schedule or start count from now instead of its creation."""
+    new = _with_stored_start(new, job, now_us)
+    if new.repeat or new.active_schedule is None or has_same_run(job.definition, new):
         return new
-    return msgspec.structs.replace(new, start_us=max(now_us, new.start_us or 0))
+    return replace(new, start_us=max(now_us, new.start_us or 0))
+
+
+def _with_stored_start(new: Definition, stored: Job, now_us: int) -> Definition:
+    """Keep a one-time job's start that has passed, unless the definition has a later one.
+
+    ``restarted`` may have written it, so the author's own copy of the definition lacks it.
+    """
+    old = stored.definition
+    if new.repeat or old.repeat or (old.start_us or 0) > now_us:
+        return new
+    is_later = (new.start_us or 0) > max(old.start_us or 0, stored.created_us)
+    return new if is_later else replace(new, start_us=old.start_us)
 
 
 def first_slot(job: Job, now_us: int) -> int | None:

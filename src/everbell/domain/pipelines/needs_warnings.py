@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import lru_cache
+from shlex import quote
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -65,7 +66,14 @@ def _about_times(job: Job, needed: Job, now_us: int, days: float) -> Iterator[st
     if (dst := needed.definition.dst).gap == "skip":
         without_gaps = replace(needed.definition, dst=replace(dst, gap="run_after"))
         usual = _schedule(needed, without_gaps) or other
-    if early := _first_early(own, other, usual, now_us):
+    if overtaken := _overtaken(own, needed, now_us):
+        stays = time_text(overtaken.meant_us)
+        yield (
+            f"{waiting} at {time_text(overtaken.slot_us)} will use an earlier run of {name}, whose"
+            f" run had to stay on {stays} when its calendar changed; to do that run first:"
+            f" `everbell job run-instead {quote(needed.name)} --slot {stays}`"
+        )
+    elif early := _first_early(own, other, usual, now_us):
         used = f"the run of {time_text(early.used_us)}" if early.used_us else "an earlier run"
         if early.meant_us <= early.slot_us:
             why = f"skips a run when the clocks change; set `dst.gap` of {name} to `run_after`"
@@ -79,6 +87,16 @@ def _about_times(job: Job, needed: Job, now_us: int, days: float) -> Iterator[st
             f"the runs of {name} are further apart than they are kept ({days:g} days, setting"
             f" engine.history_days), so {waiting} will fail when the last one is deleted"
         )
+
+
+def _overtaken(own: Schedule, needed: Job, now_us: int) -> _Early | None:
+    """Return a slot that comes before a run of the needed job only because that run is pinned."""
+    for pin in needed.definition.pins:
+        if pin.at_us is not None and pin.calendar_us is not None:
+            slot_us = own.next_us(max(pin.calendar_us - 1, now_us))
+            if slot_us is not None and slot_us < pin.at_us:
+                return _Early(slot_us, None, pin.at_us)
+    return None
 
 
 @lru_cache(maxsize=256)  # the jobs of one file share a few schedules

@@ -12,13 +12,16 @@ from datetime import date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 from everbell.domain.budget import check_budget
-from everbell.domain.schedule.base import EPOCH_ORDINAL, SECOND_US, Schedule
+from everbell.domain.schedule.base import DAY_S, EPOCH, EPOCH_ORDINAL, MAX_US, SECOND_US, Schedule
 from everbell.domain.schedule.days import month_length
 from everbell.domain.schedule.wall import WallSchedule
-from everbell.domain.schedule.working_days import MovedDays, WorkingDays
+from everbell.domain.schedule.working_days import MOVE_MAX, MovedDays, WorkingDays
 
 TIMES_MAX = 24
 """With more times of day, a slot doesn't stand for a period of its own."""
+_DAY_US = DAY_S * SECOND_US
+REACH_US = 2 * (MOVE_MAX + 1) * _DAY_US
+"""How far two versions are compared on each side: one may move a slot back, the other forward."""
 Month = tuple[int, int]
 """A year and a month."""
 
@@ -35,6 +38,17 @@ def can_move(schedule: Schedule) -> bool:
     """Return whether a change of the exclusions can move an occurrence to another day."""
     core = schedule.core()[0]
     return isinstance(core, WallSchedule) and isinstance(core.days, MovedDays | WorkingDays)
+
+
+def months_around(spans: Iterable[tuple[int, int]]) -> list[Month]:
+    """Return the months whose occurrences can move into one of these spans of time (us)."""
+    days = {
+        day
+        for first_us, last_us in spans
+        for day in range((first_us - REACH_US) // _DAY_US, (last_us + REACH_US) // _DAY_US + 14, 14)
+        if 0 <= day * _DAY_US < MAX_US
+    }
+    return sorted({((at := EPOCH + timedelta(day)).year, at.month) for day in days})
 
 
 def occurrences(schedule: Schedule, months: Iterable[Month]) -> dict[str, int | None]:

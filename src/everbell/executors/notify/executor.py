@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from everbell.config.schema import Notifications
 from everbell.core.attempts.sequence import Worker, with_lease
-from everbell.domain.alerts.alerts import REST
+from everbell.domain.alerts.alerts import REST, sent_scope
 from everbell.domain.errors import RefusedError, StoreError, ValidationError
 from everbell.domain.job import US, Action, HttpAction, NotifyAction
 from everbell.domain.jobs.action_rules import CHAT, MAIL
-from everbell.domain.remembered import Topic, topic
+from everbell.domain.remembered import Topic
 from everbell.domain.run import Outcome, Run
 from everbell.executors.deadline import Deadline
 from everbell.executors.http import callback
@@ -46,6 +46,10 @@ SUMMARY_WAIT_S = 30.0
 _WEB = ("http://", "https://")
 _SENT = Outcome(state="succeeded")
 _WAITING = Outcome(state="failed", error="an earlier message about the same job is not sent yet")
+_LOCAL_ADVICE = (
+    "the local mail system may not send to other domains: look for a bounce in /var/mail on the"
+    " node, or set notifications.smtp.host"
+)
 
 
 _Step = Callable[[], Awaitable[Outcome]]
@@ -173,12 +177,12 @@ class NotifyExecutor:
     async def _send(self, sending: _Sending, earlier: Sequence[Run]) -> Outcome:
         """Send a message to the addresses for which the ``earlier`` ones are done."""
         assert self._store is not None
-        scope = _sent_scope(sending.work.run)
-        done: dict[Topic, set[str]] = {_sent_scope(run): set() for run in earlier}
+        scope = sent_scope(sending.work.run)
+        done: dict[Topic, set[str]] = {sent_scope(run): set() for run in earlier}
         done[scope] = set()
         for of_run, name, _ in await self._store.recall(done):
             done[Topic(of_run)].add(name)
-        sent, failures = done.pop(scope), []
+        sent, failures, success = done.pop(scope), [], _SENT
         for name, send in self._steps(sending, sent):
             if name in sent:
                 continue
@@ -193,8 +197,10 @@ class NotifyExecutor:
                     await self._store.remember(scope, mark, b"", self._clock.now_us())
             if not is_sent:
                 failures.append(outcome)
+            elif name == "mail":
+                success = outcome
         # A failure that is retried decides; a real one says more than one that only waits.
-        return max(failures, key=lambda it: (it.retryable, it is not _WAITING), default=_SENT)
+        return max(failures, key=lambda it: (it.retryable, it is not _WAITING), default=success)
 
     def _steps(self, sending: _Sending, sent: set[str]) -> list[tuple[str, _Step]]:
         """Return a name and a function for each channel. All mail goes through one."""
@@ -239,7 +245,7 @@ class NotifyExecutor:
             if outcome.state != "succeeded":
                 return outcome
             now_us = self._clock.now_us()
-            await self._store.remember(_sent_scope(work.run), f"{name} {at}", b"", now_us)
+            await self._store.remember(sent_scope(work.run), f"{name} {at}", b"", now_us)
         return _SENT
 
     async def _mail(
@@ -279,13 +285,24 @@ class NotifyExecutor:
             return Outcome(state=state, error=f"{place} had not accepted the message yet")
         if refused:
             assert self._store is not None
-            scope, now_us = _sent_scope(work.run), self._clock.now_us()
+            scope, now_us = sent_scope(work.run), self._clock.now_us()
             for accepted in set(people) - set(refused):
                 await self._store.remember(scope, _digest(accepted), b"", now_us)
             is_final = all(it.startswith("5") for it in refused.values())
             text = ", ".join(f"{name} ({answer})" for name, answer in refused.items())
             return Outcome(state="failed", error=f"{place} refused {text}", retryable=not is_final)
-        return _SENT
+        if work.run.trigger != "manual":
+            return _SENT
+        # Whoever sends a test wants to know what it proves. Mail can bounce after this point.
+        advice = (
+            _LOCAL_ADVICE
+            if place == mail.SENDMAIL
+            else "check the spam folder, and the sender's mailbox"
+        )
+        return Outcome(
+            state="succeeded",
+            reason=f"the mail was accepted for delivery; if it doesn't arrive, {advice}",
+        )
 
     async def _request(
         self,
@@ -321,11 +338,6 @@ async def _refuse(number: int) -> Outcome:
     """Fail for an address that can't be used. It may be a secret, so only its number is shown."""
     error = f"address {number} of the alert is not one mail address, URL or chat service"
     return Outcome(state="failed", error=error, reason="refused", retryable=False)
-
-
-def _sent_scope(run: Run) -> Topic:
-    """Return the name under which the store remembers the addresses that received a message."""
-    return topic("sent", run.id)
 
 
 def _digest(address: str) -> str:

@@ -29,6 +29,7 @@ from everbell.domain.runs.run_rules import may_plan
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.shapes.job import Draft
 from everbell.usecases.alerts import health_alerts
+from everbell.usecases.alerts.undelivered import report_again
 from everbell.usecases.context import MACHINES, Actor, Services
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.jobs import jobs
@@ -71,6 +72,7 @@ async def watch(
             if ping is not None and is_ready() and await starts_on_time(services):
                 await ping()
             await report_runs(services)
+            await report_again(services)
             after = await report_stalls(services, after)
             after_failing = await health_alerts.check_failing(services, after_failing)
         except StoreError as error:

@@ -12,18 +12,25 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.alerts.spells import Spells, after_of
-from everbell.core.health.health import Examiner, keep_in_view, read_record, store_record
+from everbell.core.health.health import (
+    Examiner,
+    enabled_us,
+    keep_in_view,
+    read_record,
+    store_record,
+)
 from everbell.domain.alerts.alerts import AlertEvent, has_event, reported_scope, reports
 from everbell.domain.alerts.spells import Spell, spell_scope
 from everbell.domain.health.health import (
     SETTLED_US,
     Facts,
     Problem,
+    failed_runs,
     last_success,
     problems,
     to_remember,
 )
-from everbell.domain.job import Job
+from everbell.domain.job import AlertOn, Job
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, Page, Store
@@ -159,11 +166,33 @@ def _good_news(alert: Job, spell: Spell, facts: Facts, now_us: int) -> list[_New
     return [_News(alert, Spell(on="recovered", run=success.id, at_us=now_us), is_sent=is_sent)]
 
 
+async def _failure_while_disabled(
+    store: Store, spells: Spells, alert: Job, verdict: tuple[Facts, list[Problem]], now_us: int
+) -> _News | None:
+    """Return a failure that lasts, and that the alert has missed because it was disabled."""
+    facts, problem = verdict[0], verdict[1][-1]
+    job, after = facts.job, after_of(alert)
+    on: AlertOn = "parked" if job.parked and has_event(alert, "parked") else "failure"
+    is_enough = on == "parked" or problem.code == "gave_up" or problem.failures >= after
+    failed = failed_runs(job, facts.results, facts.record.resolved_us)
+    if problem.is_stall or not (failed and is_enough and has_event(alert, on)):
+        return None
+    end_us = failed[0].finished_us or 0
+    if end_us >= alert.updated_us or await spells.knows_failure(alert):
+        return None
+    if end_us >= await enabled_us(store, alert):
+        return None
+    spell = Spell(on=on, run=failed[0].id, at_us=now_us, is_counted=job.failures >= after)
+    return _News(alert, spell, problem.failures)
+
+
 async def _bad_news(
     store: Store, spells: Spells, alert: Job, verdict: tuple[Facts, list[Problem]], now_us: int
 ) -> list[_News]:
     facts, found = verdict
     last = found[-1]
+    if unseen := await _failure_while_disabled(store, spells, alert, verdict, now_us):
+        return [unseen]
     if last.code in {"lost", "gave_up"} and last.run is not None and has_event(alert, "failure"):
         is_new = (last.run.finished_us or 0) > alert.created_us and not spells.is_open(alert)
         if is_new and (last.code == "gave_up" or last.failures >= after_of(alert)):
@@ -179,7 +208,8 @@ async def _bad_news(
     is_sent = not await store.recall([reported_scope(alert, "missed", stall.first)])
     if stall.is_missed and stall.run is not None and not facts.record.has_unreported:
         # Every release reports missed slots when it records them, but 1.0 doesn't remember that.
-        is_sent &= alert.created_us > (stall.run.finished_us or stall.since_us)
+        active_us = max(alert.created_us, await enabled_us(store, alert))
+        is_sent &= active_us > (stall.run.finished_us or stall.since_us)
     is_lasting = stall.code == "no_contact"
     spell = Spell(on="missed", run=stall.first.id, at_us=now_us, is_lasting=is_lasting)
     return [_News(alert, spell, is_sent=is_sent)]

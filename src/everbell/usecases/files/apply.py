@@ -31,7 +31,7 @@ from everbell.domain.job import (
     settle_override,
 )
 from everbell.domain.jobs.changes import FieldChange, field_changes
-from everbell.domain.jobs.edits import reschedules, with_stored_parts
+from everbell.domain.jobs.edits import with_stored_parts
 from everbell.domain.records import Project
 from everbell.domain.schedule.diff import Load
 from everbell.ports.store import JobFilter
@@ -455,11 +455,6 @@ def _merged(draft: Draft, job: Job | None, given: frozenset[str], owner: str) ->
         unset = (old.anchor_us, old.start_us, definition.start_us) == (None, None, None)
         if unset and definition.anchor_us == job.created_us:
             definition = msgspec.structs.replace(definition, anchor_us=None)  # the default
-        if not definition.repeat and definition.start_us is None:
-            # A job that runs once counts from its last change, which no file has.
-            started = msgspec.structs.replace(definition, start_us=old.start_us)
-            if not reschedules(old, started):
-                definition = started
     definition = settle_override(definition)
     return msgspec.structs.replace(draft, definition=definition, enabled=enabled)
 

@@ -33,6 +33,7 @@ from everbell.domain.jobs.edits import (
 )
 from everbell.domain.jobs.job_rules import schedule_field, schedule_problem
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.one_time import has_its_run
 from everbell.domain.records import Project
 from everbell.domain.urls.job_urls import after_versions, replaced_url_notes
 from everbell.ports.observer import Change
@@ -439,7 +440,11 @@ def _check(
                 schedule_error = invalid
                 problems.append(draft.at(schedule_field(invalid)))
             elif invalid is not None and not (
-                draft.may_have_ended and invalid.code == "never_runs"
+                invalid.code == "never_runs"
+                and (
+                    draft.may_have_ended
+                    or (stored and has_its_run(stored, draft.definition, now_us))
+                )
             ):
                 problems.append(draft.at(invalid))
         firsts.append(first)

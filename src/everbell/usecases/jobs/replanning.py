@@ -6,20 +6,25 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from everbell.core.alerts.alerts import read_alerts
+from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.job import Definition, Job
 from everbell.domain.jobs.carry_over import (
     DAY_US,
-    REACH_US,
     Carried,
     Past,
     carry_over,
     follows_days,
+    forgotten_notes,
     replans,
 )
-from everbell.domain.jobs.edits import restarted, with_stored_parts
+from everbell.domain.jobs.edits import first_slot, restarted, with_stored_parts
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.tags import removed_tags, tag_notes
 from everbell.domain.records import Node
 from everbell.domain.run import ACTIVE, PLANNED
+from everbell.domain.schedule.occurrences import REACH_US
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases.context import Services
 
@@ -39,22 +44,58 @@ async def carried(
 
     Raises ScheduleError, LimitError, StoreError.
     """
-    if not replans(old, new):
-        return Carried(new)
+    result = (
+        await _replanned(services, old, new, now_us, ranges=ranges)
+        if replans(old, new)
+        else Carried(new)
+    )
+    job, notes = result.job, list(result.notes)
+    if job.next_slot_us not in {None, old.next_slot_us}:
+        # A cursor on a slot that is skipped would name it as the next run, and then as overdue.
+        skipped = await _skipped(services, old, now_us)
+        while job.next_slot_us is not None and job.next_slot_us in skipped:
+            job = replace(
+                job, next_slot_us=await services.offload.run(first_slot, job, job.next_slot_us)
+            )
+    if old.definition.tags and not old.copy_of:
+        alerts = (
+            await read_alerts(services.store, (old.project_id,)) if removed_tags(old, new) else ()
+        )
+        notes += tag_notes(old, new, alerts)
+    if is_alert(old) and not is_alert(new) and kind_of(new.definition.action).sends_messages:
+        notes.append(
+            f"with a schedule, `{new.name:.80}` is no longer an alert, and reports no jobs"
+        )
+    return result._replace(job=job, notes=tuple(notes))
+
+
+async def _replanned(
+    services: Services, old: Job, new: Job, now_us: int, *, ranges: bool
+) -> Carried:
     older = older_nodes(await services.store.list_nodes(), now_us, READS_PINS)
 
     async def one(old: Job, new: Job) -> Carried:
         can_pin = not await _needs_job(services, older, old)
         past = await _past(services, old, new, now_us, can_pin=can_pin)
+        past = past._replace(skipped=await _skipped(services, old, now_us))
         return await services.offload.run(lambda: carry_over(old, new, past, now_us, ranges=ranges))
 
     found = await one(old, new)
-    if old.definition.on_each and new.definition.on_each and new.enabled:
+    if old.definition.on_each and new.enabled:
         # The copies have the slots. A node changes them soon, and logs all their warnings.
         copies, _ = await services.store.list_jobs(JobFilter(copy_of=old.id), Page(limit=_COPIES))
         for copy in copies:
-            wanted = replace(new.definition, name=copy.name, run_on=copy.definition.run_on)
-            if notes := (await one(copy, replace(copy, definition=wanted, enabled=True))).notes:
+            notes: Sequence[str]
+            if new.definition.on_each:
+                wanted = replace(new.definition, name=copy.name, run_on=copy.definition.run_on)
+                changed = replace(copy, definition=restarted(copy, wanted, now_us), enabled=True)
+                notes = (await one(copy, changed)).notes
+            else:
+                skipped = await _skipped(services, copy, now_us)
+                notes = await services.offload.run(
+                    forgotten_notes, copy, found.job, skipped, now_us, {}
+                )
+            if notes:
                 return found._replace(notes=(*found.notes, *notes))
     return found
 
@@ -73,6 +114,13 @@ async def _needs_job(services: Services, nodes: Sequence[Node], job: Job) -> boo
         return bool(nodes)
     where = RunFilter(job_id=job.id, states=ACTIVE, nodes=tuple(it.id for it in nodes))
     return bool(await services.store.list_runs(where, 1))
+
+
+async def _skipped(services: Services, job: Job, now_us: int) -> set[int]:
+    """Return the coming slots of a job that a person has skipped."""
+    where = RunFilter(job_id=job.id, states=("skipped",), triggers=("schedule",), from_us=now_us)
+    runs = await services.store.list_runs(where, _ROWS)
+    return {run.key.slot_us for run in runs if run.skip_note is not None}
 
 
 async def _past(services: Services, old: Job, new: Job, now_us: int, *, can_pin: bool) -> Past:

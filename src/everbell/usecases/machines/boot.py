@@ -14,6 +14,7 @@ from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import Agent, agent_runs
 from everbell.domain.errors import UserError
 from everbell.domain.job import US, Job
+from everbell.domain.jobs.tags import runs_at_boot
 from everbell.domain.machines.machines import AT_BOOT, matches
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter
@@ -95,9 +96,7 @@ async def _queue(services: Services, own: Iterable[Job], boot: Boot) -> None:
     held = await services.store.list_holds()
     for job in own:
         it = job.definition
-        # Only a timer can have both; on other jobs with a schedule, the tag is just a tag.
-        is_plain_tag = it.schedule and not it.owner.startswith("systemd:")
-        if is_plain_tag or it.on_each or job.created_us > boot.at_us:
+        if not runs_at_boot(it) or it.on_each or job.created_us > boot.at_us:
             continue
         if not job.enabled or job.parked or holds.held_by(job, held):
             log.info("job %r doesn't run at this boot: it is disabled, parked or on hold", job.name)

@@ -25,7 +25,7 @@ from everbell.domain.errors import (
     ValidationError,
 )
 from everbell.domain.job import CommandAction, Definition, Job
-from everbell.domain.jobs.edits import without_pins
+from everbell.domain.jobs.edits import restarted, without_pins
 from everbell.domain.jobs.job_rules import schedule_problem
 from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
 from everbell.domain.machines.no_machine import no_machine_texts
@@ -116,8 +116,9 @@ async def _update(
     services: Services, template: Job, definition: Definition, copy: Job | None, host: str
 ) -> None:
     if copy is not None:
+        # A copy that runs once has its own start.
         if (without_pins(copy.definition), copy.enabled) != (
-            without_pins(definition),
+            without_pins(restarted(copy, definition, services.clock.now_us())),
             template.enabled,
         ):
             draft = Draft(definition=definition, enabled=template.enabled)

@@ -96,8 +96,9 @@ async def _skip(services: Services, actor: Actor, job: Job, request: SkipRequest
         instead=instead,
     )
     next_us: int | None = cursor_us
-    if slot_us == cursor_us:
-        next_us = await services.offload.run(schedule.next_us, slot_us)
+    skipped = {slot_us, *(at_us for at_us, row in rows.items() if row.skip_note is not None)}
+    while next_us is not None and next_us in skipped:
+        next_us = await services.offload.run(schedule.next_us, next_us)
     store = audited_store(
         services, actor, "job.run_instead" if request.instead else "job.skip_next", job
     )

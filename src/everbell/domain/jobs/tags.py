@@ -1,0 +1,60 @@
+"""The tags that make Everbell do something, and what a job loses with each. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from shlex import quote
+
+from everbell.domain.alerts.alerts import MAILTO_PREFIX, reports
+from everbell.domain.job import OUTPUT_TAG, Definition, Job, NotifyAction
+from everbell.domain.machines.containers import GONE_TAG
+from everbell.domain.machines.machines import AT_BOOT
+
+MOVED_TAG = "moved-to-everbell"
+"""The tag of a job whose original is switched off. No import of its crontab removes it."""
+LOSSES = {
+    AT_BOOT: "no longer runs when its machine starts",
+    MAILTO_PREFIX: "no longer mails its output and failures, as its MAILTO says",
+    OUTPUT_TAG: "no longer mails its output",
+    MOVED_TAG: "can be removed by `import crontab --prune`, although cron no longer runs it",
+    GONE_TAG: "stays disabled when its container returns",
+}
+"""What a job does without a tag. Each address of MAILTO has its own tag with that prefix."""
+
+
+def runs_at_boot(definition: Definition) -> bool:
+    """Return whether a job, or each copy of it, runs when its machine starts."""
+    # Only a timer can have both; on other jobs with a schedule, the tag is just a tag.
+    is_plain_tag = definition.schedule and not definition.owner.startswith("systemd:")
+    return AT_BOOT in definition.tags and not is_plain_tag
+
+
+def _meaning(tag: str) -> str:
+    return MAILTO_PREFIX if tag.startswith(MAILTO_PREFIX) else tag
+
+
+def removed_tags(old: Job, new: Job) -> list[str]:
+    """Return the tags that a change removes, unless one with the same meaning replaces them."""
+    kept = set(map(_meaning, new.definition.tags))
+    # Everbell removes these itself: when a container returns, and when cron gets its job back.
+    kept.add(GONE_TAG if new.enabled else MOVED_TAG if old.enabled else "")
+    return [tag for tag in old.definition.tags if _meaning(tag) not in kept]
+
+
+def tag_notes(old: Job, new: Job, alerts: Iterable[Job]) -> Iterator[str]:
+    """Yield a warning for each tag whose effect ends; alerts can select jobs by any tag."""
+    losses = {
+        tag: f"is no longer reported by the alert `{alert.name:.80}`"
+        for alert in alerts
+        if isinstance(action := alert.definition.action, NotifyAction)
+        if reports(alert, old) and not reports(alert, new)
+        for tag in action.tags
+    } | LOSSES
+    if not runs_at_boot(old.definition):
+        del losses[AT_BOOT]
+    elif AT_BOOT in new.definition.tags and not runs_at_boot(new.definition):
+        yield f"job `{new.name:.80}` {LOSSES[AT_BOOT]}: `{AT_BOOT}` is for jobs without a schedule"
+    for tag in removed_tags(old, new):
+        if loss := losses.get(_meaning(tag)):
+            undo = f"everbell job edit {new.id} --add-tag {quote(tag)}"
+            yield f"without the tag `{tag}`, job `{new.name:.80}` {loss}; to restore it: `{undo}`"

@@ -1,0 +1,161 @@
+"""Reports a problem again if its message didn't arrive.
+
+A spell opens when its message is queued, so that several nodes send only one. The problem stays
+pending until that message has succeeded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from everbell.core.alerts.alerts import enqueue, read_alerts
+from everbell.core.alerts.spells import Spells
+from everbell.core.health.health import Examiner
+from everbell.domain.alerts.alerts import (
+    FIRST,
+    HOUR_US,
+    REST,
+    AlertEvent,
+    decode_event,
+    encode_event,
+    first_of,
+    has_event,
+    name_of,
+    quiet_at,
+    reports,
+    scope_of,
+    sent_scope,
+)
+from everbell.domain.errors import NotFoundError
+from everbell.domain.health.health import SETTLED_US
+from everbell.domain.job import AlertOn, Job, NotifyAction
+from everbell.domain.run import FINAL, NewRun, RunKey
+from everbell.ports.health import PendingReport
+from everbell.ports.store import Store
+from everbell.usecases.context import Services
+
+PAGE = 1000
+"""How many problems one repeated message can report."""
+
+
+async def report_again(services: Services) -> None:
+    """Repeat the problems that last: each hour, and at once after an edit. Raises StoreError."""
+    for alert in await read_alerts(services.store, None):
+        after = 0
+        while pending := await services.store.pending_reports(alert.id, PAGE, after):
+            await _check(services, alert, pending)
+            after = pending[-1].job_id
+
+
+async def _check(services: Services, alert: Job, pending: Sequence[PendingReport]) -> None:
+    store, now_us, action = services.store, services.clock.now_us(), alert.definition.action
+    assert isinstance(action, NotifyAction)
+    is_quiet = quiet_at(action.quiet, alert.definition.timezone, now_us) is not None
+
+    def is_due(report: PendingReport) -> bool:
+        wait_us = HOUR_US if report.alert_version == alert.version else SETTLED_US
+        return not is_quiet and report.queued_us + wait_us <= now_us
+
+    # Problems share a new message if the same channels have received them.
+    lacking: dict[frozenset[str], list[PendingReport]] = {}
+    for key, of_message in (await _by_message(store, pending)).items():
+        state = "lost"  # its node has died before it queued the message
+        with suppress(NotFoundError):
+            state = (await store.get_run(key)).state
+        if state == "succeeded":
+            await store.end_reports(of_message)
+        elif state in FINAL and (due := list(filter(is_due, of_message))):
+            marks = await store.recall([sent_scope(key)])
+            reached = frozenset(name for _, name, _ in marks if " " not in name)
+            lacking.setdefault(reached, []).extend(due)
+    for reached, due in lacking.items():
+        await _repeat(services, alert, due, reached)
+
+
+async def _by_message(
+    store: Store, pending: Sequence[PendingReport]
+) -> dict[RunKey, list[PendingReport]]:
+    """Group reports by their message: the first one of their period, or its summary."""
+    sent_first: dict[int, tuple[int, AlertOn]] = {}
+    for key in sorted(
+        {RunKey(report.message_slot_us, report.alert_id, FIRST) for report in pending}
+    ):
+        with suppress(NotFoundError):
+            parent = (await store.get_run(key)).parent
+            events = [decode_event(value) for _, _, value in await store.recall([scope_of(key)])]
+            if event := first_of(events, parent):
+                # If the job has failed again in the same period, that is in the summary.
+                same = [
+                    other
+                    for other in events
+                    if (other.job_id, other.on) == (event.job_id, event.on)
+                ]
+                sent_first |= {key.slot_us: (event.job_id, event.on)} if len(same) == 1 else {}
+    groups: dict[RunKey, list[PendingReport]] = {}
+    for report in pending:
+        is_first = sent_first.get(report.message_slot_us) == (report.job_id, report.event)
+        key = RunKey(report.message_slot_us, report.alert_id, FIRST if is_first else REST)
+        groups.setdefault(key, []).append(report)
+    return groups
+
+
+async def _repeat(
+    services: Services, alert: Job, due: Sequence[PendingReport], reached: frozenset[str]
+) -> None:
+    """Queue one summary of the problems as they are now, for all channels but those ``reached``."""
+    store, now_us = services.store, services.clock.now_us()
+    examiner, by_job = Examiner(store, now_us), {report.job_id: report for report in due}
+    events: dict[int, AlertEvent] = {}
+    for job in await store.get_jobs(list(by_job)):
+        report, spell = by_job[job.id], (await Spells.read(store, job, now_us)).of(alert)
+        if reports(alert, job) and (
+            event := await _event(examiner, alert, job, report.event, now_us)
+        ):
+            events[job.id] = event
+        elif spell is not None and spell.is_open:  # a hold may only hide the problem
+            await store.move_reports([report], report.message_slot_us, alert.version, now_us)
+        else:
+            await store.end_reports([report])
+    if not events:
+        return
+    # The message gets its own period. Others that begin now have this microsecond, or the next.
+    key = RunKey(now_us + 2, alert.id, REST)
+    while await store.recall([scope_of(key)]):
+        key = RunKey(key.slot_us + 1, alert.id, REST)
+    lasting = [by_job[job_id] for job_id in events]
+    # Of several nodes, the one that moves a report sends it.
+    if not (moved := await store.move_reports(lasting, key.slot_us, alert.version, now_us)):
+        return
+    for event in (events[job_id] for job_id in moved):
+        await store.remember(scope_of(key), name_of(event), encode_event(event), now_us)
+    for name in sorted(reached):
+        await store.remember(sent_scope(key), name, b"", now_us)
+    message = NewRun(
+        key=key,
+        project_id=alert.project_id,
+        version=alert.version,
+        trigger="chain",
+        due_us=now_us,
+        reason="an earlier message didn't arrive",
+        parent=events[moved[0]].run,
+    )
+    await enqueue(store, services.clock, [message])
+
+
+async def _event(
+    examiner: Examiner, alert: Job, job: Job, unsent: AlertOn, now_us: int
+) -> AlertEvent | None:
+    """Return the job's worst problem that the alert reports, up to the one that wasn't sent."""
+    for problem in reversed(await examiner.problems(job)):
+        on: AlertOn = (
+            "parked" if unsent == "parked" and (job.parked or job.quarantined) else "failure"
+        )
+        run_id, failures = (problem.run or problem.first).id, problem.failures
+        if problem.is_stall:
+            on, run_id, failures = "missed", problem.first.id, 0
+        if has_event(alert, on) and (problem.is_stall or unsent != "missed"):
+            return AlertEvent(
+                on=on, run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=failures
+            )
+    return None
