@@ -3,6 +3,8 @@
 The command line sends PATCH; ``test_same_jobs.py`` repeats each of its options.
 """
 
+import itertools
+
 import msgspec
 import pytest
 
@@ -12,6 +14,7 @@ from everbell.shapes.job import JobIn, as_body
 from everbell.usecases.machines import machines
 from support.contracts import making
 from support.effort import EFFORT
+from support.visitor import Visitor
 
 HOUR_US = 3_600_000_000
 DAY_US = 24 * HOUR_US
@@ -96,11 +99,12 @@ async def behaviour(world, job_id):
     return (job.next_slot_us or 2**62) < world.clock.us + 7 * DAY_US, False
 
 
-async def send(world, admin, way, job_id, body, field):
+async def send(world, site, way, job_id, body, field):
     """Change one field. Return all that the interface has said; None = it has refused."""
     value, typed = EDITS[field]
     whole = {name: it for name, it in (body | {field: value}).items() if it is not None}
     if way == "form" and typed:
+        admin = await Visitor(site).sign_in(world.services)
         await admin.open(f"jobs/{job_id}/edit")
         answer = await admin.press("Save", **typed)
     elif way == "apply":
@@ -119,15 +123,16 @@ async def send(world, admin, way, job_id, body, field):
 @pytest.mark.parametrize("turn", range(min(EFFORT, len(WAYS))))
 @pytest.mark.parametrize(("first", "story"), list(enumerate(("finished", "skipped", "at boot"))))
 async def test_an_edit_warns_of_its_side_effects_and_its_repetition_has_none(
-    world, admin, first, story, turn
+    world, site, first, story, turn
 ):
     await world.job(name="other")
     begin_us = world.clock.us
+    world.clock.monotonic = itertools.count(begin_us // 10**6).__next__  # only the date goes back
     for number, field in enumerate(EDITS, first + turn):
         world.clock.us, way = begin_us, WAYS[number % len(WAYS)]
         job_id, body, warning = await prepare(world, story)
         before, old = await behaviour(world, job_id), as_body(await world.store.get_job(job_id))
-        said = await send(world, admin, way, job_id, body, field)
+        said = await send(world, site, way, job_id, body, field)
         assert said is not None or story == "at boot", (field, way)  # some need a schedule
         job = await world.store.get_job(job_id)
         has_changed = await behaviour(world, job_id) != before
@@ -135,14 +140,14 @@ async def test_an_edit_warns_of_its_side_effects_and_its_repetition_has_none(
         is_revived = has_changed and story == "finished"
         assert not is_revived or field in {"schedule", "override", "start_at", "repeat"}
         changed = {name for name, value in as_body(job).items() if value != old.get(name)}
+        changed -= {"start_url_number"} if field == "start_by_url" else set()  # a URL is always new
         assert changed <= {field, "start_at" if is_revived else field}, (field, way)
 
         if is_revived and field != "repeat":
             await decide_next_slot(world, job_id)
-            await admin.sign_in(world.services)
         job = await world.store.get_job(job_id)
         world.clock.us += 60_000_000
-        await send(world, admin, way, job_id, body, field)
+        await send(world, site, way, job_id, body, field)
         again = await world.store.get_job(job_id)
         assert (again.definition, again.next_slot_us) == (job.definition, job.next_slot_us), field
         await world.store.delete_job(job_id)
