@@ -339,7 +339,8 @@ class RunStore(Protocol):
       those with the fewest runs on the node first. The runs of one project are claimed by (due,
       key). The attempt stays the same, the token is new, and the version becomes the job's current
       one. The reason is kept, because it says what the run waited for. For disabled or parked jobs,
-      only runs for which ``run_rules.ignores_stop`` holds are claimed.
+      only runs for which ``run_rules.ignores_stop`` holds are claimed. A manual run without input
+      of a job that sends messages ignores ``max_running``, if it is the job's first queued run.
     - ``bound_queue`` lists due queued runs whose ``run_on`` is one of the labels, by (due, key), if
       holds and ``max_running`` would let ``take_queued`` claim them. For each label and project, it
       lists at most ``BOUND_MAX``; the first run of every job has priority over second ones.

@@ -17,6 +17,7 @@ from everbell.domain.audit import AuditEntry
 from everbell.domain.database.stored import CURRENT, decode, outline
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.ledger.marks import LATE_US, RunCount
+from everbell.domain.projects.sharing import ALERTS
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
 from everbell.domain.runs.keys import INSTEAD, LATER, RETRY
@@ -127,6 +128,9 @@ NOT_FUTURE = f"(slot_us <= {{}} OR NOT {IS_LATER})"
 FUTURE = f"state = 'queued' AND slot_us > {{}} AND {IS_LATER}"
 IGNORES_STOP = f"(attempt > 1 OR (cause = 'manual' AND NOT {IS_LATER}))"
 """Whether a run starts although its job is disabled or parked."""
+IS_TEST = f"({{job}}.line = {ALERTS} AND cause = 'manual' AND parent = '' AND input IS NULL)"
+"""Whether a run is the test message of an alert, which doesn't wait for its other messages."""
+MAX_ACTIVE = f"CASE WHEN NOT {IS_TEST.format(job='jobs')} THEN max_active END"
 HAS_LATE_RESULT = (
     "(state IN ('succeeded', 'failed', 'timed_out', 'lost')"
     " AND coalesce(finished_us, 0) >= {} AND finished_us - slot_us > 86400000000)"

@@ -119,7 +119,7 @@ async def send_test(visit: Visit) -> Response:
     """Queue a test message."""
     job = await visit.job()
     _action(job)
-    await runs.trigger(visit.services, job, reason="test message", actor=visit.actor)
+    await runs.trigger(visit.services, job, actor=visit.actor)
     return visit.done("Test message queued", "alerts", job.id)
 
 

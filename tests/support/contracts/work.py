@@ -6,6 +6,7 @@ import asyncio
 
 from msgspec.structs import replace
 
+from everbell.domain.job import NotifyAction
 from everbell.domain.ledger.decision import ReplacementRun, UndecidedSlots
 from everbell.domain.run import RunKey
 from everbell.domain.runs.work import FailedCount
@@ -152,3 +153,12 @@ class WorkContract:
         assert sorted(await asyncio.gather(*moves)) == [[], [job.id]]
         await store.end_reports([PendingReport(alert.id, job.id, "failure", NOW + 1, 2, NOW + 3)])
         assert await store.pending_reports(alert.id, 10) == []
+
+    async def test_a_test_message_passes_the_messages_that_wait(self, store):
+        alert = await add_job(store, "alert", action=NotifyAction(to=("ops@example.com",)))
+        for name in ("1-first", "1-rest"):
+            await store.enqueue(new_run(alert, name, trigger="chain"), NOW)
+        await store.enqueue(replace(new_run(alert, "text"), input=INPUT), NOW)
+        assert len(await store.take_queued("n1", NOW, 10)) == 1
+        test = await store.enqueue(new_run(alert, "test", due=NOW - 1), NOW)
+        assert [run.key for run in await store.take_queued("n1", NOW, 10)] == [test.key]

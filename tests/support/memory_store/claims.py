@@ -13,7 +13,7 @@ from everbell.domain.cluster.placement import shard_of
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, blocked
-from everbell.domain.projects.sharing import Capacity, lane_of, take_turns
+from everbell.domain.projects.sharing import ALERTS, Capacity, lane_of, take_turns
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
 from support.memory_store.audit import noted
@@ -149,7 +149,10 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             if job.id in full:
                 continue
             lane = lane_of(job.project_id, job.definition)
-            bounded = job.definition.active_limit is not None
+            is_plain = run.trigger == "manual" and not run.parent and run.key not in data.inputs
+            bounded = job.definition.active_limit is not None and not (
+                is_plain and lane[2] == ALERTS
+            )
             if bounded and data.busy(job.id) >= job.definition.max_running:
                 full.add(job.id)
                 continue

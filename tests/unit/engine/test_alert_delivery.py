@@ -464,3 +464,19 @@ def test_a_run_that_a_person_made_wait_is_not_reported(pause):
         assert to.received == []
 
     story(tell)
+
+
+def test_a_test_message_is_sent_at_once_and_says_what_that_proves():
+    async def tell(small):
+        to = Receivers(small)
+        await to.alert(MAIL, per_hour=3600)
+        to.down.add(MAIL)
+        await to.run(await small.job("backup"), FAILED, 5)
+        to.down.clear()
+        [alert] = await read_alerts(small.store, None)
+        test = await small.start(alert)
+        await passes(1)
+        assert to.titles(MAIL) == ["test message of ops"]
+        assert "if it doesn't arrive" in (await small.store.get_run(test.key)).reason
+
+    story(tell)

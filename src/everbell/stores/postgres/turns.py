@@ -12,13 +12,14 @@ from typing import Any
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.projects.sharing import ALERTS, Capacity, Lane, take_turns
 from everbell.domain.run import Run, RunKey
-from everbell.stores import waiting
+from everbell.stores import rows, waiting
 from everbell.stores.postgres import arrays, queue
 from everbell.stores.postgres.claims import MATCHES_LABELS, TAKEABLE
 from everbell.stores.postgres.session import Session, Sql
 
 _COLUMNS = (
-    "r.slot_us, r.job_id, r.trigger_id, r.due_us, r.project_id, needs_worker, max_active, jobs.line"
+    "r.slot_us, r.job_id, r.trigger_id, r.due_us, r.project_id, needs_worker,"
+    f" {rows.MAX_ACTIVE}, jobs.line"
 )
 _ORDER = "r.due_us, r.slot_us, r.job_id, r.trigger_id"
 _FIRST_RUNS = (

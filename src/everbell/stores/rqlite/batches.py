@@ -198,7 +198,8 @@ _TAKE = (
 _ALL_TAKEN = GUARD + "changes() <> :count"
 _JOB_LIMIT = (
     f"{GUARD}EXISTS (SELECT 1 FROM {_CHOSEN} c CROSS JOIN jobs j ON j.id = c.job WHERE"
-    f" j.max_active < (SELECT count(*) FROM runs r WHERE r.job_id = j.id AND r.{_ACTIVE}))"
+    f" j.max_active < (SELECT count(*) FROM runs r WHERE r.job_id = j.id AND r.{_ACTIVE}"
+    f" AND NOT {rows.IS_TEST.format(job='j')}))"
 )
 _SHARED_LIMIT = (
     f"{GUARD}EXISTS (SELECT 1 FROM {_CHOSEN} c CROSS JOIN job_limits l ON l.job_id = c.job"

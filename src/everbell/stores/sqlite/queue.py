@@ -21,7 +21,7 @@ Position = tuple[int, int, int, str]
 
 _ORDER = "due_us, slot_us, job_id, trigger_id"
 _ROWS = (
-    f"SELECT {_ORDER}, runs.project_id, needs_worker, max_active, limited,"
+    f"SELECT {_ORDER}, runs.project_id, needs_worker, {rows.MAX_ACTIVE}, limited,"
     f" {rows.MAY_START} AND quarantined = '', run_on,"
     f" {rows.IGNORES_STOP} OR (enabled = 1 AND parked = ''), jobs.line FROM ({{}})"
     " CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = what"
@@ -75,7 +75,8 @@ class RunSelector:
         self._room = Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
         self._parts = parts
         self._labels = labels
-        self._left = dict.fromkeys(self._room.without_jobs, 0)
+        self._left: dict[int, int] = {}
+        self._without = frozenset(self._room.without_jobs)
         self._limits = limits.SharedLimits(sql)
         self._skips: Counter[int] = Counter()
         self._full_lines: dict[int, set[int]] = {}
@@ -149,7 +150,7 @@ class RunSelector:
             trigger_id,
             _,
             needs_worker,
-            _,
+            most,
             limited,
             is_open,
             run_on,
@@ -163,7 +164,8 @@ class RunSelector:
             elif (
                 not is_open
                 or (run_on and self._labels is not None and run_on not in self._labels)
-                or self._left.get(job_id, 1) <= 0
+                or job_id in self._without
+                or (most is not None and self._left[job_id] <= 0)
                 or (serves and limited and not self._limits.take(job_id))
             ):
                 self._skips[job_id] += 1

@@ -12,6 +12,7 @@ from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
 from everbell.core.runs import read_work
 from everbell.core.waiting import obstacle_text
 from everbell.domain.agents.agents import is_online
+from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import (
     US,
@@ -113,7 +114,8 @@ async def why_run(services: Services, run: Run, job: Job) -> str:
         return await obstacle_text(store, job) if run.due_us <= now_us else ""
     if blocked := blocked_text(job, await store.list_holds(), planned=not ignores_stop(run)):
         return blocked
-    if job.definition.active_limit is not None:
+    is_test = is_alert(job) and run.trigger == "manual" and not await store.read_input(run.key)
+    if job.definition.active_limit is not None and not is_test:
         where = RunFilter(job_id=job.id, states=ACTIVE)
         others = await store.list_runs(where, job.definition.active_limit + 1)
         # One that is claimed ahead of its time may have ended before anyone has read this.

@@ -10,6 +10,7 @@ import msgspec
 
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.runs import Work, read_work, read_works, work_key
+from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.pipelines.needs import NEEDS, must_wait
@@ -28,6 +29,8 @@ from everbell.usecases.jobs.validate import run_problems
 from everbell.usecases.pipelines.slot_graph import downstream_of
 from everbell.usecases.rights import control
 from everbell.usecases.runs import lingering
+
+QUEUED_MESSAGES_READ = 5000
 
 
 async def trigger(
@@ -57,11 +60,20 @@ async def trigger(
         project_id=job.project_id,
         version=job.version,
         trigger="manual",
-        due_us=key.slot_us,
+        due_us=await _test_due_us(services, key)
+        if is_alert(job) and given == NO_INPUT
+        else key.slot_us,
         reason=Reason(code, reason).stored,
         input=encode_input(given),
     )
     return await _queue(services, job, new, audited_store(services, actor, "run.start"))
+
+
+async def _test_due_us(services: Services, key: RunKey) -> int:
+    """Return a time that puts a test message in front of the alert's queued messages."""
+    where = RunFilter(job_id=key.job_id, states=("queued",), future=None)
+    queued = await services.store.list_runs(where, QUEUED_MESSAGES_READ)
+    return min([key.slot_us, *(run.due_us - 1 for run in queued)])
 
 
 async def retry(services: Services, actor: Actor, run_id: str) -> Run:

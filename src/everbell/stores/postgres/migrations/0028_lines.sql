@@ -76,7 +76,9 @@ BEGIN
         -- Lock first, so that the following statements see everything that was committed before.
         SELECT j.* INTO job FROM jobs j WHERE j.id = run.job_id FOR NO KEY UPDATE SKIP LOCKED;
         allowed := CASE WHEN FOUND THEN may_start_3(job, run) END;
-        IF allowed AND job.max_active IS NOT NULL THEN
+        -- The test message of an alert doesn't wait for the alert's other messages.
+        IF allowed AND job.max_active IS NOT NULL AND NOT (job.line = 1 AND run.cause = 'manual'
+                AND run.parent = '' AND run.input IS NULL) THEN
             SELECT count(*) + (SELECT count(*) FROM lingering g WHERE g.job_id = job.id
                 AND g.node IN (SELECT n.id FROM nodes n WHERE n.state NOT IN ('dead', 'left')))
                 < job.max_active INTO allowed FROM runs r
