@@ -26,7 +26,7 @@ COLUMNS: list[Column] = [
     ("STATE", "state"),
     ("FAILED", "failed_at"),
     ("EXPIRES", "expires_at"),
-    ("WHY", "why"),
+    ("WHY", "run.why"),
 ]
 _ids = click.argument("ids", metavar="[ID]...", nargs=-1)
 _dry_run = click.option("--dry-run", is_flag=True, help="Only show what would be done.")
@@ -73,7 +73,7 @@ def list_(limit: int, **given: Any) -> None:
     query = _selected(api, **given)
     answer = api.pages("failed_list", query, limit)
     if answer["data"] or state().form != "table":
-        print_answer(answer, COLUMNS, lambda work: work["run"] | work)
+        print_answer(answer, COLUMNS, lambda work: work | {"timezone": work["run"]["timezone"]})
     if state().form == "table":
         for line in summary_lines(api.call("failed_count", query=query)["data"]) or [
             "no failed work"
