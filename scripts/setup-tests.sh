@@ -4,7 +4,8 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-for folder in tests/e2e/seed_client tests/support/rqlite tests/support/axe tests/support/oidc; do
+for folder in tests/e2e/seed_client tests/support/rqlite tests/support/axe tests/support/oidc \
+    tests/support/typescript; do
     stamp="$folder/node_modules/.everbell-lock"
     if ! cmp -s "$folder/package-lock.json" "$stamp"; then
         (cd "$folder" && npm ci --loglevel=error >/dev/null)

@@ -195,7 +195,7 @@ export type FailedQuery = InProject & { job?: JobRef, from?: Instant, to?: Insta
 export interface FailedProgress { onProgress?: (soFar: schemas.FailedChangeOut) => void }
 
 /** Changes continue to the last page, and return the sum of all pages. */
-export interface FailedWork {
+export interface Failed {
   list (query?: FailedQuery & { limit?: number, cursor?: string }): Pages<schemas.FailedWorkOut>
   count (query?: FailedQuery): Promise<schemas.FailedCountOut>
   /** Work that is done or under way isn't sent again. */
@@ -284,7 +284,7 @@ export class Everbell {
   readonly sessions: Sessions
   readonly jobs: Jobs
   readonly runs: Runs
-  readonly failed: FailedWork
+  readonly failed: Failed
   readonly holds: Holds
   readonly limits: Limits
   readonly secrets: Secrets

@@ -136,3 +136,11 @@ def test_a_value_with_several_lines_is_hidden_as_a_shell_prints_it(lines):
     key = "\n".join(f"SECRET  line {number:04}" for number in range(lines))
     for printed in (" ".join(key.split()), f"KEY={key}", f"+ echo '{key}'"):
         assert b"SECRET" not in kept([key], f"{printed}\n".encode())
+
+
+@pytest.mark.parametrize("unseen", ["\x1b[01;31m\x1b[K", "\x1b]0;t\x07", "x\b", "\0", "\u200e"])
+def test_a_value_is_hidden_if_it_would_be_whole_without_invisible_characters(unseen):
+    value, other = "sk_live_12345", "\x1b[32mgreen\x1b[m\r\n"
+    for at in range(1, len(value)):
+        written = f"error: {value[:at]}{unseen}{value[at:]}\r\n{other}"
+        assert Redaction([value]).text(written) == f"error: ***\r\n{other}"
