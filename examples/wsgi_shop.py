@@ -11,7 +11,6 @@ jobs.start_background()
 
 def web(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
     """Start a run from a thread of the server, and wait for its result."""
-    jobs.wait_background()
     run = restock.run_now_sync(item=environ["PATH_INFO"].strip("/") or "bell")
     start_response("200 OK", [("content-type", "text/plain")])
     return [run.result_sync(timeout=10).encode()]

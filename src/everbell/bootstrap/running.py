@@ -60,6 +60,7 @@ if TYPE_CHECKING:
 
 from everbell.bootstrap import SWITCH_S
 from everbell.bootstrap.assembly import Program, assemble, close_traces, not_ready_reason
+from everbell.bootstrap.blocked_loop import lease_kept
 from everbell.bootstrap.cluster import cluster_server
 from everbell.bootstrap.commands import answer_commands
 from everbell.bootstrap.containers import label_reader
@@ -86,11 +87,15 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
     Creates a missing database, unless the secrets say that it existed before.
     """
     known = without_password(loaded.settings.database.url) in secrets.databases
-    async with open_connections(loaded, secrets, create=not known) as outside:
+    async with (
+        open_connections(loaded, secrets, create=not known) as outside,
+        contextlib.AsyncExitStack() as until_stopped,
+    ):
         await _refuse_shared_user(loaded.settings, outside[0])
         engine, app, services = assemble(loaded.settings, secrets, outside, "", program)
         await program.prepare(services)
         await engine.start()
+        until_stopped.enter_context(lease_kept(engine, loaded))
         watches = start_watches(engine, services, program)
         try:
             yield Embedded(engine, services, app)
@@ -200,6 +205,8 @@ async def _serve_on(
         if program is not None:
             await program.prepare(services)
         await engine.start()
+        if settings.python.allow or (program is not None and program.functions is not None):
+            until_closed.enter_context(lease_kept(engine, loaded))
         try:
             if is_first and "worker" in settings.node.roles:
                 await _start_boot_jobs(services, engine.labels, Path(loaded.directory))

@@ -323,6 +323,8 @@ class Python(Record, frozen=True):
     """Maximum synchronous functions at the same time; each uses a thread."""
     result_bytes: Positive = 65_536
     """Largest result of a function that is stored, in bytes of JSON."""
+    max_blocked: Seconds = 300.0
+    """How long a node keeps its runs while Python code blocks its event loop."""
 
 
 class Callbacks(Record, frozen=True):

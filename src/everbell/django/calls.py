@@ -23,8 +23,10 @@ from django.apps import apps
 from django.core.management import call_command, get_commands, load_command_class
 from django.db import close_old_connections, connections
 from django.db.models import QuerySet
+from django.utils.module_loading import import_string
 
-from everbell.core.attempts.functions import Skip, context, imported
+from everbell.core.attempts.functions import Skip, Target, context, imported
+from everbell.domain.job import PythonAction
 from everbell.domain.run import PLANNED
 
 _asking: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
@@ -123,6 +125,29 @@ def celery_task(name: str) -> Any:
     if name not in current_app.tasks:
         current_app.loader.import_default_modules()
     return current_app.tasks.get(name)
+
+
+def _find_celery_task(name: str) -> None:
+    if name and celery_task(name) is None:
+        raise LookupError(f"Celery has no task {name}")
+
+
+def _find_command(name: str) -> None:
+    if name not in get_commands():
+        raise LookupError(f"there is no command {name}")
+
+
+TARGETS: dict[str, Callable[[PythonAction], Target]] = {
+    f"{__name__}:run_command": lambda action: Target(_find_command, action.args[0]),
+    f"{__name__}:run_function": lambda action: Target(imported, action.args[0]),
+    # With a routing, only Celery's workers need the task.
+    f"{__name__}:run_celery_task": lambda action: Target(
+        _find_celery_task, "" if action.args[3:] else action.args[0]
+    ),
+    "everbell.django.backend:run_with_context": lambda action: Target(imported, action.args[0]),
+    "everbell.django.backend:run_task": lambda action: Target(import_string, action.kwargs["task"]),
+}
+"""What a runner needs for each function that many jobs share."""
 
 
 def has_function(path: str) -> bool:

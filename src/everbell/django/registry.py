@@ -96,6 +96,7 @@ class ProjectJobs(Everbell):
             run_on=names.label,
         )
         self.functions = Functions(HOOKS, child_setup="django:setup")
+        self.functions.targets.update(calls.TARGETS)
         self.names: dict[Callable[..., Any], str] = {}
         """The name of the first job of each function."""
         called: list[Callable[..., Any]] = [calls.run_function, calls.run_celery_task]

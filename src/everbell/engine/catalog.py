@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
 from everbell.domain.secrets.references import has_references
 from everbell.domain.secrets.signing import SigningSalt
+from everbell.ports.executor import Executor, Selective
 from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)
@@ -47,15 +48,22 @@ class Catalog:
     """Reads jobs when they are first due, and keeps them until their version changes.
 
     ``unusable``: the entries with a problem, by job id. ``as_it_runs`` adjusts each job.
+    ``foreign``: the ids of the jobs that the ``executors`` of this node can't run.
     ``salts``: those of the projects that have replaced their signing secret, by project id.
     """
 
-    def __init__(self, store: Store, as_it_runs: Callable[[Job], Job]) -> None:
+    def __init__(
+        self, store: Store, as_it_runs: Callable[[Job], Job], executors: Mapping[str, Executor]
+    ) -> None:
+        self._selective = [
+            executor for executor in executors.values() if isinstance(executor, Selective)
+        ]
         self._store = store
         self._as_it_runs = as_it_runs
         self._entries: dict[int, Entry] = {}
         self._projects: dict[int, Project] = {}
         self.unusable: dict[int, Entry] = {}
+        self.foreign: set[int] = set()
         self.has_several_projects = False
         self.salts: dict[int, SigningSalt] = {}
         self._salts_sum = 0
@@ -92,6 +100,7 @@ class Catalog:
         for job_id in job_ids:
             self._entries.pop(job_id, None)
             self.unusable.pop(job_id, None)
+            self.foreign.discard(job_id)
 
     def reject(self, entry: Entry, problem: str) -> Entry:
         """Remember that a job can't be planned; return its new entry."""
@@ -99,9 +108,10 @@ class Catalog:
         self._entries[entry.job.id] = self.unusable[entry.job.id] = entry
         return entry
 
-    def unreadable(self) -> list[int]:
+    def left_to_others(self) -> list[int]:
         """Return the ids of the jobs whose runs this node can't execute."""
-        return [job_id for job_id, entry in self.unusable.items() if not is_readable(entry.job)]
+        jobs = (entry.job for entry in self.unusable.values())
+        return [*self.foreign, *(job.id for job in jobs if not is_readable(job))]
 
     async def load(self, wanted: Sequence[tuple[int, int]]) -> None:
         """Read those (job, version) pairs that are not cached yet."""
@@ -111,6 +121,14 @@ class Catalog:
         if len(self._entries) + len(missing) > ENTRIES_MAX:
             self._entries.clear()
         jobs = await self._store.get_jobs(missing)
+        foreign = [
+            job.id
+            for executor in self._selective
+            for job in jobs
+            if not await executor.can_run(job)
+        ]
+        self.foreign.difference_update(job.id for job in jobs)
+        self.foreign.update(foreign)
         for job in jobs:
             entry = self._entries[job.id] = _entry(self._as_it_runs(job))
             self.unusable.pop(job.id, None)

@@ -87,7 +87,7 @@ class Heartbeat(Service):
         self.node_id = ""
         self.started_us = clock.now_us()
         self._joined_s = clock.monotonic()
-        self._renewed_s = clock.monotonic()
+        self._renewed_s = self._sent_s = clock.monotonic()
         # The time at the last heartbeat without a jump of the clock.
         self._steady_us = clock.now_us()
         self._steady_s = clock.monotonic()
@@ -169,6 +169,14 @@ class Heartbeat(Service):
         """Return the seconds since the lease was renewed."""
         return self.clock.monotonic() - self._renewed_s
 
+    def sent_age_s(self) -> float:
+        """Return the seconds since ``last_sent`` was sent."""
+        return self.clock.monotonic() - self._sent_s
+
+    def needs_new_heartbeat(self) -> bool:
+        """Return whether the lease is in doubt, even after the reply to ``last_sent``."""
+        return self.sent_age_s() >= self._settings.lease - self._margin_s
+
     def lease_checks_reliable(self) -> bool:
         """Return whether this node can judge if leases of other nodes have expired.
 
@@ -217,7 +225,7 @@ class Heartbeat(Service):
             await note_finishing(self._store, self.node_id, now_us)
         rss, cpu = self._load.rss_bytes(), self._load.cpu_percent()
         self._check_load(rss, cpu)
-        begun_s = self.clock.monotonic()
+        begun_s = self._sent_s = self.clock.monotonic()
         self.last_sent = self._node(rss, cpu)
         reply = await self._store.heartbeat(self.last_sent)
         # 2. Declared dead: all runs belong to other nodes now. Rejoin as a new node.
@@ -250,7 +258,7 @@ class Heartbeat(Service):
                 text = "could not return claims, retrying at the next heartbeat: %s"
                 log.warning(text, error)
         self._run_loop.start_ready()
-        return self._settings.heartbeat
+        return 0.0 if self.needs_new_heartbeat() else self._settings.heartbeat
 
     def _check_schema(self, schema: int | None) -> None:
         if self._schema is None:

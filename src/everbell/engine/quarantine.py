@@ -93,7 +93,7 @@ class Quarantine(Service):
             for due, entry in await self._refused_by_all(left):
                 await self._quarantine(due, entry)
         if self.clock.monotonic() >= self._retry_at_s:
-            self._catalog.forget(list(self._catalog.unusable))
+            self._catalog.forget([*self._catalog.unusable, *self._catalog.foreign])
             if self._is_scheduler and self._searches_left:
                 self._searches_left -= 1
                 await self._end_quarantines()

@@ -60,7 +60,7 @@ class QueuedRuns:
         return max(workers, min(connections, OFFERS_MAX), 0)
 
     def _room(self) -> Capacity:
-        return self._inflight.ready.room(self.space()).without(self._catalog.unreadable())
+        return self._inflight.ready.room(self.space()).without(self._catalog.left_to_others())
 
     async def take(self, node_id: str, now_us: int, *, receives_offers: bool) -> list[Run]:
         """Claim due runs: all if that was requested, else those whose offer seems lost."""

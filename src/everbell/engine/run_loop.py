@@ -93,7 +93,7 @@ class RunLoop(Service):
         self._notifier = notifier
         self._events = events
         self.earlier_jobs = EarlierJobs(clock, store)
-        self.catalog = Catalog(store, self.earlier_jobs.as_it_runs)
+        self.catalog = Catalog(store, self.earlier_jobs.as_it_runs, dependencies.executors)
         self.loads = Loads(clock)
         self.successors = Successors(clock, store)
         self.needs = WaitingRuns(clock, store, self.catalog, events.on_released)
@@ -313,7 +313,7 @@ class RunLoop(Service):
                 options = replace(options, look_ahead_us=0)
             waits = self.inflight.ready.refusal(entry.lane)
             is_own = self._labels is None or matches(entry.job.definition.run_on, self._labels)
-            if waits or is_full or not is_own:
+            if waits or is_full or not is_own or job.id in self.catalog.foreign:
                 options = replace(options, waits=waits or "worker")
             if job.id in self._plan_singly:
                 self._plan_singly.discard(job.id)
@@ -353,6 +353,8 @@ class RunLoop(Service):
                 self.poll_now()  # no other node offers what was queued here
             if not self.is_worker or self.inflight.ready.crowded:
                 self._notifier.offer(queued)
+            if any(key.job_id in self.catalog.foreign for key in queued):
+                self._notifier.notify()  # an offer could reach a node that can't run it either
         return has_overlaps or bool(stored)
 
     async def claim_offered(self, keys: Sequence[RunKey]) -> None:
@@ -434,6 +436,7 @@ class RunLoop(Service):
         try:
             known = self.catalog.known(run.key.job_id, run.version, run.project_id)
             job, project = known or await until_available(self.clock, run, self.catalog.read)(run)
+            is_foreign = run.key.job_id in self.catalog.foreign
             is_paused = job is not None and await self.attempts.is_paused(run, job)
             may_continue = await self.attempts.may_continue(attempt)
             outcome: Outcome | None
@@ -441,7 +444,7 @@ class RunLoop(Service):
                 outcome = Outcome(state="cancelled", reason="job_deleted")
             elif not may_continue:
                 outcome = Outcome(state="cancelled")
-            elif is_paused or not is_readable(job):
+            elif is_paused or is_foreign or not is_readable(job):
                 self.inflight.drop([run.key], "returning")  # for after the hold, or another node
                 self._events.on_unverified()
                 return

@@ -212,7 +212,7 @@ class Everbell:
         if described.is_async and mode == "thread":
             text = 'job %s is async, so it runs on the event loop despite mode="thread"; %s'
             log.warning(text, job, 'if it blocks, declare it with `def`, or use mode="subprocess"')
-        self.functions.add(self.name, described)
+        self.functions.add(self.name, described, job)
         return {"kind": "python", "function": name, "app": self.name, **called}
 
     # --- the node --------------------------------------------------------------------------------

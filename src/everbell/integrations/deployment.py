@@ -48,7 +48,7 @@ UNKNOWN = Version("", "")
 """The version of a worker with an older Everbell, which may declare anything."""
 
 Peers = Sequence[tuple[Node, Version]]
-"""The live nodes that may run the program, with the newest last."""
+"""Nodes that may run the program, with the newest last."""
 
 
 class Deployment:
@@ -60,6 +60,7 @@ class Deployment:
         self._version: Version | None = None
         self._seen: set[Version] = set()
         self._seen_as = ""
+        self._seen_ids: set[str] = set()
         # What `_step` still has to do.
         self._must_store = self._must_restore = self._must_retire = self._must_follow = False
 
@@ -98,7 +99,8 @@ class Deployment:
         Schedules from run time are left to ``watch``, so that their number doesn't delay a start.
         """
         self._version = None
-        peers = await self._peers(services)
+        nodes = await self._nodes(services)
+        peers, self._seen_ids = _living(nodes), {node.id for node, _ in nodes}
         gone, kept = await self._undeclared(services, peers, is_node=is_node)
         for job in kept:
             log.info("job %s is not in this code, but another node may declare it", job.name)
@@ -124,16 +126,19 @@ class Deployment:
                     await engine.rest.ended()
 
     async def _step(self, services: Services, node_id: str) -> None:
-        stored, peers = self._stored(services), await self._peers(services)
+        stored, nodes = self._stored(services), await self._nodes(services)
+        peers = _living(nodes)
         alike = [node.id for node, version in peers if version == self.version]
         if node_id not in alike:
             return
-        # 1. Note what has changed.
+        # 1. Note what has changed. A node may have come and gone since the last step.
+        arrived = {version for node, version in nodes if node.id not in self._seen_ids}
+        self._seen_ids = {node.id for node, _ in nodes}
         versions = {version for _, version in peers}
         is_newest = [version for _, version in peers if version != UNKNOWN][-1] == self.version
-        if self._seen - versions:
+        if (self._seen | arrived) - versions:
             self._must_store |= is_newest
-            self._must_retire = True
+            self._must_retire = self._must_restore = self._must_follow = True
         if (versions, node_id) != (self._seen, self._seen_as):
             self._must_restore = self._must_follow = True
         self._seen, self._seen_as = versions, node_id
@@ -175,8 +180,10 @@ class Deployment:
         return all(version.names == self.version.names for version in versions)
 
     async def _peers(self, services: Services) -> Peers:
-        # Its state decides whether a node lives: after an outage, every lease has expired.
-        nodes = [node for node in await services.store.list_nodes() if node.state in LIVING]
+        return _living(await self._nodes(services))
+
+    async def _nodes(self, services: Services) -> Peers:
+        nodes = await services.store.list_nodes()
         peers, prefix = [], self._prefix
         for node in sorted(nodes, key=lambda node: (node.started_us, node.id)):
             if node.is_agent:
@@ -234,6 +241,11 @@ class Deployment:
                     await stored.update(job, partial(following, parent))
         except UserError as error:
             log.warning("job %s keeps its earlier options: %s", job.name, error.message)
+
+
+def _living(nodes: Peers) -> Peers:
+    # The state decides, not the lease: after an outage, every lease has expired.
+    return [(node, version) for node, version in nodes if node.state in LIVING]
 
 
 def _hash(value: object) -> str:

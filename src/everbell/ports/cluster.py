@@ -102,6 +102,13 @@ class ClusterStore(Protocol):
         """Store the node's state and the end of its lease."""
         ...
 
+    async def extend_lease(self, node_id: str, now_us: int, until_us: int, reason: str) -> None:
+        """Extend a live node's lease from any connection; one that is up becomes ``throttled``.
+
+        This never shortens a lease, and never revives a node.
+        """
+        ...
+
     async def leave(self, node_id: str, now_us: int) -> None:
         """Record that the node shut down cleanly."""
         ...

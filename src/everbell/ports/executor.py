@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import msgspec
 
-from everbell.domain.job import Action, Leftovers, Record
+from everbell.domain.job import Action, Job, Leftovers, Record
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.run_input import Parent
 from everbell.domain.runs.waiting import Obstacle
@@ -173,6 +173,15 @@ class LeavesWork(Protocol):
 
     def still_running(self) -> Collection[tuple[RunKey, int]]:
         """Return the run and the number of each attempt that has ended, but whose work hasn't."""
+        ...
+
+
+@runtime_checkable
+class Selective(Protocol):
+    """An executor that can run different jobs on different nodes."""
+
+    async def can_run(self, job: Job) -> bool:
+        """Return False if only another node may be able to run the job's action or check."""
         ...
 
 

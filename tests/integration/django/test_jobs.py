@@ -280,3 +280,30 @@ def test_the_whole_command_line_works_on_the_projects_jobs(capfd):
         call_command("everbell", "why", "refund")
     assert ended.value.code == 0
     assert "refund" in capfd.readouterr().out
+
+
+def test_new_jobs_and_tasks_wait_between_migrate_and_the_restart(monkeypatch):
+    """The module's runner has the old code, and this process the new."""
+    from everbell.django.client import connect
+    from everbell.django.registry import ProjectJobs
+    from support.shop import tasks
+
+    async def brand_new():
+        return os.getpid()
+
+    brand_new.__module__, brand_new.__qualname__ = tasks.__name__, "brand_new"
+    monkeypatch.setattr(tasks, "brand_new", tasks.task(brand_new), raising=False)
+    with override_settings(SCHEDULED_JOBS={"new": {"function": f"{tasks.__name__}.brand_new"}}):
+        restarted = ProjectJobs()
+    asyncio.run(restarted.register())
+    of_job, of_task = restarted.jobs["new"].run_now_sync(), tasks.brand_new.enqueue()
+    with connect() as client:
+        until(lambda: len(client.runs.list(state="queued").first().items) >= 2, 20, "both wait")
+    assert run("count_users")[0].state == "succeeded"
+    restarted.start_background(delay_s=0)
+    try:
+        assert of_job.result_sync(60) == os.getpid()
+        until(lambda: of_task.refresh() or of_task.is_finished, 20, "the task")
+        assert of_task.return_value == os.getpid()
+    finally:
+        restarted.stop_background()

@@ -33,6 +33,20 @@ class ClusterContract:
         states = {it.id: it.state for it in await store.list_nodes()}
         assert states == {"a": "dead", "ok": "up", "z": "dead"}
 
+    async def test_an_extension_shortens_no_lease_and_revives_no_node(self, store: Store) -> None:
+        leases = {"dead": NOW - 1, "long": NOW + 9, "short": NOW}
+        for name, lease in leases.items():
+            await store.heartbeat(node(name, lease=lease))
+        await store.declare_dead(NOW)
+        for name in (*leases, "unknown"):
+            await store.extend_lease(name, NOW, NOW + 5, "blocked")
+        nodes = await store.list_nodes()
+        assert {row.id: (row.state, row.lease_until_us, row.reason) for row in nodes} == {
+            "dead": ("dead", NOW - 1, ""),
+            "long": ("up", NOW + 9, ""),
+            "short": ("throttled", NOW + 5, "blocked"),
+        }
+
     async def test_a_node_learns_that_it_was_declared_dead(self, store: Store) -> None:
         await store.heartbeat(node(lease=NOW - 1))
         await store.declare_dead(NOW)

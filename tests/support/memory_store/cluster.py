@@ -35,6 +35,15 @@ class MemoryCluster:
         drained = data.drains.get(node.name, "")
         return HeartbeatReply(accepted=accepted, drained=drained, epoch=data.assignment.epoch)
 
+    async def extend_lease(self, node_id: str, now_us: int, until_us: int, reason: str) -> None:
+        """See ClusterStore."""
+        node = self._data.nodes.get(node_id)
+        if node and node.state not in {"dead", "left"} and node.lease_until_us < until_us:
+            state = "throttled" if node.state == "up" else node.state
+            self._data.nodes[node_id] = replace(
+                node, state=state, heartbeat_us=now_us, lease_until_us=until_us, reason=reason
+            )
+
     async def leave(self, node_id: str, now_us: int) -> None:
         """See ClusterStore."""
         node = self._data.nodes.get(node_id)

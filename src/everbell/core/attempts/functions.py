@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from operator import attrgetter
-from typing import Any, get_type_hints
+from typing import Any, NamedTuple, get_type_hints
 
 from everbell.domain.job import PythonAction, Record
 from everbell.domain.run_input import Parent
@@ -117,23 +117,50 @@ def _context_name(call: Callable[..., Any]) -> str:
     return "context" if "context" in parameters else ""
 
 
+class Target(NamedTuple):
+    """``find(name)`` raises if this process lacks it. It may block, for example with an import."""
+
+    find: Callable[[str], object]
+    name: str
+
+
 class Functions:
     """The functions that this process registered, by (app, name).
 
     Nodes without registered functions can still call those of allowed modules (``python.allow``).
     ``hooks`` wrap each call, see ``core.attempts.hooks``. The child process of a run gets the
     variables ``child_environment``, and first calls ``child_setup``, a ``module:function``.
+
+    Some functions only call what their arguments name. For the name of each, ``targets`` has a
+    function that returns the ``Target`` of an action.
     """
 
     def __init__(self, hooks: list[Hook] | None = None, child_setup: str = "") -> None:
         self.hooks = [] if hooks is None else hooks
         self.child_setup = child_setup
         self.child_environment: dict[str, str] = {}
+        self.targets: dict[str, Callable[[PythonAction], Target]] = {}
+        self._jobs: dict[str, set[str]] = {}
+        self._shared_names: set[str] = set()
         self._known: dict[tuple[str, str], Function] = {}
 
-    def add(self, app: str, function: Function) -> None:
-        """Register a function. It replaces an earlier one with the same name."""
+    def add(self, app: str, function: Function, job: str = "") -> None:
+        """Register the function of a job. It replaces an earlier one with the same name."""
         self._known[app, function.name] = function
+        self._jobs.setdefault(function.name, set()).add(job)
+        name, _, suffix = function.name.partition("#")
+        if job and (
+            suffix not in {"", "check"} or name.endswith(("<lambda>", "functools:partial"))
+        ):
+            self._shared_names.add(name)
+
+    def is_namesake(self, action: PythonAction, job: str) -> bool:
+        """Return whether this process has the action's name for the function of another job.
+
+        Lambdas, partials and closures share their names, and the first one gets no suffix.
+        """
+        is_shared = action.function.partition("#")[0] in self._shared_names
+        return is_shared and job not in self._jobs.get(action.function, ())
 
     def find(self, action: PythonAction) -> Function | None:
         """Return the function of an action, if it is registered here."""

@@ -15,7 +15,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from everbell.domain.health.long_run import WITHOUT_HISTORY_S, is_long
-from everbell.domain.job import US, ContainerAction, Job, Record
+from everbell.domain.job import US, ContainerAction, Job, PythonAction, Record
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.why import blocked_text, reason_text
 from everbell.domain.machines.containers import GONE_TAG
@@ -407,7 +407,10 @@ def _explained(
         if run.state == "queued" or (facts.obstacle and run.attempt == 1):
             limits = " or ".join(f"`{it}`" for it in job.definition.limits)
             usual = f"waiting for the shared limit {limits}" if limits else "no node takes its runs"
-            cause = facts.no_machine or facts.obstacle or reason_text(run) or usual
+            cause, action = reason_text(run) or usual, job.definition.action
+            if isinstance(action, PythonAction) and run.reason in {"", "worker"} and not limits:
+                cause = f"no node has both a free worker and the code for `{action.function}`"
+            cause = facts.no_machine or facts.obstacle or cause
             return _stall(job, _waiting_code(facts), since_us, cause, run)
         cause = f"run {run.id} is claimed, but its node doesn't start it"
         if run.attempt > 1:

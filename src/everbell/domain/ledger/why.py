@@ -165,6 +165,8 @@ def delay_text(run: Run, definition: Definition) -> str:
 def _on_its_machine(text: str, definition: Definition) -> str:
     """Reword a wait for a worker: a bound run doesn't record whether its machine was absent."""
     worker = _WAITS_FOR["worker"]
+    if getattr(definition.action, "app", "") and text.endswith(worker):
+        return f"{text} on a node that has its function"
     is_bound = definition.run_on and text.endswith(worker)
     return text.replace(worker, "its machine, or a free worker there") if is_bound else text
 

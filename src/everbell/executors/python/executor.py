@@ -38,6 +38,7 @@ from everbell.executors.deadline import NOT_STARTED
 from everbell.executors.process.running import ProcessRunner
 from everbell.executors.python import calls
 from everbell.executors.python import isolated as python_process
+from everbell.executors.python.availability import Availability
 from everbell.executors.python.capture import CAPTURE, HOOKS, Capture
 from everbell.executors.python.threads import Threads
 from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
@@ -62,6 +63,7 @@ class PythonExecutor:
         self._functions = functions if functions is not None else Functions()
         self._threads = Threads(settings.python.threads)
         self._hooked = False
+        self.can_run = Availability(self._functions, self._find).can_run
 
     def check(self, action: Action) -> None:
         """Raise ValidationError unless the function is registered here or allowed."""

@@ -10,6 +10,7 @@ from everbell.domain.job import US
 from everbell.domain.records import Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
 from everbell.stores import rows
+from everbell.stores.leases import EXTEND_LEASE
 from everbell.stores.postgres import arrays, lines
 from everbell.stores.postgres.session import Session, Sql
 from everbell.stores.shards import packed, unpacked
@@ -99,6 +100,11 @@ async def heartbeat(
         epoch=epoch,
     )
     return reply, stored
+
+
+async def extend_lease(sql: Sql, node_id: str, now_us: int, until_us: int, reason: str) -> None:
+    """See ClusterStore.extend_lease."""
+    await sql.change(EXTEND_LEASE.format("$"), node_id, now_us, until_us, reason)
 
 
 async def leave(sql: Sql, node_id: str, now_us: int) -> None:

@@ -285,6 +285,7 @@ class PostgresStore(Connected):
     list_nodes = reads(cluster.list_nodes)
     prune_nodes = writes(cluster.prune_nodes)
     drain = writes(cluster.drain)
+    extend_lease = writes(cluster.extend_lease)
     resume = writes(cluster.resume)
     remove_node = writes(cluster.remove_node)
     get_assignment = reads(cluster.get_assignment, quick=True)

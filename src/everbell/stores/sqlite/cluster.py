@@ -12,6 +12,7 @@ from everbell.domain.errors import no_such, node_alive
 from everbell.domain.records import AGENT_ROLES, Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
 from everbell.stores import rows
+from everbell.stores.leases import EXTEND_LEASE
 from everbell.stores.shards import packed, unpacked
 from everbell.stores.sqlite import lines
 from everbell.stores.sqlite.presence import Presence
@@ -49,6 +50,11 @@ def heartbeat(sql: apsw.Cursor, node: Node) -> HeartbeatReply:
         schema=int(sql.execute("PRAGMA user_version").get),
         epoch=_epoch(sql),
     )
+
+
+def extend_lease(sql: apsw.Cursor, node_id: str, now_us: int, until_us: int, reason: str) -> None:
+    """See ClusterStore.extend_lease."""
+    sql.execute(EXTEND_LEASE.format("?"), (node_id, now_us, until_us, reason))
 
 
 def leave(sql: apsw.Cursor, node_id: str, now_us: int) -> None:

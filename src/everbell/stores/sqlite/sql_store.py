@@ -161,6 +161,7 @@ class SqlStore(Connected):
     list_nodes = reads(cluster.list_nodes)
     prune_nodes = writes(cluster.prune_nodes)
     drain = writes(cluster.drain)
+    extend_lease = writes(cluster.extend_lease)
     resume = writes(cluster.resume)
     remove_node = writes(cluster.remove_node)
     get_assignment = reads(cluster.get_assignment)

@@ -1,0 +1,144 @@
+"""Keeps a node's runs while Python code blocks its event loop.
+
+Without heartbeats, other nodes would repeat those runs after a few seconds. So a thread extends the
+lease on its own connection. It only reads the node, and leaves every change of it to the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import sys
+import traceback
+from collections.abc import Iterator
+
+from everbell.bootstrap.loops import run_in_new_loop, unpatched
+from everbell.bootstrap.storage import open_store
+from everbell.config.loader import Loaded
+from everbell.domain.errors import EverbellError
+from everbell.domain.job import US
+from everbell.engine.node import NodeEngine
+from everbell.ports.store import Store
+
+log = logging.getLogger(__name__)
+
+REASON = "its event loop is blocked"
+
+
+@contextlib.contextmanager
+def lease_kept(engine: NodeEngine, loaded: Loaded) -> Iterator[None]:
+    """Watch the running loop until the block ends."""
+    keeper = _Keeper(engine, loaded)
+    # A greenlet would be blocked together with the loop.
+    unpatched("_thread", "start_new_thread")(keeper.watch, ())
+    try:
+        yield
+    finally:
+        keeper.close()
+
+
+class _Keeper:
+    def __init__(self, engine: NodeEngine, loaded: Loaded) -> None:
+        self._engine = engine
+        self._loaded = loaded
+        self._settings = loaded.settings.node
+        self._clock = engine.dependencies.clock
+        self._loop = asyncio.get_running_loop()
+        self._loop_thread = unpatched("_thread", "get_ident")()
+        self._step_s = self._settings.lease / 12
+        self._is_silent = self._is_closed = False
+        self._alarm = unpatched("_thread", "allocate_lock")()
+        self._alarm.acquire()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._alarm.release()
+
+    def _sleep(self, seconds: float) -> None:
+        if not self._is_closed:
+            self._alarm.acquire(timeout=seconds)
+
+    def _is_blocked(self) -> bool:
+        return self._is_silent and not self._is_closed and not self._loop.is_closed()
+
+    def _answer(self) -> None:
+        self._is_silent = False
+
+    def watch(self) -> None:
+        """Ask the loop for an answer whenever a heartbeat is late."""
+        late_s = max(1.25 * self._settings.heartbeat, 0.4 * self._settings.lease)
+        while not self._is_closed and not self._loop.is_closed():
+            early_s = late_s - self._engine.heartbeat.lease_age_s()
+            if early_s > 0 or self._is_silent:
+                self._sleep(early_s if early_s > 0 else self._step_s)
+                continue
+            self._is_silent = True
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._answer)
+            self._sleep(self._step_s)
+            if self._is_blocked():
+                run_in_new_loop(self._keep())
+
+    async def _keep(self) -> None:
+        """Extend the lease until the loop answers, or ``python.max_blocked`` has passed."""
+        settings, culprit = self._loaded.settings, self._culprit()
+        end_s = self._clock.monotonic() + settings.python.max_blocked
+        hint = 'declare a function that blocks with `def`, or use mode="subprocess"'
+        log.warning("%s blocks the event loop; %s", culprit, hint)
+        store, has_returned, problem = None, False, ""
+        async with contextlib.AsyncExitStack() as opened:
+            while self._is_blocked() and settings.database.url != "memory:":
+                if self._clock.monotonic() >= end_s:
+                    text = "%s still blocks the event loop after %g s (python.max_blocked); %s"
+                    then = "other nodes take over the runs of this node"
+                    log.error(text, culprit, settings.python.max_blocked, then)
+                    return
+                try:
+                    if store is None:
+                        store = await open_store(settings, self._loaded.directory)
+                        opened.push_async_callback(store.close)
+                    await self._extend(store)
+                    has_returned = has_returned or await self._return_unstarted(store)
+                # RuntimeError: the loop has continued, and changed a dict that was being read.
+                except (EverbellError, RuntimeError, KeyError) as error:
+                    if self._is_blocked() and problem != (problem := str(error)):
+                        log.warning("can't extend the lease of the blocked node: %s", problem)
+                await self._clock.sleep(self._step_s)
+
+    async def _extend(self, store: Store) -> None:
+        heartbeat = self._engine.heartbeat
+        if (sent := heartbeat.last_sent) is not None:
+            # Not the node's clock: reading it may change it.
+            passed_us = round(heartbeat.sent_age_s() * US)
+            times_us = sent.heartbeat_us + passed_us, sent.lease_until_us + passed_us
+            await store.extend_lease(sent.id, *times_us, REASON)
+
+    async def _return_unstarted(self, store: Store) -> bool:
+        """Give other nodes the runs that haven't started; return whether that is done."""
+        heartbeat, inflight = self._engine.heartbeat, self._engine.run_loop.inflight
+        if not heartbeat.needs_new_heartbeat() or (sent := heartbeat.last_sent) is None:
+            return False
+        runs = [*inflight.select("waiting", "ready"), *inflight.preparing()]
+        self._loop.call_soon_threadsafe(inflight.drop, [run.key for run in runs], "returning")
+        # Nothing starts before the reply to a new heartbeat, and the loop gives them up before it.
+        if not (self._is_blocked() and heartbeat.needs_new_heartbeat()):
+            return False
+        now_us = sent.heartbeat_us + round(heartbeat.sent_age_s() * US)
+        return not runs or not await store.hand_back(runs, now_us)
+
+    def _culprit(self) -> str:
+        """Return the job that is running on the loop, and the line of its last async function."""
+        who, task = "code outside of async jobs", asyncio.current_task(self._loop)
+        for key, attempt in self._engine.run_loop.inflight.running.copy().items():
+            entry = self._engine.catalog.latest(key.job_id)
+            if task is not None and attempt.task is task:
+                who = f"job {entry.job.name if entry else key.job_id}"
+        innermost = sys._current_frames().get(self._loop_thread)  # noqa: SLF001
+        places = [
+            (not frame.f_code.co_flags & inspect.CO_COROUTINE, f"{frame.f_code.co_filename}:{line}")
+            for frame, line in (traceback.walk_stack(innermost) if innermost else ())
+            if not str(frame.f_globals.get("__name__")).startswith("everbell.")
+        ]
+        return f"{who} ({min(places, key=lambda place: place[0])[1]})" if places else who

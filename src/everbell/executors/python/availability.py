@@ -1,0 +1,72 @@
+"""Finds out whether this process has the functions of a job, before it takes the job's runs."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from everbell.core.attempts.functions import Functions, Target
+from everbell.domain.job import Job, PythonAction
+
+log = logging.getLogger(__name__)
+
+IMPORT_S = 0.5
+"""How long other jobs wait for an import. After that, the answer is no until the import ends."""
+
+
+class Availability:
+    """The functions of this process. ``find`` raises if it has none for an action."""
+
+    def __init__(self, functions: Functions, find: Callable[[PythonAction], object]) -> None:
+        self._functions = functions
+        self._find = find
+        self._searches: dict[Target, asyncio.Task[str]] = {}
+        self._logged: set[str] = set()
+
+    async def can_run(self, job: Job) -> bool:
+        """Return whether this process has the job's function and that of its check."""
+        action = job.definition.action
+        name = job.name.rpartition("@")[0] if job.copy_of else job.name
+        name = (action.of or name) if isinstance(action, PythonAction) else name
+        for called in (action, job.definition.check):
+            if isinstance(called, PythonAction) and (why := await self._why_not(called, name)):
+                if why not in self._logged:
+                    self._logged.add(why)
+                    log.warning("this node leaves job %s to other nodes: %s", name, why)
+                return False
+        return True
+
+    async def _why_not(self, action: PythonAction, job: str) -> str:
+        functions = self._functions
+        if functions.find(action) is None and not action.app:
+            return _problem(self._find, action)  # it may be in `python.allow`
+        if functions.find(action) is None or functions.is_namesake(action, job):
+            return f"it doesn't have the function {action.function} of the program {action.app}"
+        if (target_of := functions.targets.get(action.function)) is None:
+            return ""
+        try:
+            target = target_of(action)
+            search = self._searches.get(target)
+        except (LookupError, TypeError):
+            return ""  # no node can use these arguments, and the run shows why
+        if search is None or (search.done() and search.result()):
+            search = self._searches[target] = asyncio.create_task(_search(target))
+            await asyncio.wait([search], timeout=IMPORT_S)
+        return search.result() if search.done() else f"it is still importing {target.name}"
+
+
+async def _search(target: Target) -> str:
+    try:
+        # In a thread, because Django refuses queries on an event loop, and modules may make some.
+        return await asyncio.to_thread(_problem, target.find, target.name)
+    except RuntimeError:
+        return "the process is exiting"
+
+
+def _problem(find: Callable[..., object], wanted: object) -> str:
+    try:
+        find(wanted)
+    except (Exception, SystemExit) as error:  # noqa: BLE001  (an import runs the program's code)
+        return f"{type(error).__name__}: {error}"[:300]
+    return ""

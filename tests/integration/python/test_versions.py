@@ -1,0 +1,102 @@
+"""Several versions of a program, and other programs, share one database."""
+
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+
+from everbell import context, every
+from everbell.core.health.health import Examiner
+from everbell.domain.errors import ConflictError
+from everbell.domain.health.health import problems
+from everbell.domain.job import US
+from everbell.integrations.job import RunHandle
+from everbell.usecases.jobs import jobs
+from support.eventually import eventually
+
+pytestmark = pytest.mark.slow
+
+
+def where(*words):
+    return [*words, context().node]
+
+
+async def stored(app, name):
+    return await jobs.find(app.services, app.actor, name)
+
+
+async def becomes(app, name, is_right):
+    async def check():
+        return is_right(await stored(app, name))
+
+    await eventually(check)
+
+
+async def test_a_run_waits_for_a_node_that_has_its_function(program):
+    """The old version has other functions with the same names: partials, and no check."""
+    old, other = program(), program("other")
+    old.add(partial(where, "old"), name="tick")
+    old.add(where, name="shared")
+
+    def new_version(**settings):
+        new = program(settings=settings)
+        new.add(partial(where, "new"), every.second, name="invoices", overlap="allow")
+        new.add(where, name="checked", args=("new",), check=lambda: True)
+        return new
+
+    async def queued():
+        return [run for run in await web.jobs["invoices"].runs() if run.trigger != "manual"]
+
+    web = new_version(**{"node.roles": ["api"]})
+    async with old.running(), other.running(), web.running():
+        handles = [await job.run_now() for job in web.jobs.values()]
+        handles.append(RunHandle(web, (await eventually(queued))[-1].key))
+        assert await (await old.jobs["tick"].run_now()).result(60) == ["old", node_of(old)]
+
+        async def needs_attention():
+            now_us = web.services.clock.now_us()
+            facts = await Examiner(web.services.store, now_us).facts(await stored(web, "checked"))
+            overdue = problems(facts, now_us + 900 * US)
+            return any("the code for" in problem.cause for problem in overdue)
+
+        await eventually(needs_attention)
+        async with new_version().running() as new:
+            for handle in handles:
+                assert await handle.result(60) == ["new", node_of(new)]
+                assert (await handle.run()).attempt == 1
+
+
+def node_of(app):
+    return app.node.engine.node_id
+
+
+async def test_a_restarted_old_process_wins_only_while_its_version_lives(program):
+    old, new = program(), program(settings={"node.lease": 2})
+    for app, own, retry in ((old, "removed", 1), (new, "added", 2)):
+        app.add(where, every.hour, name="both", retry=retry)
+        app.add(where, every.hour, name=own)
+    async with new.running():
+        async with old.running():
+            assert (old.report.changed, old.report.retired) == (("both",), ())
+        await becomes(new, "removed", lambda job: not job.enabled)
+        await becomes(new, "both", lambda job: job.definition.retry.max == 2)
+        assert (await stored(new, "added")).version == 1
+
+
+async def test_a_worker_with_an_older_everbell_may_declare_anything(program):
+    first, second = program(), program(settings={"node.lease": 2})
+    first.add(where, every.hour, name="removed")
+    digest = second.add(where, name="digest")
+    async with program("other").running() as other:
+        async with first.running():
+            sent = first.node.engine.heartbeat.last_sent
+        older = replace(
+            sent, id="older", format=3, labels=(), lease_until_us=sent.lease_until_us + 600 * US
+        )
+        await other.services.store.heartbeat(older)
+        async with second.running():
+            assert second.report.retired == ()
+            with pytest.raises(ConflictError, match="older version"):
+                await digest.schedules.set(1, every.hour)
+            await other.services.store.leave("older", sent.heartbeat_us)
+            await becomes(second, "removed", lambda job: not job.enabled)
