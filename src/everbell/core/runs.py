@@ -14,6 +14,8 @@ from everbell.domain.runs.keys import work_in_key
 from everbell.domain.runs.work import deciding_run, replacement_in_note, retried_in_note
 from everbell.ports.store import Store
 
+LINKS_RUNS = 4
+"""The first format whose nodes link retries, list failures and send the id of the work."""
 UNLINKED_MAX = 1000
 """How many runs of earlier releases are read at once."""
 

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from everbell.core.lookup import nodes_without_history_until_us
-from everbell.core.runs import link_earlier_runs
+from everbell.core.runs import LINKS_RUNS, link_earlier_runs
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.attempts.settle import Defaults, recover
 from everbell.domain.database.stored import is_readable
@@ -277,6 +277,8 @@ class Retention(Service):
         self._history_us = int(history_days * DAY_US)
         self._audit_us = int(audit_days * DAY_US)
         self._audit_purged_us = 0
+        self._has_more_history = False
+        self._last_work: RunKey | None = None
 
     async def step(self) -> float:
         """Delete one batch, in whole days (UTC), because some databases can drop these at once."""
@@ -285,10 +287,7 @@ class Retention(Service):
         now_us = self.clock.certain_us()
         before_us = now_us - self._history_us
         # First, because work whose successful retry was deleted would count as expired.
-        await link_earlier_runs(self._store)
-        if settled := await self._store.settled_work(PURGE_MAX):
-            await self._store.forget_work(settled)
-        if len(settled) == PURGE_MAX:
+        if not self._has_more_history and await self._forget_settled_work():
             return 0.1
         deleted = await self._store.purge(before_us - before_us % DAY_US, PURGE_MAX)
         for node in await self._store.list_nodes():
@@ -300,7 +299,21 @@ class Retention(Service):
             self._audit_purged_us = now_us
             await self._store.purge_audit(now_us - self._audit_us)
             await self._store.purge_credentials(now_us)
-        return 0.1 if deleted >= PURGE_MAX else self.period_s
+        self._has_more_history = deleted >= PURGE_MAX
+        return 0.1 if self._has_more_history else self.period_s
+
+    async def _forget_settled_work(self) -> bool:
+        """Check the next page of failed work, and return whether there is more."""
+        store = self._store
+        if self._last_work is None:
+            nodes = await store.list_nodes()  # also those that stopped within the last day
+            if any(node.format < LINKS_RUNS and not node.is_agent for node in nodes):
+                await link_earlier_runs(store)
+        page = await store.settled_work(PURGE_MAX, self._last_work)
+        if settled := [key for key, is_settled in page.items() if is_settled]:
+            await store.forget_work(settled)
+        self._last_work = list(page)[-1] if len(page) == PURGE_MAX else None
+        return self._last_work is not None
 
 
 def _reached_us(run: Run) -> int:

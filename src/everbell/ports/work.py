@@ -104,8 +104,11 @@ class WorkStore(Protocol):
         """Forget the expired work that matches; return how much."""
         ...
 
-    async def settled_work(self, limit: int) -> list[RunKey]:
-        """Return failed work that is done, or has neither its last run nor an unfinished one."""
+    async def settled_work(self, limit: int, after: RunKey | None = None) -> dict[RunKey, bool]:
+        """Return a page of all failed work, sorted by job and key, and whether each is settled.
+
+        Settled work is done, or has neither its last run nor an unfinished one.
+        """
         ...
 
     async def forget_work(self, keys: Sequence[RunKey]) -> None:

@@ -35,7 +35,7 @@ def has_key(name: str, key: str = _GIVEN) -> str:
 
 
 class Statements:
-    """The statements in one dialect. Their parameters are a JSON list, then any numbers."""
+    """The statements in one dialect. Most take a JSON list as their first parameter."""
 
     def __init__(self, dialect: Dialect) -> None:
         self._dialect = dialect
@@ -83,7 +83,11 @@ class Statements:
         is_settled = (
             f"({self.has_stand_in(IS_DONE)} OR {self._is_gone(_LAST)} AND NOT {self._is_retrying})"
         )
-        self.settled = f"SELECT {_WORK} FROM failed_work w WHERE {is_settled} LIMIT {mark}1"
+        self.settled = (
+            f"SELECT {_WORK}, {is_settled} FROM failed_work w"
+            f" WHERE (job_id, slot_us, trigger_id) > ({mark}3, {mark}2, {mark}4)"
+            f" ORDER BY job_id, slot_us, trigger_id LIMIT {mark}1"
+        )
         self.expire = (
             "INSERT INTO expired_work (job_id, project_id, amount)"
             f" SELECT w.job_id, w.project_id, count(*) FROM {given_work}"

@@ -87,13 +87,13 @@ class WorkContract:
         assert await store.retry_failed([last]) == 1
         await ended(store, last.key, "succeeded", "no")
         assert await store.retry_failed([retry(job, "r7m", work)]) == 0
-        assert await store.settled_work(10) == [work]
+        assert await store.settled_work(10) == {work: True}
         await store.forget_work([work])
 
         await failed(store, job, "r8m", work=work)
         await failed(store, job, "r9m", work=await failed(store, job, "b", state="succeeded"))
         assert await store.count_failed(ALL) == FailedCount()
-        assert await store.settled_work(10) == []
+        assert await store.settled_work(10) == {}
 
     async def test_dismissed_work_only_returns_when_it_fails_again(self, store):
         job = await add_job(store)
@@ -116,7 +116,8 @@ class WorkContract:
         await store.retry_failed([retry(job, "r2m", keys[3])])
         await store.purge(NOW + SEC, 100)
         assert await store.read_links([second_try]) == []
-        assert sorted(await store.settled_work(10)) == keys[:3]
+        assert await store.settled_work(2) == dict.fromkeys(keys[:2], True)
+        assert await store.settled_work(9, keys[1]) == {keys[2]: True, keys[3]: False}
         await asyncio.gather(store.forget_work(keys[:1]), store.forget_work(keys))
         assert await store.count_failed(ALL) == FailedCount(retrying=1, expired=2)
         assert await store.list_expired(WorkFilter(job_ids=(job.id,)), 10) == [(job.id, 2)]

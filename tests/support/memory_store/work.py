@@ -132,17 +132,19 @@ class MemoryWork(MemoryNeeds):
     async def dismiss_expired(self, where):
         return sum(self._data.expired.pop(job) for job, _ in await self.list_expired(where, None))
 
-    async def settled_work(self, limit):
+    async def settled_work(self, limit, after=None):
         data = self._data
-        return [
-            key
-            for key, row in data.failed.items()
-            if _is_done(data, key) or not (data.run(row.last) or _is_retrying(data, key))
-        ][:limit]
+        places = sorted((key.job_id, key) for key in data.failed)
+        keys = [key for job_id, key in places if not after or (job_id, key) > (after.job_id, after)]
+        return {
+            key: _is_done(data, key)
+            or not (data.run(data.failed[key].last) or _is_retrying(data, key))
+            for key in keys[:limit]
+        }
 
     async def forget_work(self, keys):
         data = self._data
-        for key in {*keys} & {*await self.settled_work(None)}:
+        for key in filter((await self.settled_work(None)).get, {*keys}):
             if not (data.failed.pop(key).is_dismissed or _is_done(data, key)):
                 data.expired[key.job_id] = data.expired.get(key.job_id, 0) + 1
 

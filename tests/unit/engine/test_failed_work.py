@@ -11,6 +11,7 @@ from everbell.domain.job import US, Needs, Then
 from everbell.domain.run_input import RunInput
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import iso
+from everbell.engine import housekeeping
 from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
@@ -39,6 +40,7 @@ async def retry_all(small, **options):
 
 def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retried(monkeypatch):
     monkeypatch.setattr(failed_work, "PAGE", 3)
+    monkeypatch.setattr(housekeeping, "PURGE_MAX", 3)
 
     async def tell(small):
         job, ids = await small.job("remind", overlap="allow"), {}
@@ -63,7 +65,7 @@ def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retri
         assert Counter((call.data, call.work_id) for call in small.given) == Counter(ids.items())
         assert await undone(small) == FailedCount()
         await passes(61)
-        assert await small.store.settled_work(10) == []
+        assert await small.store.settled_work(10) == {}
 
     story(tell)
 

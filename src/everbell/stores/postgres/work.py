@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import astuple
+
 from everbell.domain.run import Listing, NewRun, Run, RunKey
 from everbell.domain.runs.work import FailedCount, FailedWork
 from everbell.ports.work import Place, WorkFilter
@@ -90,9 +92,10 @@ async def dismiss_expired(sql: Sql, where: WorkFilter) -> int:
     return sum(row[0] for row in deleted)
 
 
-async def settled_work(sql: Sql, limit: int) -> list[RunKey]:
+async def settled_work(sql: Sql, limit: int, after: RunKey | None = None) -> dict[RunKey, bool]:
     """See WorkStore.settled_work."""
-    return list(map(rows.key, await sql.rows(SQL.settled, limit)))
+    page = await sql.rows(SQL.settled, limit, *astuple(after or RunKey(0, 0)))
+    return {rows.key(row): bool(row[3]) for row in page}
 
 
 async def forget_work(sql: Sql, keys: Sequence[RunKey]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 import apsw
+from msgspec.structs import astuple
 
 from everbell.domain.run import Listing, NewRun, Run, RunKey
 from everbell.domain.runs.work import FailedCount, FailedWork
@@ -119,9 +120,10 @@ def dismiss_expired(sql: apsw.Cursor, where: WorkFilter) -> int:
     return amount
 
 
-def settled_work(sql: apsw.Cursor, limit: int) -> list[RunKey]:
+def settled_work(sql: apsw.Cursor, limit: int, after: RunKey | None = None) -> dict[RunKey, bool]:
     """See WorkStore.settled_work."""
-    return list(map(rows.key, sql.execute(SQL.settled, (limit,))))
+    page = sql.execute(SQL.settled, (limit, *astuple(after or RunKey(0, 0))))
+    return {rows.key(row): bool(row[3]) for row in page}
 
 
 def forget_work(sql: apsw.Cursor, keys: Sequence[RunKey]) -> None:

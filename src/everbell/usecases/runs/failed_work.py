@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from everbell.core.rights import Chains
-from everbell.core.runs import link_earlier_runs, work_key
+from everbell.core.runs import LINKS_RUNS, link_earlier_runs, work_key
 from everbell.domain.database.stored import fitting, is_readable
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
@@ -41,8 +41,6 @@ from everbell.usecases.runs.runs import new_retry
 PAGE, PAGE_BYTES = 500, 4_194_304
 """The most work that one request changes, and the most input that it copies."""
 EXPIRED_JOBS = 100
-LINKS_RUNS = 4
-"""The first format whose nodes link retries, list failures and send the id of the work."""
 CURSOR = re.compile(
     r"^([0-9]{1,18})(?:_([0-9]{1,18})_([0-9]{1,18}-[0-9]{1,18}(?:-[0-9A-Za-z-]{1,64})?))?$"
 )
