@@ -35,6 +35,9 @@ from everbell.ports.executor import AttemptRequest, LeaseInDoubt, Limited, NotSt
 from everbell.ports.observer import LOG_HIDES
 from everbell.ports.store import Finish, NewRun, OutputChunk
 
+RESUMED_MAX = 20
+"""The database answers many attempts at once. Only this many continue in one turn of the event
+loop, so that other runs start on time."""
 CHECK_AGAIN_S = 0.1
 """Pause between checks of the lease."""
 
@@ -62,6 +65,7 @@ class AttemptRunner:
             tag: executor for tag, executor in executors.items() if isinstance(executor, Limited)
         }
         self._ready = ready
+        self._turns = asyncio.Semaphore(RESUMED_MAX)
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
         self._preparation = Preparation(dependencies.store, keys, defaults)
         self._secret_key = dependencies.secret_key
@@ -81,6 +85,7 @@ class AttemptRunner:
         if reads_database(run, job, has_secrets=has_secrets):
             prepare = until_available(self._clock, run, self._preparation.prepare)
             prepared = await prepare(run, job, project, has_secrets=has_secrets)
+            await self._wait_for_turn()
             if not await self.may_continue(attempt):
                 return Outcome(state="cancelled")
         else:
@@ -149,6 +154,10 @@ class AttemptRunner:
             self.store_output(attempt, last=True)
             raise
 
+    async def _wait_for_turn(self) -> None:
+        async with self._turns:
+            await self._clock.sleep(0)
+
     def _require_room(self, action: Action) -> None:
         if executor := self._limited.get(str(action.__struct_config__.tag)):
             executor.require_room(action)
@@ -175,6 +184,7 @@ class AttemptRunner:
         if run.attempt == 1:
             return False
         holds = await until_available(self._clock, run, self._store.list_holds)()
+        await self._wait_for_turn()
         return any(hold.pause_retries and hold.covers(job) for hold in holds)
 
     async def may_continue(self, attempt: Attempt) -> bool:

@@ -17,6 +17,8 @@ EARLY_OFFER_US = US // 2
 CLAIMS_MAX = 100
 """Queued runs that one pass claims. They go through each step of an attempt together, and other
 runs wait for the event loop meanwhile."""
+TURN_US = US // 5
+"""This often, the lanes that fill whole batches pause for one, so that others get their turn."""
 OFFERS_MAX = 100
 """Offers taken at once while no worker is free: callbacks don't need one."""
 NEVER_US = 1 << 62
@@ -47,8 +49,8 @@ class QueuedRuns:
         self._sweep_us = int(settings.redis.sweep * US)
         self.is_requested = self.has_more = False
         self.expected_us = NEVER_US
-        # The lanes that filled the last batch. They pause for one batch, or they might fill all.
-        self._served: set[Lane] = set()
+        self._turn_us = 0
+        self._pausing: set[Lane] = set()
 
     def space(self) -> int:
         """Return how many more runs may wait on this node. Retries that aren't due don't count."""
@@ -65,7 +67,7 @@ class QueuedRuns:
     async def take(self, node_id: str, now_us: int, *, receives_offers: bool) -> list[Run]:
         """Claim due runs: all if that was requested, else those whose offer seems lost."""
         room, ready = self._room(), self._inflight.ready
-        for lane in self._served:
+        for lane in self._pausing:
             room.ration(lane, 0)
         take_all = self.is_requested or self.expected_us <= now_us
         self.is_requested = False
@@ -78,8 +80,11 @@ class QueuedRuns:
         if self.expected_us <= now_us:
             self.expected_us = NEVER_US
         lanes, is_whole_batch = set(map(self._catalog.lane, taken)), len(taken) == self._batch_size
-        self.has_more = is_whole_batch or bool(self._served)
-        self._served = lanes if is_whole_batch and not self._served else set()
+        self.has_more = is_whole_batch or bool(self._pausing)
+        if not is_whole_batch or len(self._pausing) > CLAIMS_MAX:
+            self._pausing = set()
+        elif self._pausing or abs(now_us - self._turn_us) >= TURN_US:
+            self._pausing, self._turn_us = self._pausing | lanes, now_us
         self.is_requested |= take_all and self.has_more
         if take_all and not self.has_more and ready.crowded:
             ready.clear_crowded(room, lanes)

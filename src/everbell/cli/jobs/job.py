@@ -336,6 +336,9 @@ def _warn_of_deleting(api: Api, found: dict[str, Any], deleted: set[int]) -> Non
     if future := count_future(api, {"job": found["id"]}):
         whose = "" if len(deleted) == 1 else f" of {this}"
         say(f"warning: this cancels {count(future, 'future run')}{whose}")
+    running = api.call("runs_list", query={"job": found["id"], "state": "running", "limit": 3})
+    for run in running["data"]:
+        say(f"warning: {this} is running; to stop it: everbell run cancel {run['id']}")
 
 
 @job.command("run")

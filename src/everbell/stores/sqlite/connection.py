@@ -212,7 +212,7 @@ def _prepare(
     db.execute("PRAGMA trusted_schema = OFF")
     db.execute("PRAGMA temp_store = MEMORY")
     db.execute("PRAGMA secure_delete = ON").fetchall()
-    db.execute("PRAGMA cache_size = -64000")
+    db.execute("PRAGMA cache_size = -24000")
     if path != ":memory:":
         _use_log(db, busy_timeout_s)
         db.execute("PRAGMA wal_autocheckpoint = 4000").fetchall()

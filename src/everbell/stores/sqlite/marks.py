@@ -24,8 +24,8 @@ _QUEUE = (
 _RANGED = "UPDATE jobs SET ranged_until_us = max(ranged_until_us, ?) WHERE id = ?"
 SKIP_OF_DISABLED = (
     "UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = {}"
-    " WHERE job_id IN {} AND state = 'queued' AND attempt = 1 AND cause <> 'manual'"
-    " AND (SELECT enabled FROM jobs WHERE id = job_id) = 0"
+    " WHERE job_id IN (SELECT id FROM jobs WHERE id IN {} AND enabled = 0)"
+    " AND state = 'queued' AND attempt = 1 AND cause <> 'manual'"
 )
 
 
