@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.api.call import LIMIT, OFFSET, Call, Param, answer
-from everbell.ports.job_filter import NO_SLOT, Page, SortKey
+from everbell.domain.jobs.order import NO_SLOT, SortKey
+from everbell.ports.job_filter import Page
 from everbell.serving.problems import ParameterError
 from everbell.shapes.records import PageOut
 from everbell.usecases.cluster.formats import all_serve

@@ -33,9 +33,9 @@ from everbell.domain.errors import (
 from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.job import Job
 from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
+from everbell.domain.jobs.order import KEY_TYPES
 from everbell.domain.run import RunKey, State
 from everbell.domain.run_input import RunInput
-from everbell.ports.job_filter import KEY_TYPES
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder
 from everbell.serving.bodies import decode, read_jobs
 from everbell.shapes.earlier_readers import for_reader

@@ -71,7 +71,10 @@ async def diagnose(call: Call) -> Response:
 @Endpoint("GET /job-counts", "jobs_count", "read", query=(PROJECT, *FILTERS), answer=JobCountsOut)
 async def count_jobs(call: Call) -> Response:
     """Count all, failing, running, held, parked and disabled jobs."""
-    where, groups = await job_filter(call), tuple(overview.GROUPS)
+    where, groups = (
+        await job_filter(call),
+        [group for group in overview.GROUPS if group != "finished"],
+    )
     sizes = await overview.group_sizes(call.services, call.actor, where, groups)
     return answer(JobCountsOut(groups=None if sizes is None else dict(sizes.items())))
 

@@ -172,8 +172,9 @@ async def rotate_signing_secret(call: Call) -> Response:
 
     During the grace period, callbacks have both signatures.
     """
+    project = await projects.find(call.services, call.actor, call.key)
     given = await call.body(RotateIn, optional=True)
-    secret = await signing.rotate(call.services, call.actor, call.key, given.grace)
+    secret = await signing.rotate(call.services, call.actor, project.id, given.grace)
     extra: dict[str, Any] = {"notes": call.warnings} if call.warnings else {}
     return answer(secret, **extra)
 

@@ -60,7 +60,10 @@ log = logging.getLogger(__name__)
 _POSTGRES = ("postgresql://", "postgres://")
 _RQLITE = ("rqlite://", "rqlites://")
 _START = "more than half of the cluster's nodes must be running, including the one here"
-_FILES_ONLY = "this works with sqlite:///FILE; for PostgreSQL, use its tools, such as pg_dump"
+_FILES_ONLY = (
+    "this works with sqlite:///FILE; for PostgreSQL, use its tools, such as pg_dump,"
+    " and after pg_restore run `everbell restore --after-pg-restore`"
+)
 
 
 async def open_store(

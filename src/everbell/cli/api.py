@@ -109,6 +109,7 @@ class Api:
     ) -> Generator[dict[str, Any]]:
         """Yield the responses for up to ``limit`` items of a list."""
         following: Mapping[str, Any] | None = query
+        total = 0
         while following is not None and limit > 0:
             page_query = {**following, "limit": min(limit, 200)}
             answer = self.call(operation, key, query=page_query)
@@ -120,6 +121,9 @@ class Api:
                 total=page.get("total"),
                 next=page.get("next"),
             )
+            if "cursor" not in page_query and (got.total or 0) < total:  # a node before 1.3
+                note("items were deleted while the list was read, so others may be missing")
+            total = got.total or 0
             limit -= len(got.items)
             following = wire.following(page_query, got)
             yield answer

@@ -2,15 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Literal
-
-from everbell.domain.job import Job, Record
+from everbell.domain.job import Record
+from everbell.domain.jobs.order import JobOrder, SortKey
 from everbell.domain.run import State
-
-SortKey = tuple[int | str, ...]
-"""The values by which a list is sorted, of one item. No two items have the same."""
-NO_SLOT = 1 << 62
-"""Sorts a job without a next slot after all others."""
 
 
 class Page(Record, frozen=True):
@@ -37,14 +31,6 @@ class Page(Record, frozen=True):
 
 
 WHOLE = Page(limit=1 << 31)
-JobOrder = Literal["id", "name", "next", "attention"]
-KEY_TYPES: dict[JobOrder, tuple[type, ...]] = {
-    "id": (int,),
-    "name": (str, int),
-    "next": (int, int),
-    "attention": (int, int, str, int),
-}
-"""The types in a ``sort_key``."""
 
 
 class JobFilter(Record, frozen=True):
@@ -60,8 +46,9 @@ class JobFilter(Record, frozen=True):
     ``with_followers``: with ``then``; jobs whose data has such a key may match too.
     ``with_exclusions``: the same for ``exclude``. ``of``: as in a Python action; "" = without it.
     ``on_each``: only jobs that run on each machine, and copies.
-    ``finished``: enabled one-time jobs with no slot left, no unfinished run, no undone work and
-    no counted failure, unless their run was missed; never jobs on each machine, or their copies.
+    ``finished``: enabled one-time jobs with no slot left, no unfinished run and no undone work.
+    A job that counts failures, or whose last run was missed or lost, needs dismissed work. Jobs on
+    each machine, and their copies, are never finished.
     ``finished_before_us`` narrows these to jobs with no run that ended at or after that time.
     ``order``: ``next`` = by cursor, those without one last; ``attention`` = parked jobs, then those
     with the most failures in a row, then by name.
@@ -96,15 +83,3 @@ class JobFilter(Record, frozen=True):
     finished_before_us: int | None = None
     of: str | None = None
     on_each: bool = False
-
-
-def sort_key(job: Job, order: JobOrder) -> SortKey:
-    """Return the place of a job in an order."""
-    name = job.name.casefold()
-    first: dict[JobOrder, SortKey] = {
-        "id": (),
-        "name": (name,),
-        "next": (NO_SLOT if job.next_slot_us is None else job.next_slot_us,),
-        "attention": (int(not (job.parked or job.quarantined)), -job.failures, name),
-    }
-    return (*first[order], job.id)

@@ -20,6 +20,7 @@ from typing import Literal, Protocol, runtime_checkable
 from msgspec.structs import asdict
 
 from everbell.domain.job import Definition, Job, JobVersion, Record
+from everbell.domain.jobs.order import JobOrder
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision, UndecidedSlots
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.ledger.rewind import AheadJob, Rewind
@@ -38,7 +39,7 @@ from everbell.ports.answers import AnswerStore
 from everbell.ports.audit import AuditStore
 from everbell.ports.cluster import ClusterStore, HeartbeatReply, ShardAssignment, Share
 from everbell.ports.health import HealthStore
-from everbell.ports.job_filter import JobFilter, JobOrder, Page
+from everbell.ports.job_filter import JobFilter, Page
 from everbell.ports.limits import LimitStore
 from everbell.ports.needs import NeedsStore
 from everbell.ports.output import OutputChunk, OutputStore

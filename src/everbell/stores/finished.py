@@ -13,22 +13,26 @@ def finished_terms(where: JobFilter, dialect: Dialect) -> list[str]:
     """Return the conditions on ``jobs`` for ``JobFilter.finished``."""
     if not where.finished:
         return []
-    is_busy = f"r.state IN {rows.UNFINISHED_STATES}"
-    if where.finished_before_us is not None:
-        is_busy += f" OR r.finished_us >= {where.finished_before_us:d}"
     is_undone = f"w.dismissed_us IS NULL AND NOT {Statements(dialect).has_stand_in(IS_DONE)}"
-    obstacles = (
-        f"{dialect.ledger} r WHERE r.job_id = jobs.id AND ({is_busy})",
+    obstacles = [
+        f"runs r WHERE r.job_id = jobs.id AND r.state IN {rows.UNFINISHED_STATES}",
         f"failed_work w WHERE w.job_id = jobs.id AND {is_undone}",
         "expired_work w WHERE w.job_id = jobs.id",
-    )
+    ]
+    if (before_us := where.finished_before_us) is not None:
+        obstacles += [
+            f"{dialect.ledger} r WHERE r.job_id = jobs.id AND finished_us >= {before_us:d}"
+        ]
     is_idle = " AND ".join(f"(SELECT 1 FROM {source} LIMIT 1) IS NULL" for source in obstacles)
-    has_run = f"coalesce({rows.LAST_STATE.format(runs=dialect.ledger)}, '') <> 'missed'"
+    last_state = rows.LAST_STATE.format(runs=dialect.ledger)
+    is_fine = f"failures = 0 AND coalesce({last_state}, '') NOT IN ('missed', 'lost')"
+    is_dismissed = "(SELECT count(dismissed_us) FROM failed_work w WHERE w.job_id = jobs.id) > 0"
+    is_done = f"{is_idle} AND ({is_fine} OR {is_dismissed})"
     return [
-        "next_slot_us IS NULL AND enabled AND failures = 0 AND parked = '' AND quarantined = ''",
+        "next_slot_us IS NULL AND enabled AND parked = '' AND quarantined = ''",
         f"copy_of = 0 AND run_on || ' ' NOT LIKE '{EACH} %'",
         # In this order, because a job without a schedule may have millions of runs.
-        f"CASE WHEN {_is_one_time(dialect)} THEN {is_idle} AND {has_run} ELSE false END",
+        f"CASE WHEN {_is_one_time(dialect)} THEN {is_done} ELSE false END",
     ]
 
 

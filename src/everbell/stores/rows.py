@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from everbell.domain.audit import AuditEntry
 from everbell.domain.database.stored import CURRENT, decode, outline
 from everbell.domain.job import Job, JobVersion
+from everbell.domain.jobs.order import NO_SLOT, SortKey
 from everbell.domain.ledger.marks import LATE_US, RunCount
 from everbell.domain.projects.sharing import ALERTS
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
 from everbell.domain.runs.keys import INSTEAD, LATER, RETRY
-from everbell.ports.job_filter import NO_SLOT, SortKey
 from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
 
 MAX_ID = 2**63 - 1

@@ -273,7 +273,8 @@ async def _form(visit: Visit, job: Job | None, *, is_new: bool = False) -> Respo
         days=DAYS,
         words=settings_words,
         policies=settings_words.policies(definition, defaults),
-        projects=(await projects.list_all(services, actor, Page(limit=PROJECTS)))[0],
+        projects=(await projects.list_all(services, actor, Page(limit=PROJECTS + 1)))[0],
+        most_projects=PROJECTS,
         **await _preview(visit),
     )
 

@@ -18,6 +18,7 @@ from everbell.usecases import holds
 from everbell.usecases.health import overview
 from everbell.usecases.health.overview import Group
 from everbell.usecases.jobs import batches, jobs, text_search
+from everbell.usecases.jobs.job_pages import FINISHED_COUNTED, counted
 from everbell.usecases.ledger import timeline
 from everbell.usecases.projects import projects
 from everbell.web import strips
@@ -64,8 +65,8 @@ async def list_jobs(visit: Visit) -> Response:
     group, offset = visit.choice("show", GROUPS, "all"), visit.number("offset") or 0
     where = await job_filter(visit, group)
     size = int(visit.choice("size", SIZES, SIZES[0]))
-    part = Page(limit=size, offset=offset, max_bytes=PAGE_BYTES)
-    (found, total), sizes, held, (known, _) = await asyncio.gather(
+    part = counted(overview.in_group(where, group), Page(size, offset, PAGE_BYTES))
+    (found, total), sizes, held, (known, project_count) = await asyncio.gather(
         jobs.list_all(services, actor, overview.in_group(where, group), part),
         overview.group_sizes(services, actor, where, list(GROUPS)),
         holds.list_all(services, actor),
@@ -78,6 +79,7 @@ async def list_jobs(visit: Visit) -> Response:
         rows=await asyncio.gather(*(row(visit, job, held, future.get(job.id)) for job in found)),
         owners=await projects.by_ids(services, {job.project_id for job in found}),
         projects=known,
+        project_count=project_count,
         inside=await _inside(visit, overview.in_group(where, group)),
         group=group,
         groups=GROUPS,
@@ -85,6 +87,8 @@ async def list_jobs(visit: Visit) -> Response:
         orders=ORDERS,
         offset=offset,
         total=total,
+        more="+" if total == part.most_counted else "",
+        most_finished=FINISHED_COUNTED,
         shown=size,
         page_sizes=SIZES,
     )

@@ -14,7 +14,7 @@ from everbell.domain.records import ReleaseChoice
 from everbell.domain.remembered import FOREVER_US
 from everbell.ports.store import Page, RunFilter
 from everbell.usecases import holds
-from everbell.usecases.jobs import batches, finished, jobs, referrers
+from everbell.usecases.jobs import batches, finished, job_pages, jobs, referrers
 from everbell.usecases.jobs.batches import Result
 from everbell.usecases.runs import future_runs
 from everbell.web.holds import MAX_JOBS
@@ -95,10 +95,10 @@ async def delete_finished(visit: Visit) -> Response:
         await job_filter(visit, "finished"), finished=True, finished_before_us=before_us
     )
     if not visit.is_post:
-        first, total = await jobs.list_all(services, actor, where, Page(limit=10))
-        more = f" and {total - len(first):,} more" * (total > len(first))
+        first, total, _, is_cut = await job_pages.read(services, actor, where, Page(limit=10))
+        more = " and more" * (total > len(first))
         text = f"This deletes {_names(first) or 'no job'}{more}, with all runs and their output."
-        words = (f"Delete {count(total, 'finished job')}?", text, "Delete")
+        words = (f"Delete {'at least ' * is_cut}{count(total, 'finished job')}?", text, "Delete")
         sheet = _sheet(visit, words, Field("before", "", "hidden", str(before_us)))
         return await page(visit, "sheet.html", sheet=sheet)
     part = await finished.delete(services, actor, replace(where, after=visit.number("cursor") or 0))

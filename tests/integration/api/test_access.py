@@ -148,7 +148,9 @@ async def test_another_projects_things_do_not_exist(world):
                 one.method, one.path.replace("{id}", str(key)), body if one.body else None
             )
             assert answer.status == 404, (one.method, one.path, key, answer.text)
-            assert "secret" not in answer.text.replace("secret%20job", "").replace("secret job", "")
+            assert "secret" not in answer.text.replace("signing-secret", "").replace(
+                "secret%20job", ""
+            ).replace("secret job", "")
     for path in ("/projects", "/jobs", "/runs", "/holds", "/credentials"):
         listed = await client.get(path)
         assert listed.status == 200

@@ -10,7 +10,7 @@ from support.asgi import AsgiClient
 
 
 async def test_a_page_of_large_jobs_is_short_and_the_next_one_follows(world, monkeypatch):
-    monkeypatch.setattr("everbell.api.routes_jobs.PAGE_BYTES", 20_000)
+    monkeypatch.setattr("everbell.usecases.jobs.job_pages.PAGE_BYTES", 20_000)
     for number in range(7):
         await world.job(name=f"j{number}", data="x" * 8_000)
     found, offset, pages = [], 0, 0

@@ -5,7 +5,7 @@ from typing import get_args
 import pytest
 
 from everbell.api.table import ENDPOINTS
-from everbell.ports.job_filter import JobOrder
+from everbell.domain.jobs.order import JobOrder
 from support.contracts.making import node
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}

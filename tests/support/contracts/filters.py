@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry, AuditFilter
 from everbell.domain.job import HttpAction, NotifyAction, PythonAction
+from everbell.domain.jobs.order import JobOrder, sort_key
 from everbell.domain.run import RunKey
-from everbell.ports.job_filter import JobOrder, sort_key
 from everbell.ports.store import JobFilter, Page, RunFilter
 from support.contracts.making import (
     NOW,
@@ -72,7 +72,9 @@ class FiltersContract:
         await store.decide("n1", [decision(d, marks=(mark(NOW, "missed"),))], NOW)
         for job in await store.get_jobs([a.id, b.id, c.id, d.id]):
             await store.change_job(replace(job, next_slot_us=None), 1, NOW)
-        await store.finish([end(runs[0]), end(runs[1], state="failed", listing="yes")], NOW)
+        await store.finish(
+            [end(runs[0]), end(runs[1], state="failed", listing="yes", failures="count")], NOW
+        )
         assert await names(store, finished=True) == "ae"
         assert await names(store, finished=True, finished_before_us=NOW + 2) == "e"
         await store.dismiss_failed([runs[1].key], NOW)

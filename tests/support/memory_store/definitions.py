@@ -24,10 +24,10 @@ from everbell.domain.errors import (
     too_many_jobs,
 )
 from everbell.domain.job import Job, JobVersion, NotifyAction
+from everbell.domain.jobs.order import sort_key
 from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
 from everbell.domain.run import FINAL
-from everbell.ports.job_filter import sort_key
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
@@ -259,17 +259,17 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             job.definition.is_one_time
             and job.enabled
             and job.next_slot_us is None
-            and not (
-                job.failures
-                or job.parked
-                or job.quarantined
-                or job.copy_of
-                or job.definition.on_each
-            )
+            and not (job.parked or job.quarantined or job.copy_of or job.definition.on_each)
             and all(
                 run.state in FINAL and (run.finished_us or 0) < before_us for run in runs.values()
             )
-            and not (runs and runs[max(runs)].state == "missed")
+            and (
+                not (job.failures or (runs and runs[max(runs)].state in {"missed", "lost"}))
+                or any(
+                    key.job_id == job.id and row.is_dismissed
+                    for key, row in self._data.failed.items()
+                )
+            )
             and not (await self.count_failed(WorkFilter(job_ids=(job.id,)))).total
         )
 

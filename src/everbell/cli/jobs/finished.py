@@ -40,14 +40,15 @@ def delete_finished(*, yes: bool, **query: Any) -> None:
         names = ", ".join(f"`{plain(job['name'])}`" for job in first["data"]) + ", ..." * (
             total > NAMED
         )
-        confirm(f"Delete {count(total, 'finished job')} ({names}), with all runs?", yes=yes)
+        amount = "at least " * bool(first.get("notes")) + count(total, "finished job")
+        confirm(f"Delete {amount} ({names}), with all runs?", yes=yes)
     cursor = "0" if total else None
     with progress("deleting") as report:
         while cursor is not None:
             part = api.call("jobs_delete_finished", query=query | {"cursor": cursor})["data"]
             deleted, cursor = deleted + part["deleted"], part["next"]
             kept += part["kept"]
-            report(f"{deleted:,} of {total:,} jobs")
+            report(f"{deleted:,} jobs")
     for why in kept[:NAMED]:
         note(why)
     say(f"{count(deleted, 'job')} deleted" + (f", {len(kept)} kept" if kept else ""))

@@ -37,7 +37,7 @@ async def skip_until(store: Store, job: Job, now_us: int) -> None:
             next_us = schedule.next_us(next_us)
         # A range can't cover a slot that has a row, such as one that was skipped in advance.
         rows = await store.list_runs(
-            RunFilter(job_id=job.id, from_us=cursor_us, to_us=slots[-1]), 1
+            RunFilter(job_id=job.id, from_us=cursor_us, to_us=slots[-1], future=None), 1
         )
         undecided = UndecidedSlots(cursor_us, tuple(skip_marks(slots, _REASON, ranges=not rows)))
         moved = replace(job, next_slot_us=next_us, updated_us=now_us)

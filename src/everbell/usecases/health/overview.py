@@ -19,6 +19,7 @@ from everbell.usecases import holds
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health.long_runs import recent_durations
 from everbell.usecases.health.stalls import stalls
+from everbell.usecases.jobs.job_pages import counted
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
 from everbell.usecases.recent import Pause
 
@@ -53,7 +54,10 @@ async def group_sizes(
     async def count(_: Pause) -> dict[Group, int]:
         store, now_us = services.store, services.clock.now_us()
         filters = {it: await with_problems(store, in_group(where, it), now_us) for it in groups}
-        return {it: (await store.list_jobs(filters[it], Page(limit=0)))[1] for it in groups}
+        return {
+            group: (await store.list_jobs(of_group, counted(of_group, Page(limit=0))))[1]
+            for group, of_group in filters.items()
+        }
 
     return await services.recent.get(services.clock, ("groups", where, *groups), count)
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from everbell.domain.errors import ForbiddenError, NotFoundError
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page
+from everbell.domain.run import ACTIVE
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.overview import DeletedJobsOut
 from everbell.usecases.context import Actor, Services, VersionMismatch
 from everbell.usecases.jobs import jobs, referrers
@@ -27,10 +28,10 @@ async def delete(services: Services, actor: Actor, where: JobFilter) -> DeletedJ
         why = ""
         try:
             # It may have got a new run while the others were deleted.
-            again = replace(where, project_ids=(job.project_id,), name=job.name)
+            requested = RunFilter(job_id=job.id, states=("queued", *ACTIVE), future=None)
             if job.id in linked:
                 why = f"job {linked[job.id].id} starts or needs it"
-            elif (await store.list_jobs(again, Page(limit=0)))[1]:
+            elif not await store.list_runs(requested, 1):
                 await jobs.delete(services, actor, job.id, job.version)
                 deleted += 1
         except NotFoundError:

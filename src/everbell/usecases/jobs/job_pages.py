@@ -8,11 +8,20 @@ from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
 from everbell.domain.job import Job
-from everbell.ports.job_filter import JobFilter, Page, SortKey, sort_key
+from everbell.domain.jobs.order import SortKey, sort_key
+from everbell.ports.job_filter import JobFilter, Page
 from everbell.ports.store import PAGE_BYTES
 from everbell.usecases.context import Actor, Services
 
-UNCOUNTED = "more jobs may need attention than page.total says; pages in the order of ids have all"
+UNCOUNTED = "more jobs may match than page.total says; the pages in the order of ids have all"
+FINISHED_COUNTED = 2000
+"""Whether a job has finished takes a look at its runs, so a count stops after this many."""
+
+
+def counted(where: JobFilter, page: Page) -> Page:
+    """Return a page with the limit for its count that a filter needs."""
+    most = page.offset + max(FINISHED_COUNTED, page.limit + 1)
+    return replace(page, most_counted=most) if where.finished else page
 
 
 class JobPage(NamedTuple):
@@ -38,7 +47,7 @@ async def read(services: Services, actor: Actor, where: JobFilter, page: Page) -
         needy = [job.id for job in suspects if job.id > after and await examiner.problems(job)]
         where = replace(where, also_failing=tuple(needy))
     # One job more, because the count is a separate query, and may be outdated.
-    wanted = replace(page, limit=page.limit + 1, max_bytes=PAGE_BYTES)
+    wanted = replace(counted(where, page), limit=page.limit + 1, max_bytes=PAGE_BYTES)
     jobs, total = await services.store.list_jobs(where, wanted)
     total = max(total, page.offset + len(jobs)) if jobs else total
     jobs = jobs[: page.limit]
@@ -48,4 +57,4 @@ async def read(services: Services, actor: Actor, where: JobFilter, page: Page) -
         if len(jobs) >= total or (jobs and jobs[-1].id > examined_until):
             jobs, keys = [job for job in jobs if job.id <= examined_until], [(examined_until,)]
         total = max(total, len(jobs) + 1)
-    return JobPage(jobs, total, keys, bool(examined_until))
+    return JobPage(jobs, total, keys, bool(examined_until) or total == wanted.most_counted)

@@ -46,7 +46,7 @@ def _refers_to(job: Job, target: Job) -> bool:
 async def linked_from(store: Store, targets: Sequence[Job]) -> dict[int, Job]:
     """Return, by the id of each target that another job starts or needs, one such job."""
     referring = await _referring(store, tuple({target.project_id for target in targets}))
-    linked = [job for job in referring if not isinstance(job.definition.action, NotifyAction)]
+    linked = [job for job in referring if job.definition.then or job.definition.needs]
     return {target.id: job for target in targets for job in linked if _refers_to(job, target)}
 
 

@@ -109,7 +109,7 @@ async def starts(
     services: Services, actor: Actor, job_ids: Sequence[int], limit: int
 ) -> dict[int, int]:
     """Return when (us) jobs have their next future run, by id, soonest first; no ids = any job."""
-    where = replace(_future(services, actor, RunFilter()), job_ids=tuple(job_ids))
+    where = replace(_future(services, actor, RunFilter(future=True)), job_ids=tuple(job_ids))
     return await services.store.future_starts(where, limit)
 
 

@@ -33,6 +33,9 @@ async def test_finished_jobs_are_deleted_together(world, with_key, monkeypatch, 
         person = await with_key(**rights)
         assert "Delete all 4" in (await person.open("jobs?show=finished")).text
         assert "This deletes a, b, c, follower," in (await person.open("finished/delete")).text
+        monkeypatch.setattr("everbell.usecases.jobs.job_pages.FINISHED_COUNTED", 2)
+        cut = (await world.local.get("/jobs?finished=true&limit=1")).json()
+        assert (cut["page"]["total"], len(cut["notes"])) == (2, 1)
         await person.press("Delete")
         assert "3 jobs deleted, 1 kept" in (await person.press("Continue")).text
     left = (await world.local.get("/jobs")).data
@@ -63,3 +66,14 @@ async def test_the_name_of_another_projects_deleted_job_stays_unknown(world, wit
         await world.job(name=name, project=name)
         await world.local.delete(f"/jobs/{name}")
         assert (await person.open(f"audit?kind=job&target={name}")).status == status
+
+
+@pytest.mark.usefixtures("projects")
+async def test_a_project_beyond_a_menus_length_can_be_typed(world, admin, monkeypatch):
+    for module in ("jobs", "job_form"):
+        monkeypatch.setattr(f"everbell.web.{module}.PROJECTS", 1)
+    await admin.open("jobs/new?project=yours")
+    await admin.press("Create job", name="a", kind="http", url="http://example.com/", when="none")
+    assert (await world.local.get("/jobs/a")).data["project"] == "yours"
+    forms = (await admin.open("jobs?project=yours")).forms
+    assert any(["project", "yours"] in form["fields"] for form in forms)
