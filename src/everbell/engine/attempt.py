@@ -23,6 +23,7 @@ from everbell.domain.job import Action, Job
 from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
+from everbell.domain.runs.waiting import NotStarted
 from everbell.domain.secrets.signing import signing_secrets
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
@@ -31,7 +32,7 @@ from everbell.engine.inflight import Attempt
 from everbell.engine.lanes import WorkerQueue
 from everbell.engine.service import until_available
 from everbell.ports.clock import Clock
-from everbell.ports.executor import AttemptRequest, LeaseInDoubt, Limited, NotStarted, OutputSink
+from everbell.ports.executor import AttemptRequest, LeaseInDoubt, Limited, OutputSink
 from everbell.ports.observer import LOG_HIDES
 from everbell.ports.store import Finish, NewRun, OutputChunk
 

@@ -21,13 +21,13 @@ from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, kill_scope, may_start
+from everbell.domain.runs.waiting import NotStarted
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight
 from everbell.engine.lanes import LocalRun
 from everbell.ports.clock import Clock
-from everbell.ports.executor import NotStarted
 from everbell.ports.store import Finish, Finished, RunFilter, Store
 
 log = logging.getLogger(__name__)

@@ -12,8 +12,7 @@ from typing import Literal
 
 from everbell.domain.projects.sharing import Capacity, Lane, Refusal
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.waiting import Obstacle
-from everbell.ports.executor import NotStarted
+from everbell.domain.runs.waiting import NotStarted, Obstacle
 
 STUCK_US = 1_000_000
 LONG_US = 5_000_000

@@ -32,6 +32,7 @@ from everbell.domain.machines.machines import matches
 from everbell.domain.pipelines.needs import NEEDS
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import NewRun, Outcome, Run, RunKey
+from everbell.domain.runs.waiting import NotStarted
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.catalog import Catalog
 from everbell.engine.claims import Claims
@@ -49,7 +50,6 @@ from everbell.engine.queued_runs import NEVER_US, QueuedRuns
 from everbell.engine.service import Service, until_available
 from everbell.engine.successors import Successors
 from everbell.ports.clock import Clock
-from everbell.ports.executor import NotStarted
 from everbell.ports.observer import LOG_SUBJECT
 from everbell.ports.store import Finish, Finished, Share
 

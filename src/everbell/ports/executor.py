@@ -12,7 +12,6 @@ import msgspec
 from everbell.domain.job import Action, Job, Leftovers, Record
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.run_input import Parent
-from everbell.domain.runs.waiting import Obstacle
 
 LEASE_RECHECK_S = 0.1
 """Seconds between two checks whether a claim is valid again."""
@@ -20,19 +19,6 @@ LEASE_RECHECK_S = 0.1
 
 class LeaseInDoubt(Exception):
     """The target wasn't contacted, because the node may have lost the run."""
-
-
-class NotStarted(Exception):
-    """The target wasn't contacted, because a limit is full. The run waits, and keeps its attempt.
-
-    After ``wait_s`` seconds, there may be room for ``runs`` runs. None = when another run ends.
-    """
-
-    def __init__(self, obstacle: Obstacle, wait_s: float | None = None, runs: int = 1) -> None:
-        super().__init__(obstacle)
-        self.obstacle = obstacle
-        self.wait_s = wait_s
-        self.runs = runs
 
 
 class AttemptRequest(Record, frozen=True):

@@ -8,10 +8,10 @@ from yarl import URL
 
 from everbell.config.schema import Callbacks
 from everbell.domain.job import HttpAction
+from everbell.domain.runs.waiting import NotStarted
 from everbell.executors.http import destinations
 from everbell.executors.http.destinations import Gate
 from everbell.executors.http.executor import HttpExecutor
-from everbell.ports.executor import NotStarted
 from everbell.telemetry.clock import SystemClock
 from support.executor_contract import ListSink, assignment
 from support.free_ports import free_port

@@ -14,8 +14,9 @@ from everbell.config.schema import Execution, Python, Settings
 from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import PythonAction
+from everbell.domain.runs.waiting import NotStarted
 from everbell.executors.python.executor import PythonExecutor
-from everbell.ports.executor import LeaseInDoubt, NotStarted
+from everbell.ports.executor import LeaseInDoubt
 from support.contracts.queue_offers import until
 from support.executor_contract import (
     Claim,

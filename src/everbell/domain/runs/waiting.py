@@ -17,6 +17,19 @@ WAITS_FOR: dict[str, str] = {
 }
 
 
+class NotStarted(Exception):
+    """The target wasn't contacted, because a limit is full. The run waits, and keeps its attempt.
+
+    After ``wait_s`` seconds, there may be room for ``runs`` runs. None = when another run ends.
+    """
+
+    def __init__(self, obstacle: Obstacle, wait_s: float | None = None, runs: int = 1) -> None:
+        super().__init__(obstacle)
+        self.obstacle = obstacle
+        self.wait_s = wait_s
+        self.runs = runs
+
+
 class BlockedLine(Record, frozen=True):
     """A line of a project whose runs a node can't start; see ``domain.projects.sharing``."""
 

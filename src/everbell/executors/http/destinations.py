@@ -9,10 +9,10 @@ from typing import Literal
 from yarl import URL
 
 from everbell.config.schema import Callbacks
+from everbell.domain.runs.waiting import NotStarted
 from everbell.executors.http.error_messages import where
 from everbell.ports.clock import Clock
 from everbell.ports.destinations import DestinationState
-from everbell.ports.executor import NotStarted
 
 log = logging.getLogger(__name__)
 

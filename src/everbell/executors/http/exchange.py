@@ -20,6 +20,7 @@ from everbell.domain.errors import RefusedError
 from everbell.domain.job import US
 from everbell.domain.jobs.action_rules import is_plain_v4
 from everbell.domain.run import Outcome
+from everbell.domain.runs.waiting import NotStarted
 from everbell.executors.http.addresses import AddressPolicy
 from everbell.executors.http.connections import SENDING, Connector, Sending
 from everbell.executors.http.destinations import Admission, Gate
@@ -33,7 +34,7 @@ from everbell.executors.http.error_messages import (
 from everbell.executors.http.proxy import proxy_for
 from everbell.executors.http.resolver import GuardedResolver, SystemResolver
 from everbell.ports.clock import Clock
-from everbell.ports.executor import LeaseInDoubt, NotStarted, OutputSink
+from everbell.ports.executor import LeaseInDoubt, OutputSink
 
 MAX_RETRY_AFTER_S = 86400.0
 RETRYABLE = frozenset({408, 425, 429})

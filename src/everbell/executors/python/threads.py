@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import Any
 
 from everbell.domain.run import RunKey
-from everbell.ports.executor import LEASE_RECHECK_S, NotStarted
+from everbell.domain.runs.waiting import NotStarted
+from everbell.ports.executor import LEASE_RECHECK_S
 
 IDLE_END = None
 """In the queue, this value stops one thread."""
