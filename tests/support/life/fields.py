@@ -56,6 +56,9 @@ class Draw:
         if self.job and self.job.body["run_on"] and self.maybe(0.8):
             kinds = ["command"]  # agents run nothing else
         allowed = [it for it in kinds if it in ORDINARY or self.user.level or self.maybe(0.1)]
+        if self.pace.name == "everything":  # it must not leave out a kind by chance
+            used = {name.partition(".")[0] for name in self.life.world.used}
+            allowed = [kind for kind in allowed if kind not in used] or allowed
         kind = self.pick(*allowed or ["http"])
         return {"kind": kind, **ACTIONS[kind](self, self.marker() + suffix)}
 

@@ -56,6 +56,10 @@ async def _play(plan):
         for planned in plan.steps:
             if life.world.now() < plan.begin + LONGEST_S:
                 await life.take(planned)
+        # The tour repeats what was refused, so that a new operation can't make it miss another.
+        for planned in plan.steps * 3 if plan.pace.name == "everything" else ():
+            if planned.operation and planned.operation.name not in life.world.used:
+                await life.take(planned._replace(number=len(life.story) + len(plan.steps)))
         await life.until(life.world.now() + plan.pace.tail_s)
         await life.until(life.look_after(REPORTED) + 1)
         life.record.end = life.world.now()

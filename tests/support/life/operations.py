@@ -406,6 +406,9 @@ async def skip(step, route):
 async def use_urls(step, _):
     """Call the URLs that a user has seen, even one who was removed since."""
     client = step.pick(*step.life.users, step.client)
+    if step.pace.name == "everything" and step.job and not client.urls:
+        client = step.client
+        await step.send("PATCH /jobs/{id}", step.job.id, {"start_by_url": True})
     for url, step.user in list(client.urls.items())[-4:]:
         routes = [it for it in tables.URL_ROUTES if url[:5] in it]
         route = step.pick(*[it for it in routes if it not in step.world.used] or routes)

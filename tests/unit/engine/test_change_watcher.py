@@ -17,7 +17,7 @@ from support.engine_bench import (
 
 
 def watcher(store) -> ChangeWatcher:
-    run_loop = Mock(claims=AsyncMock(has_unreturned=lambda: False))
+    run_loop = Mock(claims=AsyncMock(has_unreturned=lambda: False), catalog=AsyncMock())
     run_loop.inflight.running = {}
     run_loop.inflight.unstarted = lambda: 0
     return ChangeWatcher(SimClock(BASE_US), store, run_loop, has_wakeups=True)
