@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from everbell.config.schema import Settings
+from everbell.config.schema import Engine, Settings
 from everbell.domain.job import US
+from everbell.domain.ledger.planner import PlannerOptions
 from everbell.domain.run import Run
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import CaptureSink, Executor, OutputBudget
@@ -121,3 +122,14 @@ def look_ahead_us(settings: Settings) -> int:
     runs.
     """
     return int(settings.engine.look_ahead * US) if "worker" in settings.node.roles else 0
+
+
+def planner_options(settings: Settings, started_us: int) -> PlannerOptions:
+    """Return how a node that has started at that time plans slots."""
+    grace_s = settings.engine.misfire_grace
+    return PlannerOptions(
+        look_ahead_us=look_ahead_us(settings),
+        grace_us=int(grace_s * US),
+        waits="" if "worker" in settings.node.roles else "worker",
+        up_since_us=started_us if grace_s == Engine().misfire_grace else None,
+    )

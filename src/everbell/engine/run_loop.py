@@ -19,7 +19,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from everbell.config.schema import Engine, Settings
+from everbell.config.schema import Settings
 from everbell.core.defaults import job_defaults
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import StoreUnknownOutcome
@@ -27,7 +27,7 @@ from everbell.domain.job import US, Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.pauses import BLOCKED_S, pause_s
-from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, PlannerOptions, plan
+from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, plan
 from everbell.domain.machines.machines import matches
 from everbell.domain.pipelines.needs import NEEDS
 from everbell.domain.projects.sharing import Capacity
@@ -36,7 +36,7 @@ from everbell.domain.runs.waiting import NotStarted
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.catalog import Catalog
 from everbell.engine.claims import Claims
-from everbell.engine.dependencies import NodeDependencies, RunEvents, look_ahead_us
+from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
 from everbell.engine.earlier_jobs import EarlierJobs
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight
@@ -106,12 +106,7 @@ class RunLoop(Service):
         # Leave jobs that are bound to other machines to those; None = decide all of them.
         self._labels = labels if self.is_worker else None
         self._decided_labels = self._labels
-        self._planning = PlannerOptions(
-            look_ahead_us=look_ahead_us(settings),
-            grace_us=int(engine.misfire_grace * US),
-            waits="" if self.is_worker else "worker",
-            up_since_us=clock.now_us() if engine.misfire_grace == Engine().misfire_grace else None,
-        )
+        self._planning = planner_options(settings, clock.now_us())
         self._batch_size = engine.batch_size
         self._poll_s = engine.poll
         self.capacity = Capacity(
@@ -267,15 +262,16 @@ class RunLoop(Service):
             self.finisher.on_read()
             due = await read(share)
         now_s, is_full = self.clock.monotonic(), len(due) >= size
-        if not is_full or not self.catalog.has_several_projects or now_s < self._others_at_s:
+        if not is_full or now_s < self._others_at_s:
             return due
-        # A project with very many due jobs fills the batch: put jobs of other projects first.
+        # Very many due jobs fill the batch: put those of other projects, and of later slots, first.
         self._others_at_s = now_s + self._planning.look_ahead_us / US / 2
         counts = Counter(job.project_id for job in due)
         many = [it for it, count in counts.items() if count * FAIR_SHARE_DIVISOR > len(due)]
-        others = await read(share, without=many)
-        known = {job.id for job in others}
-        return others + [job for job in due if job.id not in known]
+        others = await read(share, without=many) if self.catalog.has_several_projects else []
+        if self._burst_slot_us < (now_us := self.clock.now_us()):
+            others += await read(share, after_us=max(self._burst_slot_us, now_us - 2 * US))
+        return list({job.id: job for job in (*others, *due)}.values())
 
     # 2. Plan ---------------------------------------------------------------------------------
 

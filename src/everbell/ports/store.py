@@ -386,9 +386,10 @@ class RunStore(Protocol):
         share: Share | None = None,
         *,
         without: Collection[int] = (),
+        after_us: int | None = None,
         labels: Collection[str] | None = None,
     ) -> list[DueJob]:
-        """Return jobs to decide, except those of the projects ``without``."""
+        """Return jobs to decide, with a cursor after ``after_us``, and ``without`` projects."""
         ...
 
     async def next_due_us(

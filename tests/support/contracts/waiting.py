@@ -16,6 +16,11 @@ async def take(store, room=None):
 
 
 class WaitingContract:
+    async def test_jobs_behind_a_burst_can_be_read_first(self, store):
+        await add_job(store, "burst")
+        later = await add_job(store, "later", cursor=NOW + 1)
+        assert [job.id for job in await store.due(NOW + 1, 1, after_us=NOW)] == [later.id]
+
     async def test_a_full_line_hides_no_other(self, store):
         down = await add_job(store, "down", action=DOWN, overlap="allow")
         up = await add_job(store, "up", action=UP, overlap="allow")

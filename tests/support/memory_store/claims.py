@@ -33,6 +33,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         share: Share | None = None,
         *,
         without: Collection[int] = (),
+        after_us: int | None = None,
         labels: Collection[str] | None = None,
     ) -> list[DueJob]:
         """See RunStore."""
@@ -56,6 +57,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             and job.next_slot_us + waits_us(job) <= until_us
             and data.may_plan(job)
             and job.project_id not in without
+            and (after_us is None or job.next_slot_us > after_us)
             and _runs_on(job, labels)
         ]
         return sorted(found, key=lambda job: (job.next_slot_us, job.id))[:limit]

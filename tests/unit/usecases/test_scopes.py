@@ -29,7 +29,7 @@ NEEDS = {
         deliveries.reported text_search.jobs_with text_search.runs_with future_runs.count
         future_runs.soonest future_runs.starts job_pages.read versions.entries""",
     "run": """backfill.backfill runs.cancel runs.retry runs.retry_downstream runs.trigger
-        stopping.stop_runs future_runs.run_at failed_work.retry""",
+        lingering.cancel stopping.stop_runs future_runs.run_at failed_work.retry""",
     "write": """apply.apply apply.plan holds.add holds.release jobs.change jobs.create jobs.delete
         jobs.resolve jobs.set_enabled limits.delete limits.put projects.change projects.create
         projects.delete secrets.delete secrets.put secrets.rotate skipping.skip versions.restore
@@ -51,7 +51,7 @@ STEPS = """chains.require_followers credentials.check_still_valid idempotency.pl
     start_urls.start job_warnings.of_jobs job_warnings.of_plan jobs.by_ids renames.follow_rename
     control.approve control.as_seen control.controlled control.require control.require_for_retry
     explain_run.why job_warnings.of_manual_run earlier_actions.replaced
-    earlier_actions.whole_definitions"""
+    lingering.list_all earlier_actions.whole_definitions"""
 """Parts of use cases. They take the actor for its project, after a use case has checked it."""
 CASES = [(name, scope) for scope, names in NEEDS.items() for name in names.split()]
 

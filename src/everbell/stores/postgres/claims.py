@@ -82,6 +82,7 @@ async def due(
     share: Share | None = None,
     *,
     without: Collection[int] = (),
+    after_us: int | None = None,
     labels: Collection[str] | None = None,
 ) -> list[DueJob]:
     """See RunStore.due."""
@@ -93,6 +94,9 @@ async def due(
     if without:
         values.append(list(without))
         which += _OTHERS.format(f"${len(values)}")
+    if after_us is not None:
+        values.append(after_us)
+        which += f" AND next_slot_us > ${len(values)}"
     found = await sql.rows(_DUE.format(which), *values)
     jobs = [_due_job(row) for row in found]
     if not jobs or (found[0][6] or 0) <= jobs[0].next_slot_us:

@@ -89,6 +89,7 @@ def due(
     share: Share | None = None,
     *,
     without: Collection[int] = (),
+    after_us: int | None = None,
     labels: Collection[str] | None = None,
 ) -> list[DueJob]:
     """See RunStore.due."""
@@ -99,6 +100,7 @@ def due(
         without_ids, mine = rows.json_list(without), rows.json_list(labels or ())
         values += (until_us - behind_us, mask, without_ids, mine)
     which += MATCHES_LABELS.format("?6") if labels is not None else ""
+    which += "" if after_us is None else f" AND next_slot_us > {after_us:d}"
     count = 6 if labels is not None else 5 if without else 4
     found: list[Any] = sql.execute(_DUE.format(which), values[:count]).fetchall()
     jobs = [
