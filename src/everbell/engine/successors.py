@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from everbell.core.alerts.alerts import enqueue, is_first_late, messages, read_alerts
 from everbell.core.alerts.spells import Spells
 from everbell.core.health.durations import ShortRuns
-from everbell.core.health.health import Examiner, keep_in_view, note_end, read_record
+from everbell.core.health.ends import Ends
+from everbell.core.health.health import Examiner, keep_in_view, read_record
 from everbell.core.pipelines.chains import followers
 from everbell.domain.alerts.alerts import AlertEvent, has_event, output_event, reports
 from everbell.domain.health.health import OVERDUE_US, HealthRecord
@@ -63,6 +64,7 @@ class Successors(Service):
     def __init__(self, clock: Clock, store: Store) -> None:
         super().__init__(clock)
         self._store = store
+        self._ends = Ends(store)
         self._short_runs = ShortRuns(store)
         self._alerts: dict[int, list[Job]] = {}
         self._read_again_s = -math.inf
@@ -101,12 +103,12 @@ class Successors(Service):
         if kind_of(job.definition.action).sends_messages:
             return then
         if await self._may_be_overlooked(run, settlement, now_us):
-            await note_end(store, run.key)
+            await self._ends.note(run.key)
         alerts = [it for it in await self._alerts_of(job.project_id, state) if reports(it, job)]
         if not alerts:
             return then
         for current in await store.get_jobs([job.id]):
-            spells = await Spells.read(store, current, now_us)
+            spells = await Spells.read(store, current, now_us, ends=self._ends)
             is_short = (
                 state == "succeeded"
                 and any(has_event(it, "short") for it in alerts)

@@ -6,14 +6,16 @@ from collections import Counter
 
 import pytest
 
+from everbell.core.health import health
 from everbell.core.health.health import Examiner
-from everbell.domain.job import US, Needs, Then
+from everbell.domain.job import US, Definition, Needs, NotifyAction, Then
 from everbell.domain.run_input import RunInput
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import iso
 from everbell.engine import housekeeping
 from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
+from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.backfill import BackfillRequest, backfill
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.runs import failed_work, future_runs, runs
@@ -66,6 +68,36 @@ def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retri
         assert await undone(small) == FailedCount()
         await passes(61)
         assert await small.store.settled_work(10) == {}
+
+    story(tell)
+
+
+def test_retries_that_end_together_share_their_reads_and_writes(monkeypatch):
+    calls = Counter()
+
+    def slowly(method):
+        async def call(*args, **options):
+            calls[method.__name__] += 1
+            await passes(0.01)
+            return await method(*args, **options)
+
+        return call
+
+    async def tell(small):
+        job = await small.job("remind", overlap="allow")
+        small.script["remind", "work"] = [(1, FAILED)]
+        small.services.checks["notify"] = lambda _: None
+        alert = Definition(name="ops", action=NotifyAction(to=("ops@example.com",)))
+        await jobs.create(small.services, LOCAL, [jobs.Draft(definition=alert)])
+        for number in range(40):
+            await runs.trigger(small.services, job, given=RunInput(data=number))
+        await small.ended(job, 40)
+        monkeypatch.setattr(health, "store_record", slowly(health.store_record))
+        monkeypatch.setattr(Examiner, "facts", slowly(Examiner.facts))
+        await retry_all(small)
+        await small.ended(job, 80)
+        assert 0 < calls["store_record"] < 10
+        assert 0 < calls["facts"] < 10
 
     story(tell)
 

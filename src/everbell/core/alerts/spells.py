@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.core.health.health import RESULTS, Examiner, note_end, read_results
+from everbell.core.health.ends import Ends
+from everbell.core.health.health import RESULTS, read_results
 from everbell.domain.alerts.alerts import has_event, reported_scope
 from everbell.domain.alerts.spells import (
     Spell,
@@ -39,19 +40,36 @@ class Spells:
     """What the alerts have said about one job. Methods raise StoreError."""
 
     def __init__(
-        self, store: Store, job: Job, stored: dict[str, bytes], now_us: int, facts: Facts | None
+        self,
+        store: Store,
+        job: Job,
+        stored: dict[str, bytes],
+        now_us: int,
+        facts: Facts | None,
+        *,
+        ends: Ends,
     ) -> None:
         self._store = store
         self._job = job
         self._stored = stored
         self._now_us = now_us
         self._facts = facts
+        self._ends = ends
 
     @classmethod
-    async def read(cls, store: Store, job: Job, now_us: int, facts: Facts | None = None) -> Spells:
+    async def read(
+        cls,
+        store: Store,
+        job: Job,
+        now_us: int,
+        facts: Facts | None = None,
+        *,
+        ends: Ends | None = None,
+    ) -> Spells:
         """Read the spells of a job. Without ``facts``, these are read if they are needed."""
         found = await store.recall([spell_scope(job.id)])
-        return cls(store, job, {key: value for _, key, value in found}, now_us, facts)
+        stored = {key: value for _, key, value in found}
+        return cls(store, job, stored, now_us, facts, ends=ends or Ends(store))
 
     def of(self, alert: Job) -> Spell | None:
         """Return the latest spell that an alert reported."""
@@ -81,7 +99,7 @@ class Spells:
     async def _read_facts(self) -> Facts:
         if self._facts is None:
             # The first of many failures makes no difference here.
-            self._facts = await Examiner(self._store, self._now_us, read_back=0).facts(self._job)
+            self._facts = await self._ends.facts(self._job, self._now_us)
         return self._facts
 
     async def _results(self, alert: Job) -> tuple[list[Run], int]:
@@ -156,7 +174,7 @@ class Spells:
         if is_new and not is_repeated and (job.parked or await self._stays_stalled(run)):
             if spell is None or not spell.is_open:
                 spell = Spell(on="failure", run=run.id, at_us=self._now_us)
-            await note_end(self._store, run.key)
+            await self._ends.note(run.key)
             await self.note(alert, replace(spell, is_counted=False, is_lasting=True))
             return None
         ended = Spell(on="recovered", run=run.id, at_us=self._now_us)

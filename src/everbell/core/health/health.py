@@ -93,13 +93,13 @@ async def keep_in_view(
             return
 
 
-async def note_end(store: Store, key: RunKey) -> None:
-    """Note a run that is about to end, so that it counts however many newer runs there are."""
+async def note_end(store: Store, *keys: RunKey) -> None:
+    """Note a job's runs that are about to end, so that they count however many are newer."""
 
     def add(record: HealthRecord) -> HealthRecord:
-        return replace(record, noted=tuple(dict.fromkeys((*record.noted, key)))[-NOTED:])
+        return replace(record, noted=tuple(dict.fromkeys((*record.noted, *keys)))[-NOTED:])
 
-    await keep_in_view(store, key.job_id, add)
+    await keep_in_view(store, keys[0].job_id, add)
 
 
 async def note_resolved(store: Store, job_id: int, now_us: int) -> None:
