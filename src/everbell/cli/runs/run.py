@@ -45,8 +45,6 @@ DETAILS: list[Column] = [
     *COLUMNS,
     ("PARENT", "parent"),
     ("THEN", "then"),
-    ("STANDS IN FOR", "first_run"),
-    ("RESULT OF WORK", "deciding_run"),
     ("INPUT", "input"),
     ("ATTEMPT", "attempt"),
     ("EARLIER", "earlier"),
@@ -58,6 +56,8 @@ DETAILS: list[Column] = [
     ("UNTIL", "until"),
     ("COUNT", "count"),
     ("NEEDS", "needs"),
+    ("STANDS IN FOR", "first_run"),
+    ("RESULT OF WORK", "deciding_run"),
 ]
 _run_id = click.argument("run_id", metavar="[ID]", required=False)
 _job = click.option("--job", "job_key", metavar="JOB", help="The latest run of this job.")
