@@ -165,3 +165,32 @@ def _each_slot_once(home: Path) -> None:
         assert set(ended) == {"succeeded"}, Counter(ended)
     said = (home / "server.log").read_text()
     assert "Traceback" not in said, said
+
+
+EXITS_DURING_A_RUN = """
+import threading, time
+from concurrent.futures import ThreadPoolExecutor
+from everbell import Everbell
+
+app, has_begun = Everbell("shop", database="sqlite:///shop.db"), threading.Event()
+later = app.add(print)
+
+@app.job
+def upload():
+    has_begun.set()
+    while app.node is not None:
+        time.sleep(0.05)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(later.run_now_sync).result()
+
+app.start_background(delay_s=0)
+app.wait_background(120)
+upload.run_now_sync()
+has_begun.wait()
+"""
+
+
+def test_a_job_can_use_threads_and_start_runs_while_its_program_exits(tmp_path: Path):
+    subprocess.run([sys.executable, "-c", EXITS_DURING_A_RUN], cwd=tmp_path, check=True)
+    ended = rows(tmp_path, "SELECT state, error FROM runs ORDER BY job_id")
+    assert ended == [("queued", ""), ("succeeded", "")]

@@ -49,7 +49,9 @@ async def tick(context):
 
 @app.job("@every 2s", mode="subprocess")
 def child():
-    import flask_web
+    import flask_web, os
+    if os.path.exists("child"):
+        return  # during the shutdown, it would wait for a run that no node takes
     answer = restock.run_now_sync(item="child").result_sync(60)
     with open("child", "a") as file:
         print(answer, file=file)

@@ -86,6 +86,8 @@ class _Keeper:
         settings, culprit = self._loaded.settings, self._culprit()
         end_s = self._clock.monotonic() + settings.python.max_blocked
         hint = 'declare a function that blocks with `def`, or use mode="subprocess"'
+        if asyncio.current_task(self._loop) is None:  # under gevent, any code can block it
+            hint = 'move long computations to a job with mode="subprocess"'
         log.warning("%s blocks the event loop; %s", culprit, hint)
         store, has_returned, problem = None, False, ""
         async with contextlib.AsyncExitStack() as opened:

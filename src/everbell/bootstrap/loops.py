@@ -25,9 +25,10 @@ def run_in_new_loop(main: Coroutine[Any, Any, T]) -> T:
         import uvloop
 
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(main)
+            # `runner.run` replaces the handler of SIGINT, with which uWSGI stops its workers.
+            return runner.get_loop().run_until_complete(main)
     with _private_loop(), asyncio.Runner(loop_factory=_cooperative_loop) as runner:
-        return runner.run(main)
+        return runner.get_loop().run_until_complete(main)
 
 
 def unpatched(module: str, name: str) -> Any:

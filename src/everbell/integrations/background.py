@@ -8,6 +8,7 @@ instead. If it forks later, a child has no node until it calls ``start``.
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import logging
 import os
@@ -145,15 +146,24 @@ class Background:
         async with self._app.running():
             node = self._app.node
             assert node is not None
-            # At its exit, Python waits only for threads that aren't daemons.
-            self._has_ended = threading.Event()
-            threading.Thread(
-                target=self._has_ended.wait, name="everbell-exit", daemon=False
-            ).start()
+            self._stop_before_exit()
             log.info("%s runs jobs in process %d", self._app.name, os.getpid())
             self._set("running")
             while not (self._should_end() or node.engine.failed.is_set()):
                 await node.services.clock.sleep(POLL_S)
+
+    def _stop_before_exit(self) -> None:
+        """Let running jobs finish when the program ends."""
+        self._has_ended = threading.Event()
+        with contextlib.suppress(RuntimeError):  # it is ending already
+            # At its exit, Python waits only for threads that aren't daemons.
+            threading.Thread(
+                target=self._has_ended.wait, name="everbell-exit", daemon=False
+            ).start()
+            # Before that, it closes thread pools, which jobs may need. The last hook runs first.
+            importlib.import_module("concurrent.futures.thread")
+            if register := getattr(threading, "_register_atexit", None):
+                register(self.stop, STOP_S)
 
     def _should_end(self) -> bool:
         # `atexit` functions run too late: before them, Python waits for the node's threads.
