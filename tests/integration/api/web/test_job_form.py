@@ -107,6 +107,7 @@ def test_the_fields_of_a_job_create_the_same_job(action):
 async def test_the_form_has_every_field_of_a_job(admin):
     elsewhere = {"schedule", "project", "override", "start_by_url", "start_url_number"}
     elsewhere |= {"action/url_number", "owner", "action/app", "action/retired"}  # set by programs
+    elsewhere |= {"action/of", "action/own_kwargs"}
     paths = {it.encode_name for it in msgspec.structs.fields(JobIn)} - {"action"}
     parts = {
         "retry": Retry,
