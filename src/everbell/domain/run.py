@@ -86,7 +86,8 @@ class Run(Record, frozen=True, gc=False):
     jobs). ``until_us`` and ``count`` describe a range of slots in one row (``missed`` or
     ``skipped``). ``code`` is an exit code or an HTTP status. ``token`` is a fencing token, which
     only increases for a job. ``node`` is the id of the node that claimed it. ``parent`` is the id
-    of the previous run in a chain.
+    of the previous run in a chain. ``cpu_ms`` and ``memory_bytes``: the CPU time and the peak
+    memory of the last attempt's processes; None = unknown.
     """
 
     key: RunKey
@@ -111,6 +112,8 @@ class Run(Record, frozen=True, gc=False):
     cancel_requested: bool = False
     crashes: int = 0
     parent: str = ""
+    cpu_ms: int | None = None
+    memory_bytes: int | None = None
 
     @property
     def id(self) -> str:
@@ -180,6 +183,8 @@ class Outcome(Record, frozen=True):
     took_s: float | None = None
     flaw: str = ""
     lingers: bool = False
+    cpu_ms: int | None = None
+    memory_bytes: int | None = None
 
 
 class Settlement(Record, frozen=True):

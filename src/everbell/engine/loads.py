@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from everbell.domain.cluster.placement import SHARDS, shard_of, weight
+from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import Decision
 from everbell.ports.clock import Clock
@@ -30,15 +31,48 @@ MIN_SUM_CHANGE = 0.05
 
 
 class _Job:
-    """A job in the tally: times in seconds, and its weight in the sum of its shard."""
+    """A job in the tally: times in seconds, and its weight in the sum of its shard.
 
-    __slots__ = ("mean", "period", "seen", "weight")
+    ``used``: the CPU seconds and the MiB times seconds of a mean run. ``hourly``: those of an hour.
+    """
+
+    __slots__ = ("hourly", "mean", "period", "seen", "used", "weight")
 
     def __init__(self, period: float) -> None:
         self.period = period
         self.mean: float | None = None
+        self.used: tuple[float, ...] = ()
+        self.hourly: tuple[float, ...] = (0.0, 0.0)
         self.seen = 0.0
         self.weight = 0.0
+
+
+class _Resource:
+    """The amount of one resource by shard: as measured here, as inherited, and as stored."""
+
+    def __init__(self) -> None:
+        self.sums = [0.0] * SHARDS
+        self.inherited: dict[int, tuple[float, float]] = {}
+        self.reported: dict[int, float] = {}
+
+    def amounts(self, now: float) -> dict[int, float]:
+        amounts = {shard: load for shard, load in enumerate(self.sums) if load > 0}
+        for shard, (load, since) in list(self.inherited.items()):
+            if now - since > INHERITED_ESTIMATE_S or amounts.get(shard, 0.0) >= load:
+                del self.inherited[shard]
+            else:
+                amounts[shard] = load
+        return amounts
+
+    def changed(self, shards: Collection[int], amounts: Mapping[int, float]) -> Iterator[int]:
+        total = sum(amounts.values())
+        shards = [shard for shard in shards if shard in amounts or shard in self.reported]
+        drift = sum(amounts.get(shard, 0.0) - self.reported.get(shard, 0.0) for shard in shards)
+        slight = MIN_TOTAL_CHANGE * total if abs(drift) < MIN_SUM_CHANGE * total else 0.0
+        for shard in shards:
+            now, before = round(amounts.get(shard, 0.0), 3), self.reported.get(shard, 0.0)
+            if abs(now - before) > max(MIN_SHARD_CHANGE * max(now, before), slight):
+                yield shard
 
 
 class Loads:
@@ -50,11 +84,9 @@ class Loads:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._jobs: dict[int, _Job] = {}
-        self._sums = [0.0] * SHARDS
+        self._resources = _Resource(), _Resource(), _Resource()  # weight, CPU and memory
         self._counts = [0] * SHARDS
         self._sweep: list[int] = []
-        self._reported_by_others: dict[int, tuple[float, float]] = {}
-        self._reported: dict[int, float] = {}
 
     def __len__(self) -> int:
         """Return how many jobs are in the tally."""
@@ -96,21 +128,29 @@ class Loads:
                 continue
             seconds = max(finish.finished_us - finish.started_us, 0) / US
             job.mean = seconds if job.mean is None else job.mean + SMOOTHING * (seconds - job.mean)
+            if finish.cpu_ms is not None:
+                used = finish.cpu_ms / 1000, (finish.memory_bytes or 0) / 2**20 * seconds
+                pairs = zip(job.used or used, used, strict=True)
+                job.used = tuple(mean + SMOOTHING * (new - mean) for mean, new in pairs)
             self._weigh(job_id, job)
 
-    def own(self, taken: Collection[int], stored: Mapping[int, float]) -> None:
-        """Start with the ``stored`` weights of new shards of this node."""
+    def own(
+        self, taken: Collection[int], stored: Mapping[int, float], uses: Uses = NO_USES
+    ) -> None:
+        """Start with the ``stored`` weights, and the stored uses, of new shards of this node."""
         now = self._clock.monotonic()
-        for shard in taken:
-            if stored.get(shard, 0.0) > 0:
-                self._reported_by_others[shard] = (stored[shard], now)
-                self._reported[shard] = stored[shard]
+        for resource, amounts in zip(self._resources, (stored, *uses), strict=True):
+            for shard in taken:
+                if amounts.get(shard, 0.0) > 0:
+                    resource.inherited[shard] = (amounts[shard], now)
+                    resource.reported[shard] = amounts[shard]
 
     def disown(self, lost: set[int]) -> None:
         """Forget shards that belong to other nodes now."""
-        for shard in lost:
-            self._reported_by_others.pop(shard, None)
-            self._reported.pop(shard, None)
+        for resource in self._resources:
+            for shard in lost:
+                resource.inherited.pop(shard, None)
+                resource.reported.pop(shard, None)
         for job_id in [it for it in self._jobs if shard_of(it) in lost]:
             self._forget(job_id, self._jobs.pop(job_id))
 
@@ -118,42 +158,43 @@ class Loads:
         """Return the weight of each known shard; forget inactive jobs."""
         now = self._clock.monotonic()
         self._forget_inactive(now)
-        found = {shard: load for shard, load in enumerate(self._sums) if load > 0}
-        for shard, (load, since) in list(self._reported_by_others.items()):
-            if now - since > INHERITED_ESTIMATE_S or found.get(shard, 0.0) >= load:
-                del self._reported_by_others[shard]
-            else:
-                found[shard] = load
-        return found
+        return self._resources[0].amounts(now)
+
+    def uses(self) -> Uses:
+        """Return the CPU and the memory of each shard for which they are known."""
+        now = self._clock.monotonic()
+        return Uses(*(resource.amounts(now) for resource in self._resources[1:]))
 
     def changed(self, shards: Collection[int]) -> dict[int, float]:
-        """Return the weights of these shards that changed noticeably since the last report."""
+        """Return the weights of those shards of which some resource needs a new report."""
         weights = self.weights()
-        total = sum(weights.values())
-        shards = [it for it in shards if it in weights or it in self._reported]
-        drift = sum(weights.get(it, 0.0) - self._reported.get(it, 0.0) for it in shards)
-        slight = MIN_TOTAL_CHANGE * total if abs(drift) < MIN_SUM_CHANGE * total else 0.0
-        changed: dict[int, float] = {}
-        for shard in shards:
-            now, before = round(weights.get(shard, 0.0), 3), self._reported.get(shard, 0.0)
-            if abs(now - before) > max(MIN_SHARD_CHANGE * max(now, before), slight):
-                changed[shard] = now
-        return changed
+        return {
+            shard: round(weights.get(shard, 0.0), 3)
+            for resource, amounts in zip(self._resources, (weights, *self.uses()), strict=True)
+            for shard in resource.changed(shards, amounts)
+        }
 
-    def on_reported(self, weights: Mapping[int, float]) -> None:
-        """Note that these weights are stored."""
-        self._reported.update(weights)
+    def on_reported(self, weights: Mapping[int, float], uses: Uses = NO_USES) -> None:
+        """Note that these weights are stored, with the uses of their shards."""
+        for resource, amounts in zip(self._resources, (weights, *uses), strict=True):
+            resource.reported |= {shard: round(amounts.get(shard, 0.0), 3) for shard in weights}
 
     def _weigh(self, job_id: int, job: _Job) -> None:
-        new = weight(job.period, job.mean)
-        self._sums[shard_of(job_id)] += new - job.weight
+        new, shard = weight(job.period, job.mean), shard_of(job_id)
+        self._resources[0].sums[shard] += new - job.weight
         job.weight = new
+        if job.used:
+            hourly = tuple(used * 3600 / job.period for used in job.used)
+            for resource, now, before in zip(self._resources[1:], hourly, job.hourly, strict=True):
+                resource.sums[shard] += now - before
+            job.hourly = hourly
 
     def _forget(self, job_id: int, job: _Job) -> None:
         shard = shard_of(job_id)
         self._counts[shard] -= 1
-        # Exactly zero when no job is left, without rounding errors.
-        self._sums[shard] = self._sums[shard] - job.weight if self._counts[shard] else 0.0
+        for resource, amount in zip(self._resources, (job.weight, *job.hourly), strict=True):
+            # Exactly zero when no job is left, without rounding errors.
+            resource.sums[shard] = resource.sums[shard] - amount if self._counts[shard] else 0.0
 
     def _forget_inactive(self, now: float) -> None:
         """Check some of the jobs; a few calls check all of them."""

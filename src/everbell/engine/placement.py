@@ -12,7 +12,9 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.cluster.placement import SHARDS, NodeCapacity, place, places
+from everbell.domain.cluster.resources import NO_USES, USES_FORMAT
 from everbell.domain.records import LIVING, Node
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
@@ -70,7 +72,7 @@ class Placement(Service):
         self._renew_at = -REPORT_S
         self._rebalance_at = math.inf
         # The last capacities, loads and owners for which no shard had to move.
-        self._even: tuple[list[NodeCapacity], dict[int, float], tuple[str, ...]] | None = None
+        self._even: tuple[object, ...] = ()
 
     def on_epoch(self, epoch: int) -> None:
         """Note the epoch of the current assignment. A new one is read soon."""
@@ -141,8 +143,11 @@ class Placement(Service):
             self._reported_at = -REPORT_S
             await self._report()
         loads = await self._store.shard_loads() | self._own_loads()
-        inputs = (self._debounce_capacities(found), loads, self._assignment.owners)
-        owners = self._assignment.owners if inputs == self._even else place(*inputs, self._homes)
+        is_mixed = older_nodes(nodes, self.clock.now_us(), USES_FORMAT)
+        uses = NO_USES if is_mixed else await self._store.shard_uses()
+        capacities, owners = self._debounce_capacities(found), self._assignment.owners
+        if (inputs := (capacities, loads, owners, uses)) != self._even:
+            owners = place(capacities, loads, owners, self._homes, uses)
         rebalance_at, self._rebalance_at = min(self._rebalance_at, now + UNEVEN_S), math.inf
         if not owners or owners == self._assignment.owners:
             self._even = inputs
@@ -209,8 +214,8 @@ class Placement(Service):
             return
         before, after = _shards(self.share), _shards(share)
         taken = after - before
-        stored = await self._store.shard_loads() if taken and share is not None else {}
-        self._loads.own(taken, stored)
+        if taken and share is not None:
+            self._loads.own(taken, await self._store.shard_loads(), await self._store.shard_uses())
         self.share = share
         self._handed_over = (self._handed_over | before) - after
         self._handover_ends_s = self.clock.monotonic() + self._handover_s
@@ -225,8 +230,9 @@ class Placement(Service):
         self._reported_at = now
         changed = self._loads.changed(sorted(_shards(self.share)))
         if changed:
-            await self._store.report_loads(changed, self.clock.now_us())
-            self._loads.on_reported(changed)
+            uses = self._loads.uses()
+            await self._store.report_loads(changed, self.clock.now_us(), uses)
+            self._loads.on_reported(changed, uses)
 
 
 def _shards(share: Share | None) -> set[int]:

@@ -31,6 +31,7 @@ FRESH_S = 5.0
 """Runs from a slower reply are returned: their jobs may have been held or changed since."""
 
 _Number = Annotated[int, Meta(ge=0, le=2**53)]
+_Amount = Annotated[int, Meta(ge=1, le=2**50)]
 _Seconds = Annotated[float, Meta(ge=0, le=1e9)]
 
 
@@ -79,6 +80,8 @@ class Result(Message, frozen=True, kw_only=True):
     truncated: bool = False
     took_s: _Seconds = 0.0
     ago_s: _Seconds = 0.0
+    cpu_ms: _Amount | None = None
+    memory_bytes: _Amount | None = None
 
 
 class Claim(Message, frozen=True, kw_only=True):

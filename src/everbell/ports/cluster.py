@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from everbell.domain.cluster.replication import Replication
+from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.job import Record
 from everbell.domain.records import Node
 
@@ -152,8 +153,14 @@ class ClusterStore(Protocol):
         """Store an assignment if its epoch is the next one; return whether it was stored."""
         ...
 
-    async def report_loads(self, loads: Mapping[int, float], now_us: int) -> None:
-        """Store the weights of these shards."""
+    async def report_loads(
+        self, loads: Mapping[int, float], now_us: int, uses: Uses = NO_USES
+    ) -> None:
+        """Store the weights of these shards, and the CPU and memory that each uses, if any."""
+        ...
+
+    async def shard_uses(self) -> Uses:
+        """Return the stored CPU and memory of the shards that use some."""
         ...
 
     async def shard_loads(self) -> dict[int, float]:

@@ -280,6 +280,8 @@ class Finish(Record, frozen=True, gc=False):
     reason: str = ""
     output_bytes: int = 0
     truncated: bool = False
+    cpu_ms: int | None = None
+    memory_bytes: int | None = None
     next_due_us: int | None = None
     failures: Literal["reset", "count", "keep"] = "keep"
     park_after: int = 0

@@ -44,7 +44,7 @@ JOB = (
 RUN = (
     "slot_us, job_id, trigger_id, project_id, version, state, cause, reason, attempt, token, node,"
     " due_us, claimed_us, started_us, finished_us, code, error, output_bytes, truncated, until_us,"
-    " slots, cancel_requested, crashes, parent"
+    " slots, cancel_requested, crashes, parent, cpu_ms, memory_bytes"
 )
 KEY = "slot_us, job_id, trigger_id"
 ATTEMPT = "attempt, token, node, state, started_us, finished_us, code, error"
@@ -328,6 +328,8 @@ def run(row: Any) -> Run:
         cancel_requested=row[21] == 1,
         crashes=row[22],
         parent=row[23],
+        cpu_ms=row[24],
+        memory_bytes=row[25],
     )
 
 
@@ -356,6 +358,8 @@ def run_values(it: Run) -> tuple[Any, ...]:
         it.cancel_requested,
         it.crashes,
         it.parent,
+        it.cpu_ms,
+        it.memory_bytes,
     )
 
 
@@ -453,6 +457,8 @@ def ended(
         error=error,
         output_bytes=it.output_bytes,
         truncated=it.truncated,
+        cpu_ms=it.cpu_ms,
+        memory_bytes=it.memory_bytes,
         cancel_requested=cancel_requested,
     )
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.resources import NO_USES, Uses, load_rows, uses_in
 from everbell.domain.errors import no_such, node_alive
 from everbell.domain.records import Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
@@ -141,9 +142,16 @@ class MemoryCluster:
         self._data.assignment = new
         return True
 
-    async def report_loads(self, loads: Mapping[int, float], now_us: int) -> None:
+    async def report_loads(
+        self, loads: Mapping[int, float], now_us: int, uses: Uses = NO_USES
+    ) -> None:
         """See ClusterStore."""
         self._data.loads.update(loads)
+        self._data.uses |= {shard: (shard, *used) for shard, _, *used in load_rows(loads, uses)}
+
+    async def shard_uses(self) -> Uses:
+        """See ClusterStore."""
+        return uses_in(list(self._data.uses.values()))
 
     async def shard_loads(self) -> dict[int, float]:
         """See ClusterStore."""

@@ -58,6 +58,7 @@ class Data:
         self.signing = {}
         self.drains: dict[str, str] = {}
         self.assignment = ShardAssignment()
+        self.uses = {}
         self.loads: dict[int, float] = {}
         self.remembered: dict[tuple[str, str], tuple[bytes, int]] = {}
         self.named: dict[str, str] = {}

@@ -146,6 +146,8 @@ def _ended(run: Run, it: Finish) -> Run:
         reason=it.reason or run.reason,
         output_bytes=it.output_bytes,
         truncated=it.truncated,
+        cpu_ms=it.cpu_ms,
+        memory_bytes=it.memory_bytes,
     )
 
 

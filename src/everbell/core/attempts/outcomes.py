@@ -88,6 +88,8 @@ def result_of(
         reason=outcome.reason or reason_after_wait(run),
         output_bytes=outcome.output_bytes,
         truncated=outcome.truncated,
+        cpu_ms=outcome.cpu_ms,
+        memory_bytes=outcome.memory_bytes,
         next_due_us=settlement.next_due_us,
         failures=settlement.failures,
         park_after=settlement.park_after,

@@ -71,11 +71,20 @@ async def read_record(store: Store, job_id: int) -> tuple[HealthRecord, bytes | 
     return HealthRecord(), None
 
 
+def _encoded(record: HealthRecord) -> bytes:
+    """Return a record without what its runs have used: 1.2 can't read a run with those fields."""
+    fields = msgspec.to_builtins(record)
+    for run in fields.get("runs", ()):
+        run.pop("cpu_ms", None)
+        run.pop("memory_bytes", None)
+    return msgspec.msgpack.encode(fields)
+
+
 async def store_record(
     store: Store, job_id: int, old: bytes | None, record: HealthRecord | None
 ) -> bool:
     """Store or delete a job's record; return False if another process has changed it first."""
-    new = None if record is None else msgspec.msgpack.encode(record)
+    new = None if record is None else _encoded(record)
     if new == old:
         return True
     if old is None:

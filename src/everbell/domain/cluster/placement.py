@@ -23,6 +23,7 @@ The formula:
   ``UNEVEN`` and moving clearly improves it. Then single shards are moved until the most loaded
   of equal nodes has at most the load of the least loaded one plus its own lightest loaded shard.
   One job that is heavier than a fair share can't be divided.
+- If jobs use a noticeable amount of CPU or memory, ``resources.moves`` replaces that rule.
 - Shards without load are assigned by number, so that new jobs are spread too.
 """
 
@@ -34,6 +35,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.resources import NO_USES, Uses, moves, noticeable
 from everbell.domain.job import Record
 from everbell.domain.records import Node
 
@@ -166,6 +168,7 @@ def place(
     loads: Mapping[int, float],
     previous: Sequence[str],
     homes: Mapping[int, str] | None = None,
+    uses: Uses = NO_USES,
 ) -> tuple[str, ...]:
     """Return the id of each shard's owner; empty if no node has any capacity.
 
@@ -181,7 +184,7 @@ def place(
     for index in newcomers:
         balancer.add_node(index, homes or {})
     if not orphans and not newcomers:
-        balancer.rebalance()
+        balancer.rebalance(noticeable(uses, len(balancer.nodes)))
     return balancer.owners()
 
 
@@ -270,9 +273,14 @@ class _Balancer:
         while self.counts[index] < most and self._move_idle(index):
             pass
 
-    def rebalance(self) -> None:
+    def rebalance(self, resources: Sequence[Mapping[int, float]]) -> None:
         """Balance the loads, and then the numbers of shards, if the gain is worth the moves."""
-        if self.ratio(self.loads) > UNEVEN:
+        if resources:
+            work = {shard: load for shard, load in enumerate(self.weights) if load}
+            capacities = [node.capacity for node in self.nodes]
+            for shard, to in moves(capacities, self.owner, [work, *resources]).items():
+                self.give(shard, to)
+        elif self.ratio(self.loads) > UNEVEN:
             before, kept = self._imbalance(), list(self.owner)
             for _ in range(4 * SHARDS):
                 if self.ratio(self.loads) <= EVEN or not self._move_loaded(

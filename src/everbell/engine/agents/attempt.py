@@ -163,6 +163,8 @@ class AgentAttempt:
             retryable=outcome.retryable,
             output_bytes=sink.total_bytes,
             truncated=sink.truncated,
+            cpu_ms=outcome.cpu_ms,
+            memory_bytes=outcome.memory_bytes,
             took_s=self._ended_s - started_s,
         )
 

@@ -163,6 +163,8 @@ class AgentResults:
             reason=result.reason,
             retryable=result.retryable,
             output_bytes=result.output_bytes,
+            cpu_ms=result.cpu_ms,
+            memory_bytes=result.memory_bytes,
             truncated=result.truncated or result.output_bytes > self._max_bytes,
             started_us=started_us,
         )

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from everbell.executors.launcher import linux, main, messages
 from everbell.executors.launcher.members import Descendants
-from everbell.executors.launcher.messages import Ids, Order, Report
+from everbell.executors.launcher.messages import Ids, Order, Report, Used
 from everbell.ports.executor import OutputSink
 
 log = logging.getLogger(__name__)
@@ -65,6 +65,7 @@ class Launch:
         self.sink = sink
         self.ended = asyncio.Event()
         self.report: Report | None = None
+        self.used: Used = None, None
         self.is_lost = False
 
 
@@ -158,7 +159,9 @@ class _Connection:
                 self.launches[mark].sink.write(kind, value)
             else:
                 launch = self.launches.pop(mark)
-                launch.report = Report(*value) if kind == messages.ENDED else None
+                if kind == messages.ENDED:
+                    size = len(Report._fields)
+                    launch.report, launch.used = Report(*value[:size]), value[size:] or launch.used
                 launch.ended.set()
 
 

@@ -13,6 +13,7 @@ from collections import deque
 from everbell.executors.launcher import linux, messages, spawning
 from everbell.executors.launcher.members import Descendants, Member, Sessions
 from everbell.executors.launcher.messages import Order, Report, encode, now_s
+from everbell.executors.launcher.usage import Meter
 
 NODE = 0
 READ_SIZE = 64 * 1024
@@ -62,6 +63,7 @@ class Launcher:
 
     def __init__(self, processes: Sessions) -> None:
         self._processes = processes
+        self._meter = Meter(processes)
         self._parent = os.getppid()
         self._selector = selectors.DefaultSelector()
         self._received = bytearray()
@@ -86,6 +88,8 @@ class Launcher:
             while os.getppid() == self._parent:
                 usual_s = PARENT_POLL_S if self._runs else IDLE_POLL_S
                 wait_s = 0 if self._orders else POLL_S if self._ending else usual_s
+                if wait_s and self._runs:
+                    wait_s = min(wait_s, self._meter.step())
                 for key, _ in self._selector.select(wait_s):
                     if key.fd == NODE:
                         self._receive()
@@ -137,6 +141,8 @@ class Launcher:
             return
         self._runs[mark] = self._by_pid[child.pid] = run = Run(mark, order, child)
         self._processes.on_started(mark, child.pid, order.ids)
+        if order.measures:
+            self._meter.begin(mark)
         for pipe in run.pipes:
             self._selector.register(pipe, selectors.EVENT_READ, run)
 
@@ -157,11 +163,12 @@ class Launcher:
 
     def _reap(self) -> None:
         with contextlib.suppress(ChildProcessError):
-            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-                self._processes.on_reaped(ended[0])
-                if run := self._by_pid.pop(ended[0], None):
+            while ended := self._processes.reap():
+                pid, status, used, mark = ended
+                self._meter.on_reaped(mark, used)
+                if run := self._by_pid.pop(pid, None):
                     step, number = spawning.read_failure(run.child)
-                    code = os.waitstatus_to_exitcode(ended[1])
+                    code = os.waitstatus_to_exitcode(status)
                     run.report = run.report._replace(code=code, failed_step=step, errno=number)
                     run.exited_s = now_s()
                     if run.phase == "running":
@@ -264,7 +271,8 @@ class Launcher:
         self._kept_pipes.update(run.pipes)
         self._processes.forget(run.mark)
         del self._runs[run.mark], self._ending[run.mark]
-        self._replies.append(encode(messages.ENDED, run.mark, run.report))
+        used = self._meter.end(run.mark) or ()
+        self._replies.append(encode(messages.ENDED, run.mark, (*run.report, *used)))
 
     def _shut_down(self) -> None:
         """Kill at once: another node may start the same runs again."""

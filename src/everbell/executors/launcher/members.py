@@ -18,6 +18,10 @@ even with another session, user or environment."""
 _LIMIT_NAME = b"Max file locks"
 
 
+Reaped = tuple[int, int, resource.struct_rusage, int]
+"""The id of a process, its wait status, what it has used, and the mark of its run."""
+
+
 class Member(NamedTuple):
     """A living process. ``born`` distinguishes it from a later one with the same ``pid``."""
 
@@ -46,8 +50,10 @@ class Sessions:
         """Note the program of a run, which leads a new session."""
         self._sessions[pid] = mark
 
-    def on_reaped(self, pid: int) -> None:
-        """Note that a child has ended, so that its id is free."""
+    def reap(self) -> Reaped | None:
+        """Remove a child that has ended, if there is one. Raises ChildProcessError."""
+        pid, status, used = os.wait4(-1, os.WNOHANG)
+        return (pid, status, used, self._sessions.get(pid, 0)) if pid else None
 
     def forget(self, mark: int) -> None:
         """Forget a run that has ended."""
@@ -122,9 +128,13 @@ class Descendants(Sessions):
         if ids is not None:
             self._users[mark] = ids[:2]
 
-    def on_reaped(self, pid: int) -> None:
-        """Note that a child has ended, so that its id is free."""
-        self._owners.pop(pid, None)
+    def reap(self) -> Reaped | None:
+        """Remove a child that has ended. The run of an orphan can only be found before that."""
+        if (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is None:
+            return None
+        if ended.si_pid not in self._owners:
+            self._find_orphans()
+        return *os.wait4(ended.si_pid, 0), self._owners.pop(ended.si_pid, 0)
 
     def forget(self, mark: int) -> None:
         """Forget a run that has ended."""
@@ -193,12 +203,12 @@ class Descendants(Sessions):
                 self._owners[pid] = self._mark_of(pid) or self._owner_by_session(pid)
 
     def _mark_of(self, pid: int) -> int:
-        words = self._read(f"/proc/{pid}/limits").partition(_LIMIT_NAME)[2].split(maxsplit=1)
+        words = self.read(f"/proc/{pid}/limits").partition(_LIMIT_NAME)[2].split(maxsplit=1)
         return int(words[0]) if words and words[0].isdigit() and int(words[0]) in MARKS else 0
 
     def _stat(self, pid: int) -> tuple[str, list[bytes]]:
         """Return the name of a process, and the fields after it in proc_pid_stat(5)."""
-        head, _, rest = self._read(f"/proc/{pid}/stat").rpartition(b")")
+        head, _, rest = self.read(f"/proc/{pid}/stat").rpartition(b")")
         return head.partition(b"(")[2].decode(errors="replace"), rest.split()
 
     def _children(self, pid: int) -> list[int]:
@@ -206,10 +216,14 @@ class Descendants(Sessions):
             threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
         except OSError:
             threads = [str(pid)]
-        lists = (self._read(f"/proc/{pid}/task/{thread}/children") for thread in threads)
+            for user in set(self._users.values()):
+                with linux.reading_as(*user), contextlib.suppress(OSError):
+                    threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
+        lists = (self.read(f"/proc/{pid}/task/{thread}/children") for thread in threads)
         return [int(child) for children in lists for child in children.split()]
 
-    def _read(self, path: str) -> bytes:
+    def read(self, path: str) -> bytes:
+        """Return a file of ``/proc``, as any user of the runs; empty if it can't be read."""
         data = _read(path)
         for user in () if data else set(self._users.values()):
             with linux.reading_as(*user):

@@ -1,7 +1,7 @@
 """What a node and its launcher send each other: tuples of a kind, a run's mark and a value.
 
 After an upgrade, a running node may start the launcher of the new version. So ``Order`` only gains
-fields at its end, with defaults, and ``Report`` gains none.
+fields at its end, with defaults, and ``Report`` gains none unless the order asks for them.
 """
 
 from __future__ import annotations
@@ -13,6 +13,9 @@ from typing import Any, NamedTuple
 
 Ids = tuple[int, int, tuple[int, ...]]
 """User id, group id and additional groups."""
+
+Used = tuple[int | None, int | None]
+"""CPU time in milliseconds and peak memory in bytes; None = unknown."""
 
 MARKS = range(2**61, 2**62)
 """Each program of a run has a random number of this range, its mark."""
@@ -27,7 +30,8 @@ has expired, and nothing was started."""
 class Order(NamedTuple):
     """A program to start before ``expires_s``, a time of ``now_s``.
 
-    ``leftovers``: as in a job; it is ``wait`` with ``keep_background``.
+    ``leftovers``: as in a job; it is ``wait`` with ``keep_background``. ``measures``: the fields of
+    the report are followed by those of ``Used``.
     """
 
     program: bytes
@@ -41,6 +45,7 @@ class Order(NamedTuple):
     grace_s: float
     expires_s: float
     leftovers: str = "wait"
+    measures: bool = False
 
 
 class Report(NamedTuple):

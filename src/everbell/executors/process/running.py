@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from everbell.domain.job import Leftovers, Record
 from everbell.domain.run import Outcome
 from everbell.executors.deadline import NOT_STARTED, Deadline, WatchLater
@@ -106,7 +108,9 @@ class ProcessRunner:
             if launch.report is not None:
                 _write_notes(launch.report, sink)
                 why = {"cancelled": cancel.is_set(), "timed_out": deadline.timed_out}
-                return _outcome(spawn, launch.report, timeout_s, **why)
+                outcome = _outcome(spawn, launch.report, timeout_s, **why)
+                cpu_ms, memory_bytes = (None, None) if launch.report.failed_step else launch.used
+                return replace(outcome, cpu_ms=cpu_ms, memory_bytes=memory_bytes)
             if deadline.timed_out:
                 return Outcome(state="timed_out", error=f"not started within {timeout_s:g} s")
 
@@ -129,6 +133,7 @@ class ProcessRunner:
             grace_s=self._grace_s,
             expires_s=now_s() + ORDER_VALID_S,
             leftovers="wait" if spawn.keep_background else spawn.leftovers,
+            measures=True,
         )
 
     async def _stop(self, launch: Launch, kill: asyncio.Event) -> None:

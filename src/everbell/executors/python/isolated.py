@@ -96,7 +96,7 @@ def _merge(outcome: Outcome, path: Path, sink: OutputSink, limit: int) -> Outcom
     if outcome.state != "succeeded":
         return outcome
     if report.skipped is not None:
-        return Outcome(state="skipped", reason=of_function(report.skipped), code=outcome.code)
+        return msgspec.structs.replace(outcome, state="skipped", reason=of_function(report.skipped))
     if report.note:
         sink.write("err", report.note.encode())
     if report.result:

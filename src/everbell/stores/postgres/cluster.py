@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from everbell.domain.cluster.resources import NO_USES, Uses, load_rows, uses_in
 from everbell.domain.errors import no_such, node_alive
 from everbell.domain.job import US
 from everbell.domain.records import Node
@@ -70,10 +71,10 @@ _ASSIGN = (
     " owners = excluded.owners WHERE assignment.epoch = excluded.epoch - 1 RETURNING 1"
 )
 _LOADS = (
-    "INSERT INTO shard_loads (shard, weight, at_us)"
-    " SELECT a.shard, a.weight, $3 FROM unnest($1::integer[], $2::double precision[])"
-    " AS a (shard, weight) ON CONFLICT (shard)"
-    " DO UPDATE SET weight = excluded.weight, at_us = excluded.at_us"
+    "INSERT INTO shard_loads (shard, weight, cpu, memory, at_us) SELECT a.*, $5"
+    " FROM unnest($1::integer[], $2::float8[], $3::float8[], $4::float8[]) AS a ON CONFLICT (shard)"
+    " DO UPDATE SET weight = excluded.weight, cpu = excluded.cpu, memory = excluded.memory,"
+    " at_us = excluded.at_us"
 )
 
 
@@ -212,10 +213,17 @@ async def set_assignment(session: Session, new: ShardAssignment) -> bool:
     return await session.fetch_one(_ASSIGN, new.epoch, *packed(new.owners)) is not None
 
 
-async def report_loads(session: Session, loads: Mapping[int, float], now_us: int) -> None:
+async def report_loads(
+    session: Session, loads: Mapping[int, float], now_us: int, uses: Uses = NO_USES
+) -> None:
     """See ClusterStore.report_loads."""
     # Sorted, so that nodes that report at the same time can't deadlock.
-    await session.fetch_all(_LOADS, *arrays.columns(sorted(loads.items()), 2), now_us)
+    await session.fetch_all(_LOADS, *arrays.columns(load_rows(loads, uses), 4), now_us)
+
+
+async def shard_uses(sql: Sql) -> Uses:
+    """See ClusterStore.shard_uses."""
+    return uses_in(await sql.rows("SELECT shard, cpu, memory FROM shard_loads"))
 
 
 async def shard_loads(sql: Sql) -> dict[int, float]:

@@ -18,9 +18,9 @@ from everbell.stores.rows import ended
 from everbell.stores.work import failures_json, failures_of
 
 _ENDS = arrays.from_literals(
-    "int8 int8 text int8 int8 text int8 int8 int8 text text int8 bool text int8"
+    "int8 int8 text int8 int8 text int8 int8 int8 text text int8 bool text int8 int8 int8"
 )
-_FINISH = f"SELECT finish_3({_ENDS})"
+_FINISH = f"SELECT finish_4({_ENDS})"
 _SETTLE = f"SELECT outcome, {arrays.RUN_IN} FROM settle_4($1, $2, $3)"
 _RETRY = (
     "WITH locked AS MATERIALIZED (SELECT a.*, r.node FROM unnest($2::bigint[], $3::bigint[],"
@@ -104,11 +104,13 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
             run.truncated,
             it.failures,
             it.park_after,
+            run.cpu_ms,
+            run.memory_bytes,
         )
         for it, run in zip(finishes.values(), runs, strict=True)
     )
     try:
-        await session.fetch_one(_FINISH, *arrays.literals(values, 15))
+        await session.fetch_one(_FINISH, *arrays.literals(values, 17))
     except NeedsFullPath:
         return {}
     except StoreUnavailable as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
@@ -85,6 +86,18 @@ class Sql:
         count = int(status.rpartition(" ")[2])
         self.changed = self.changed or count > 0
         return count
+
+
+class _OlderSql(Sql):
+    """Reads the runs of an earlier release, whose tables lack what a run has used."""
+
+    _NEWER = re.compile(r"\b(r\.)?(cpu_ms|memory_bytes)\b")
+
+    async def rows(self, query: str, *values: Any) -> list[Any]:
+        return await super().rows(self._NEWER.sub("NULL::bigint", query), *values)
+
+    async def row(self, query: str, *values: Any) -> Any:
+        return await super().row(self._NEWER.sub("NULL::bigint", query), *values)
 
 
 class Pool:
@@ -263,7 +276,8 @@ class Session:
     async def _read(self, operation: Operation[T], timeout_s: float | None) -> T:
         con = await self._pool.take()
         try:
-            return await operation(Sql(con, timeout_s))
+            kind = Sql if self._pool.target.outdated is None else _OlderSql
+            return await operation(kind(con, timeout_s))
         except FAILURES as error:
             if is_lost(error, closed=con.is_closed()):
                 self._pool.lost(con)

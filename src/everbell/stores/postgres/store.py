@@ -291,6 +291,7 @@ class PostgresStore(Connected):
     get_assignment = reads(cluster.get_assignment, quick=True)
     set_assignment = calls(cluster.set_assignment)
     report_loads = calls(cluster.report_loads)
+    shard_uses = reads(cluster.shard_uses, quick=True)
     shard_loads = reads(cluster.shard_loads, quick=True)
     change_counter = reads(cluster.change_counter, quick=True)
 

@@ -275,7 +275,7 @@ async def mark_running(
 _ENDS = _table(
     "ends",
     "place slot job trigger number fence state started finished code error reason bytes truncated"
-    " failures park_after next_due node",
+    " failures park_after next_due node cpu memory",
 )
 _IS_PLAIN = " AND e.started IS NOT NULL AND runs.cancel_requested = 0"
 _JUDGE_ENDS = _REFUSE.format(_JUDGE.format(_ENDS, _IS_PLAIN))
@@ -314,7 +314,8 @@ _LIST_FAILURES = listing_statement(":failures", renews=True)
 _END = (
     "UPDATE runs SET state = e.state, started_us = e.started, finished_us = e.finished,"
     " code = e.code, error = e.error, reason = e.reason, output_bytes = e.bytes,"
-    f" truncated = e.truncated {_ENDED} AND e.next_due IS NULL AND {_FENCE.format('runs')}"
+    " truncated = e.truncated, cpu_ms = e.cpu, memory_bytes = e.memory"
+    f" {_ENDED} AND e.next_due IS NULL AND {_FENCE.format('runs')}"
 )
 
 
@@ -348,7 +349,8 @@ async def finish(client: Client, finishes: Sequence[Finish], now_us: int) -> lis
         error, reason = ledger.clean(it.error), it.reason or run.reason
         what = (it.state, it.started_us, it.finished_us, it.code, error, reason)
         more = (it.output_bytes, it.truncated, it.failures, it.park_after, it.next_due_us, run.node)
-        ends.append((place, *rows.key_of(run), run.attempt, run.token, *what, *more))
+        used = (it.cpu_ms, it.memory_bytes)
+        ends.append((place, *rows.key_of(run), run.attempt, run.token, *what, *more, *used))
         for new in it.then:
             key = (new.key.slot_us, new.key.job_id, new.key.trigger_id)
             of_job = (new.project_id, new.version, new.trigger, new.reason, new.due_us)

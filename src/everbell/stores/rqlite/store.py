@@ -9,6 +9,7 @@ from typing import Any
 import apsw
 
 from everbell.domain.cluster.replication import Replication
+from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.database.upgrade import Announce, unannounced
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.ledger.decision import Decision
@@ -203,9 +204,11 @@ class RqliteStore(SqlStore):
             lambda sql: cluster.prune_nodes(sql, before_us, keeps_names=keeps)
         )
 
-    async def report_loads(self, loads: Mapping[int, float], now_us: int) -> None:
+    async def report_loads(
+        self, loads: Mapping[int, float], now_us: int, uses: Uses = NO_USES
+    ) -> None:
         """See ClusterStore."""
-        await self._uncounted.call(lambda sql: cluster.report_loads(sql, loads, now_us))
+        await self._uncounted.call(lambda sql: cluster.report_loads(sql, loads, now_us, uses))
 
     async def change_counter(self) -> int:
         """See ClusterStore."""

@@ -8,6 +8,7 @@ from typing import Any
 import apsw
 import msgspec
 
+from everbell.domain.cluster.resources import NO_USES, Uses, load_rows, uses_in
 from everbell.domain.errors import no_such, node_alive
 from everbell.domain.records import AGENT_ROLES, Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
@@ -185,12 +186,19 @@ def set_assignment(sql: apsw.Cursor, new: ShardAssignment) -> bool:
     return sql.connection.changes() > 0
 
 
-def report_loads(sql: apsw.Cursor, loads: Mapping[int, float], now_us: int) -> None:
+def report_loads(
+    sql: apsw.Cursor, loads: Mapping[int, float], now_us: int, uses: Uses = NO_USES
+) -> None:
     """See ClusterStore.report_loads."""
     sql.executemany(
-        "REPLACE INTO shard_loads (shard, weight, at_us) VALUES (?, ?, ?)",
-        [(shard, weight, now_us) for shard, weight in loads.items()],
+        "REPLACE INTO shard_loads (shard, weight, cpu, memory, at_us) VALUES (?, ?, ?, ?, ?)",
+        [(*row, now_us) for row in load_rows(loads, uses)],
     )
+
+
+def shard_uses(sql: apsw.Cursor) -> Uses:
+    """See ClusterStore.shard_uses."""
+    return uses_in(sql.execute("SELECT shard, cpu, memory FROM shard_loads").fetchall())
 
 
 def shard_loads(sql: apsw.Cursor) -> dict[int, float]:

@@ -25,13 +25,13 @@ _FENCE = f"{_KEY} AND attempt = ? AND token = ?"
 _END = (
     "UPDATE runs SET state = ?, started_us = coalesce(?, started_us), finished_us = ?, code = ?,"
     " error = ?, reason = CASE ? WHEN '' THEN reason ELSE ? END, output_bytes = ?, truncated = ?,"
-    " node = ?, claimed_us = ?"
+    " cpu_ms = ?, memory_bytes = ?, node = ?, claimed_us = ?"
     f" WHERE {_FENCE} AND token > 0 AND state IN {rows.UNFINISHED_STATES}"
 )
 # The common case: started and not cancelled, so nothing has to be read back.
 _END_IF = (
     "UPDATE runs SET state = ?, started_us = ?, finished_us = ?, code = ?, error = ?, reason = ?,"
-    " output_bytes = ?, truncated = ?"
+    " output_bytes = ?, truncated = ?, cpu_ms = ?, memory_bytes = ?"
     f" WHERE {_FENCE} AND token > 0 AND {_ACTIVE} AND cancel_requested = 0"
 )
 _REQUEUE = (
@@ -100,6 +100,8 @@ def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished]
                 run.reason,
                 run.output_bytes,
                 run.truncated,
+                run.cpu_ms,
+                run.memory_bytes,
                 run.key.slot_us,
                 run.key.job_id,
                 run.key.trigger_id,
@@ -151,6 +153,8 @@ def _end(sql: apsw.Cursor, it: Finish) -> Run | None:
             it.reason,
             it.output_bytes,
             it.truncated,
+            it.cpu_ms,
+            it.memory_bytes,
             run.node,
             run.claimed_us,
             *key_of(run),
@@ -190,9 +194,11 @@ def _end_without_row(sql: apsw.Cursor, it: Finish) -> Run | None:
         reason=it.reason or run.reason,
         output_bytes=it.output_bytes,
         truncated=it.truncated,
+        cpu_ms=it.cpu_ms,
+        memory_bytes=it.memory_bytes,
     )
     sql.execute(
-        f"INSERT INTO runs ({rows.RUN}) VALUES ({rows.question_marks(24)})", rows.run_values(ended)
+        f"INSERT INTO runs ({rows.RUN}) VALUES ({rows.question_marks(26)})", rows.run_values(ended)
     )
     return ended
 

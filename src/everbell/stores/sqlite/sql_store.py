@@ -166,4 +166,5 @@ class SqlStore(Connected):
     remove_node = writes(cluster.remove_node)
     get_assignment = reads(cluster.get_assignment)
     set_assignment = writes(cluster.set_assignment)
+    shard_uses = reads(cluster.shard_uses)
     shard_loads = reads(cluster.shard_loads)

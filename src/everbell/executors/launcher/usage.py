@@ -1,0 +1,122 @@
+"""Measures the CPU time and the peak memory of each run's processes. Both are lower bounds.
+
+The kernel reports the CPU time and the largest process when a process ends. Only samples show the
+memory that several processes hold at the same time, as in a pipe.
+"""
+
+from __future__ import annotations
+
+import math
+import resource
+import sys
+import time
+from collections.abc import Iterator
+
+from everbell.executors.launcher.members import Descendants, Sessions
+from everbell.executors.launcher.messages import Used, now_s
+
+MIB = 1 << 20
+SHORTEST_S, LONGEST_S = 0.25, 5.0
+"""The time between two samples of a run is a quarter of its age, within these bounds."""
+REST = 100
+"""After a sample, none is taken for this many times the CPU time that it cost."""
+SHARED_MAX = 4096 * MIB
+"""Finding the shared pages of a larger process would block the launcher for too long."""
+
+
+class _Tally:
+    __slots__ = ("cpu_s", "is_hidden", "largest", "next_s", "sampled", "started_s")
+
+    def __init__(self, started_s: float) -> None:
+        self.started_s, self.next_s = started_s, started_s + SHORTEST_S
+        self.cpu_s = 0.0
+        self.largest = self.sampled = 0
+        self.is_hidden = False
+
+
+class Meter:
+    """The use of the runs that are being measured, by mark."""
+
+    def __init__(self, processes: Sessions) -> None:
+        self._proc = processes if isinstance(processes, Descendants) else None
+        self._unit = 1 if sys.platform == "darwin" else 1024
+        self._tallies: dict[int, _Tally] = {}
+        self._floor = 0
+        self._rested_s = 0.0
+        self._sample: Iterator[bool] | None = None
+        self.next_s = math.inf
+        """When ``step`` has something to do."""
+
+    def begin(self, mark: int) -> None:
+        """Begin to measure a run."""
+        tally = self._tallies[mark] = _Tally(now_s())
+        if tally.next_s < self.next_s and self._proc is not None:
+            self.next_s = max(tally.next_s, self._rested_s)
+
+    def on_reaped(self, mark: int, used: resource.struct_rusage) -> None:
+        """Count a process that has ended, with the descendants for which it has waited."""
+        if tally := self._tallies.get(mark):
+            tally.cpu_s += used.ru_utime + used.ru_stime
+            tally.largest = max(tally.largest, used.ru_maxrss * self._unit)
+
+    def end(self, mark: int) -> Used | None:
+        """Return what a run has used; None = it wasn't measured."""
+        if (tally := self._tallies.pop(mark, None)) is None:
+            return None
+        if not self._tallies:
+            self.next_s, self._sample = math.inf, None
+        # A child starts with its parent's peak, so a figure near that says nothing about it.
+        if tally.largest > self._floor:
+            self._floor = self._own_peak() + 2 * MIB
+        peak = max(tally.sampled, tally.largest if tally.largest > self._floor else 0)
+        return math.ceil(tally.cpu_s * 1000) or None, None if tally.is_hidden else peak or None
+
+    def _own_peak(self) -> int:
+        if self._proc is None:
+            return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * self._unit
+        return _size(self._proc.read("/proc/self/status"), b"\nVmHWM:")
+
+    def step(self) -> float:
+        """Read a little, if a sample is due; return the seconds until the next call."""
+        if (at_s := now_s()) < self.next_s or self._proc is None:
+            return self.next_s - at_s
+        mark, tally = min(self._tallies.items(), key=lambda pair: pair[1].next_s)
+        if self._sample is None and tally.next_s <= at_s:
+            tally.next_s = at_s + min(max((at_s - tally.started_s) / 4, SHORTEST_S), LONGEST_S)
+            self._sample, self._rested_s = _sample(self._proc, mark, tally), at_s
+        if self._sample is None:
+            self.next_s = tally.next_s
+            return 0.0
+        before_s = time.process_time()
+        has_more = next(self._sample, False)
+        self._rested_s += REST * (time.process_time() - before_s)
+        if not has_more:
+            self._sample, self.next_s = None, self._rested_s
+        return 0.0
+
+
+def _sample(proc: Descendants, mark: int, tally: _Tally) -> Iterator[bool]:
+    """Update the peak of a run. Yields before each slow read, so that output keeps flowing."""
+    resident = {}
+    for member in proc.members(mark):
+        status = proc.read(f"/proc/{member.pid}/status")
+        resident[member.pid] = _size(status, b"\nVmRSS:")
+        tally.sampled = max(tally.sampled, _size(status, b"\nVmHWM:"))
+    # That sum counts shared pages several times. The exact one is slow, and rarely matters.
+    if sum(resident.values()) <= 1.1 * tally.sampled + 4 * MIB:
+        return
+    total = 0
+    for pid in (pid for pid, size in resident.items() if 0 < size <= SHARED_MAX):
+        yield True
+        share = _size(proc.read(f"/proc/{pid}/smaps_rollup"), b"\nPss:")
+        total += share
+        # A process that has changed its user can't be read. A small one hardly changes the sum.
+        if not share and _size(proc.read(f"/proc/{pid}/status"), b"\nVmRSS:") > tally.sampled / 10:
+            tally.is_hidden = True
+    tally.sampled = max(tally.sampled, total)
+
+
+def _size(text: bytes, name: bytes) -> int:
+    """Return the bytes in a line such as ``VmRSS: 12 kB``; 0 if there is none."""
+    words = text.partition(name)[2].split(maxsplit=1)
+    return int(words[0]) * 1024 if words else 0
