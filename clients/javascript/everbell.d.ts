@@ -171,6 +171,7 @@ export interface Jobs {
 export interface Runs {
   list (query?: InProject & {
     job?: JobRef, state?: Words, trigger?: Words, from?: Instant, to?: Instant, node?: string,
+    running_at?: Date | string,
     late?: boolean, parent?: string, grep?: string, without_alerts?: boolean, include?: Words,
     future?: boolean, limit?: number, cursor?: string
   }): Pages<schemas.RunOut>
@@ -253,6 +254,11 @@ export interface Overview {
   doctor (): Promise<schemas.DiagnosisOut[]>
   settings (): Promise<schemas.SettingOut[]>
   totals (query?: { period?: 'hour' | 'day' | 'week' | 'month' }): Promise<schemas.TotalsOut>
+  /** Compare each job's runs in a period (default: the last week) with the period before. */
+  report (query?: InProject & {
+    from?: Date | string, to?: Date | string, top?: number,
+    order?: 'cpu' | 'memory' | 'duration' | 'slower' | 'failures' | 'runs' | 'name'
+  }): Promise<schemas.ReportOut>
   /** The slots of each job, merged by `step` seconds. */
   ledger (query?: Slice & InProject & {
     jobs?: readonly number[], from?: Instant, to?: Instant, step?: number

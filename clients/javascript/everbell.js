@@ -102,6 +102,7 @@ export const OPERATIONS = {
   status_get: ['GET', '/status'],
   doctor: ['GET', '/doctor'],
   settings_list: ['GET', '/settings'],
+  report: ['GET', '/report'],
   totals: ['GET', '/totals'],
   ledger: ['GET', '/ledger'],
   slots: ['GET', '/slots'],
@@ -723,6 +724,7 @@ class Overview extends Group {
   status () { return this._data('status_get') }
   doctor () { return this._data('doctor') }
   settings () { return this._data('settings_list') }
+  report (query) { return this._data('report', { query }) }
   totals (query) { return this._data('totals', { query }) }
   ledger (query) { return this._list('ledger', query) }
   slots (query) { return this._data('slots', { query }) }

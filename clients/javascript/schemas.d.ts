@@ -455,6 +455,8 @@ export interface RunOut {
   until: string | null
   count: number
   cancel_requested: boolean
+  cpu_ms: number | null
+  memory_bytes: number | null
 }
 
 /** The parameters of a run. For variables, only the names are shown. */
@@ -1197,6 +1199,38 @@ export interface CheckedOut {
   slots: number
   unaccounted: number
   other_findings: number
+}
+
+/** The first of the `total` jobs with runs. The period before begins at `before_start`. */
+export interface ReportOut {
+  /** ISO 8601, UTC, ends with Z */
+  start: string
+  /** ISO 8601, UTC, ends with Z */
+  end: string
+  /** ISO 8601, UTC, ends with Z */
+  before_start: string
+  total: number
+  jobs: Array<ReportRowOut>
+}
+
+/** A job in a report. `slower_percent`: how its mean duration changed; negative = faster. */
+export interface ReportRowOut {
+  id: number
+  name: string
+  project_id: number
+  period: FiguresOut
+  before: FiguresOut
+  slower_percent: number | null
+}
+
+/** The finished runs of a job in a period. A figure that no run has is null. `duration_ms` is the mean, `cpu_ms` the sum, and `memory_bytes` the highest peak. `is_partial`: the period begins before the history that is kept, or before the job existed. */
+export interface FiguresOut {
+  runs: number
+  failures: number
+  duration_ms: number | null
+  cpu_ms: number | null
+  memory_bytes: number | null
+  is_partial: boolean
 }
 
 /** The slots of a job, oldest first. Those that are alike and in one step are merged. */

@@ -59,6 +59,7 @@ def test_a_run_gets_its_secrets_parameters_and_data_and_hides_the_secrets(node, 
     job(node, "greet", text, action={"env": {"P": "${secret.PW}"}}, data={"a": 1})
     run = ended(node, start(node, "greet", args=["arg"]))
     assert (run["state"], run["node"][0]) == ("succeeded", "a")
+    assert run["cpu_ms"] > 0
     assert '*** 15 arg greet none {"a":1}\n' in output(node, run["id"])
     assert (agent.directory / ".everbell-agent").stat().st_mode & 0o777 == 0o600
     assert Token.parse(agent.token).secret not in (agent.directory / ".everbell-agent").read_text()

@@ -232,10 +232,15 @@ async def _list_with_text(call: Call, where: JobFilter, text: str) -> Response:
     return answer(await _detailed(call, part), page=following)
 
 
+async def project_ids(call: Call) -> tuple[int, ...] | None:
+    """Return the project of a query, for a filter. Raises NotFoundError."""
+    owner = call.typed("project") or call.typed("projectId")
+    return None if owner is None else ((await projects.get(call.services, call.actor, owner)).id,)
+
+
 async def job_filter(call: Call) -> JobFilter:
     """Return the filter of a query. Raises ParameterError, NotFoundError."""
-    owner = call.typed("project") or call.typed("projectId")
-    ids = None if owner is None else ((await projects.get(call.services, call.actor, owner)).id,)
+    ids = await project_ids(call)
     tag = call.typed("tag") or ""
     before_us = call.instant("finished_before", past=True)
     return JobFilter(

@@ -13,10 +13,11 @@ from starlette.responses import Response, StreamingResponse
 
 from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.api.paging import PAGED, Paging
-from everbell.api.routes_jobs import FILTERS, job_filter
+from everbell.api.routes_jobs import FILTERS, job_filter, project_ids
 from everbell.domain.errors import EverbellError
 from everbell.domain.job import US, Job
-from everbell.ports.store import PAGE_BYTES, JobFilter
+from everbell.domain.ledger.sums import MAX_JOBS, ORDERS
+from everbell.ports.store import PAGE_BYTES, JobFilter, RunFilter
 from everbell.serving import ENDLESS
 from everbell.serving.events import event
 from everbell.serving.problems import ParameterError
@@ -33,12 +34,13 @@ from everbell.shapes.overview import (
     StretchOut,
     TotalsOut,
 )
+from everbell.shapes.report import ReportOut
 from everbell.shapes.times import iso
 from everbell.usecases import holds
 from everbell.usecases.health import overview, status
 from everbell.usecases.jobs import jobs
 from everbell.usecases.jobs.changes import Changes
-from everbell.usecases.ledger import timeline, totals
+from everbell.usecases.ledger import report, timeline, totals
 from everbell.usecases.rights.credentials import check_still_valid
 from everbell.usecases.schedule import outlook
 
@@ -105,6 +107,38 @@ async def get_totals(call: Call) -> Response:
     return answer(
         TotalsOut(period=period, at=at, planned=marks.total(), marks=by_mark, checked=checked)
     )
+
+
+@Endpoint(
+    "GET /report",
+    "report",
+    "read",
+    query=(
+        PROJECT,
+        Param("from", "Start of the period, ISO 8601 (default: a week before to).", _TIME),
+        Param("to", "End of the period, ISO 8601 (default: now).", _TIME),
+        Param("order", "The highest first (default: cpu).", {"enum": list(ORDERS)}),
+        Param(
+            "top",
+            "How many jobs to show (default: all).",
+            {"type": "integer", "minimum": 1, "maximum": MAX_JOBS},
+        ),
+    ),
+    answer=ReportOut,
+    large=True,
+    errors=(413,),
+)
+async def get_report(call: Call) -> Response:
+    """Compare each job's runs, failures, duration, CPU and memory with the period before."""
+    where = RunFilter(
+        project_ids=await project_ids(call),
+        from_us=call.instant("from", past=True),
+        to_us=call.instant("to", past=True),
+        future=None,
+    )
+    order = call.word("order", tuple(ORDERS)) or "cpu"
+    top = call.integer("top", MAX_JOBS, 1, MAX_JOBS)
+    return answer(await report.compare(call.services, call.actor, where, order, top))
 
 
 @Endpoint(

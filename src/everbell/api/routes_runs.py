@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from starlette.responses import Response, StreamingResponse
 
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, some_of
+from everbell.api.routes_jobs import project_ids
 from everbell.api.stream import follow, plain
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.job import Job
@@ -24,7 +25,6 @@ from everbell.usecases.cluster import nodes
 from everbell.usecases.jobs import jobs, text_search
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.pipelines import slot_graph
-from everbell.usecases.projects import projects
 from everbell.usecases.runs import future_runs, output_lines, runs
 
 MAX_OFFSET = 1 << 60
@@ -40,6 +40,11 @@ _RUN_QUERY = (
     Param("trigger", "Triggers, separated by commas.", some_of(get_args(Trigger))),
     Param("from", "First slot, ISO 8601.", {"type": "string", "format": "date-time"}),
     Param("to", "Last slot, ISO 8601.", {"type": "string", "format": "date-time"}),
+    Param(
+        "running_at",
+        "Only runs that ran during the minute from this time, ISO 8601.",
+        {"type": "string", "format": "date-time"},
+    ),
     Param("node", "Names, hosts or ids of nodes, separated by commas.", NAMED),
     Param("late", "Only runs that started over a second late.", {"type": "boolean"}),
     Param("parent", "Only the followers of the run with this id.", NAMED),
@@ -273,9 +278,7 @@ def _future(call: Call) -> bool | None:
 async def _filter(call: Call) -> RunFilter | None:
     """Return the filter of the query; None if it names a job that doesn't exist."""
     owner = call.typed("project")
-    ids = None
-    if owner is not None:
-        ids = ((await projects.get(call.services, call.actor, owner)).id,)
+    ids = await project_ids(call)
     job_id = None
     wanted = call.typed("job")
     if wanted is not None:
@@ -287,6 +290,7 @@ async def _filter(call: Call) -> RunFilter | None:
         triggers=call.words("trigger", get_args(Trigger)),
         from_us=call.instant("from"),
         to_us=call.instant("to"),
+        running_at_us=call.instant("running_at", past=True),
         nodes=await _nodes(call),
         late=call.flag("late") or False,
         parent=call.typed("parent"),

@@ -85,6 +85,10 @@ COMMANDS = {
     ),
     "apply": ("everbell.cli.files.apply:apply", "Create, change and remove jobs to match a file."),
     "export": ("everbell.cli.files.apply:export", "Write jobs to a file or a crontab."),
+    "report": (
+        "everbell.cli.runs.report:report",
+        "Compare each job's duration, CPU and memory with the period before.",
+    ),
     "verify": ("everbell.cli.ledger:verify", "Check that no scheduled run was lost or doubled."),
     "simulate": ("everbell.cli.ledger:simulate", "Show what would happen during an outage."),
     "backfill": ("everbell.cli.ledger:backfill", "Run a job for times in the past."),
@@ -125,7 +129,7 @@ LAYOUT = Layout(
     {
         "Common commands": "demo init start open status job run alert import",
         "Schedules and missed runs": "why schedule hold failed backfill verify simulate",
-        "Managing jobs": "apply export project limit secret ping",
+        "Managing jobs": "apply export report project limit secret ping",
         "Server": "service stop config doctor",
         "Database": "backup restore compact migrate",
         "Access": "person credential sign-in",

@@ -94,6 +94,7 @@ OPERATIONS = {
     "status_get": Operation("GET", "/status"),
     "doctor": Operation("GET", "/doctor"),
     "settings_list": Operation("GET", "/settings"),
+    "report": Operation("GET", "/report"),
     "totals": Operation("GET", "/totals"),
     "ledger": Operation("GET", "/ledger"),
     "slots": Operation("GET", "/slots"),

@@ -510,6 +510,8 @@ class Run(Record, frozen=True, kw_only=True):
     until: datetime | None = None
     count: int = 0
     cancel_requested: bool = False
+    cpu_ms: int | None = None
+    memory_bytes: int | None = None
 
     @property
     def ended(self) -> bool:
@@ -1250,6 +1252,43 @@ class Checked(Record, frozen=True, kw_only=True):
     slots: int = 0
     unaccounted: int = 0
     other_findings: int = 0
+
+
+class Report(Record, frozen=True, kw_only=True):
+    """The first of the ``total`` jobs with runs. The period before begins at ``before_start``."""
+
+    start: datetime
+    end: datetime
+    before_start: datetime
+    total: int = 0
+    jobs: tuple[ReportRow, ...] = ()
+
+
+class ReportRow(Record, frozen=True, kw_only=True):
+    """A job in a report. ``slower_percent``: how its mean duration changed; negative = faster."""
+
+    id: int
+    name: str = ""
+    project_id: int = 0
+    period: Figures
+    before: Figures
+    slower_percent: int | None = None
+
+
+class Figures(Record, frozen=True, kw_only=True):
+    """The finished runs of a job in a period. A figure that no run has is null.
+
+    ``duration_ms`` is the mean, ``cpu_ms`` the sum, and ``memory_bytes`` the highest peak.
+    ``is_partial``: the period begins before the history that is kept, or before the job
+    existed.
+    """
+
+    runs: int = 0
+    failures: int = 0
+    duration_ms: float | None = None
+    cpu_ms: int | None = None
+    memory_bytes: int | None = None
+    is_partial: bool = False
 
 
 class LedgerRow(Record, frozen=True, kw_only=True):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from everbell.domain.job import Record
 from everbell.domain.run import State, Trigger
 
+MINUTE_US = 60_000_000
+
 
 class RunFilter(Record, frozen=True):
     """Empty tuples and None don't filter, except ``project_ids``: an empty tuple matches nothing.
@@ -13,6 +15,7 @@ class RunFilter(Record, frozen=True):
     run that they follow. ``without_alerts``: no messages to people. ``future``: False leaves out
     the runs for which ``runs.keys.is_future`` holds at ``now_us``; True selects those of them
     that are queued; None includes them. A test ensures that each of our own filters chooses.
+    ``running_at_us``: some attempt ran during the minute that begins then.
     """
 
     project_ids: tuple[int, ...] | None = None
@@ -28,3 +31,4 @@ class RunFilter(Record, frozen=True):
     without_alerts: bool = False
     future: bool | None = None
     now_us: int = 0
+    running_at_us: int | None = None

@@ -24,6 +24,7 @@ from everbell.domain.jobs.order import JobOrder
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision, UndecidedSlots
 from everbell.domain.ledger.marks import RunCount
 from everbell.domain.ledger.rewind import AheadJob, Rewind
+from everbell.domain.ledger.sums import RunSums
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import (
     Credential,
@@ -479,6 +480,10 @@ class RunStore(Protocol):
 
     async def count_runs(self, where: RunFilter, step_us: int) -> list[RunCount]:
         """Count the planned slots that have a row, in steps of time; in no particular order."""
+        ...
+
+    async def sum_runs(self, where: RunFilter) -> dict[int, RunSums]:
+        """Add up, by job id, the finished runs that have started or failed."""
         ...
 
     async def count_future_runs(self, where: RunFilter) -> int:

@@ -17,11 +17,13 @@ from everbell.domain.audit import AuditEntry
 from everbell.domain.database.stored import CURRENT, decode, outline
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.order import NO_SLOT, SortKey
-from everbell.domain.ledger.marks import LATE_US, RunCount
+from everbell.domain.ledger.marks import LATE_US, STATES, RunCount
+from everbell.domain.ledger.sums import RunSums
 from everbell.domain.projects.sharing import ALERTS
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
 from everbell.domain.runs.keys import INSTEAD, LATER, RETRY
+from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
 
 MAX_ID = 2**63 - 1
@@ -159,6 +161,18 @@ COUNTS = (
     " max(coalesce(until_us, slot_us)), max(error), max(reason) FROM {runs}"
     " WHERE trigger_id = '' AND {where} GROUP BY 1, 2, 3, 4, 5"
 )
+_TOOK = "CASE WHEN state <> 'lost' AND finished_us >= started_us THEN finished_us - started_us END"
+_HAS_FAILED = f"state IN {STATES['failed']}"
+SUMS = (
+    f"SELECT job_id, count(*), count(*) FILTER (WHERE {_HAS_FAILED}), count({_TOOK}), sum({_TOOK}),"
+    f" sum(cpu_ms), max(memory_bytes) FROM {{runs}} WHERE state IN {FINAL_STATES}"
+    f" AND (started_us IS NOT NULL OR {_HAS_FAILED}) AND {{where}} GROUP BY job_id"
+)
+_RAN_DURING = (
+    "slot_us < {1:d} AND (started_us < {1:d} AND (finished_us >= {0:d} OR state = 'running')"
+    f" OR ({KEY}) IN (SELECT {KEY} FROM attempts"
+    " WHERE slot_us < {1:d} AND started_us < {1:d} AND finished_us >= {0:d}))"
+)
 LAST_STATE = (
     "(SELECT state FROM {runs} r WHERE r.job_id = jobs.id"
     f" AND (NOT {IS_LATER} OR started_us IS NOT NULL OR state = 'failed')"
@@ -226,6 +240,11 @@ def indexed_terms(where: JobFilter) -> list[str]:
     return [term for term, is_wanted in terms.items() if is_wanted]
 
 
+def run_sums(summed: Iterable[Any]) -> dict[int, RunSums]:
+    """Return the rows of SUMS by job id."""
+    return {job_id: RunSums(*(int(value or 0) for value in sums)) for job_id, *sums in summed}
+
+
 def count_query(source: str, most: int | None) -> str:
     """Return a query for the number of rows of ``source``, a table with its condition."""
     if most is None:
@@ -236,6 +255,8 @@ def count_query(source: str, most: int | None) -> str:
 def run_terms(where: RunFilter) -> list[str]:
     """Return the conditions of a filter that have no parameter."""
     terms = {_IS_LATE: where.late, f"job_id NOT IN {_ALERTS}": where.without_alerts}
+    if (at_us := where.running_at_us) is not None:
+        terms[_RAN_DURING.format(at_us, at_us + MINUTE_US)] = True
     return [term for term, is_wanted in terms.items() if is_wanted]
 
 

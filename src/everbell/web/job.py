@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import difflib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import groupby
 
 from msgspec.structs import replace
@@ -15,6 +15,7 @@ from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.ledger.marks import mark_of
 from everbell.domain.rights.masking import masked
+from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_of_slot
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases import holds, views
@@ -45,6 +46,12 @@ FOLDED = 3
 """This many runs in a row with the same result are one line of the history."""
 _PLAIN = {"ran", "running"}
 """The last run needs no explanation with these marks."""
+BARS: dict[str, tuple[str, Callable[[Run], float | None]]] = {
+    "duration": ("duration", took_s),
+    "cpu": ("CPU time", lambda run: run.cpu_ms and run.cpu_ms / 1000),
+    "memory": ("peak memory", lambda run: run.memory_bytes),
+}
+"""What the bars of the chart can show."""
 SEARCHED = 1000
 """How many jobs are compared with a name that doesn't exist."""
 
@@ -95,12 +102,18 @@ async def show_job(visit: Visit) -> Response:
         runs=settings_words.what_it_runs(shown_definition.action),
         last=last and run_row(last, job),
         output=last and await output_lines.end_of_output(services, actor, last, OUTPUT_LINES),
+        bars=(bars := visit.choice("bars", BARS, "duration")),
+        bar_names={
+            key: name
+            for key, (name, figure) in BARS.items()
+            if any(slot.run and figure(slot.run) for slot in past)
+        },
         marks=[
             (
                 PAST - len(past) + number,
                 it,
                 strips.title(visit.times, [it]),
-                it.run and took_s(it.run),
+                it.run and BARS[bars][1](it.run),
             )
             for number, it in enumerate((*past, *coming))
         ],

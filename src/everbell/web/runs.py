@@ -76,6 +76,7 @@ async def _search(visit: Visit, group: RunFilter) -> text_search.FoundRuns:
         without_alerts=not key,
         from_us=visit.instant("from", past=True),
         to_us=visit.instant("to", past=True),
+        running_at_us=visit.instant("running_at", past=True),
         nodes=(node,) if node else (),
         future=bool(group.future),
         now_us=services.clock.now_us(),

@@ -27,6 +27,7 @@ _MODULES = (
     "everbell.web.passwords",
     "everbell.web.people",
     "everbell.web.projects",
+    "everbell.web.report",
     "everbell.web.run",
     "everbell.web.runs",
     "everbell.web.secrets",

@@ -8,13 +8,15 @@ from datetime import datetime, tzinfo
 
 from markupsafe import Markup, escape
 
+from everbell.domain.amounts import count as count  # noqa: PLC0414
+from everbell.domain.amounts import size as size  # noqa: PLC0414
+from everbell.domain.amounts import span as span  # noqa: PLC0414
 from everbell.domain.hidden import HIDDEN
 from everbell.domain.job import US, Job
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.domain.times import time_text
 from everbell.usecases.ledger.timeline import schedule_of
 
-_UNITS = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 _HIDDEN = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIDDEN}\ud800-\udfff]")
 _TIME = re.compile(r"\b20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 _CODE = re.compile(r"`([^`]+)`")
@@ -33,33 +35,6 @@ def prose(text: str) -> Markup:
 def sentence(text: str) -> str:
     """Return a message with a capital first letter."""
     return text[:1].upper() + text[1:]
-
-
-def count(number: int, one: str, several: str = "") -> str:
-    """Return a number with its noun: ``1 job``, ``1,200 jobs``."""
-    return f"{number:,} {one if number == 1 else several or one + 's'}"
-
-
-def span(seconds: float, units: int = 2) -> str:
-    """Return a duration with its largest units: ``4 ms``, ``2.5 s``, ``1 h 12 min``."""
-    if seconds < 1:
-        return f"{seconds * 1000:.0f} ms"
-    if seconds < 10:
-        return f"{round(seconds, 1):g} s"
-    left, parts = round(seconds), list[str]()
-    for size, name in _UNITS:
-        number, left = divmod(left, size)
-        if number or parts:
-            parts.append(f"{number} {name}" if number else "")
-    return " ".join(filter(None, parts[:units]))
-
-
-def size(number: float) -> str:
-    """Return a number of bytes: ``1.2 KB``."""
-    for unit, factor in (("GB", 1e9), ("MB", 1e6), ("KB", 1e3)):
-        if number >= factor:
-            return f"{number / factor:.1f} {unit}"
-    return count(int(number), "byte")
 
 
 def unscheduled_words(job: Job) -> str:

@@ -256,6 +256,7 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             start=NOON,
             end=NOON,
             node="n1",
+            running_at="2030-01-01T00:00:00Z",
             late=True,
             parent="1-2",
             without_alerts=True,
@@ -337,6 +338,12 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "overview.status": ("status_get", lambda c: c.overview.status()),
     "overview.doctor": ("doctor", lambda c: c.overview.doctor()),
     "overview.settings": ("settings_list", lambda c: c.overview.settings()),
+    "overview.report": (
+        "report",
+        lambda c: c.overview.report(
+            project=1, start="2030-01-01T00:00:00Z", end="2030-01-02T00:00:00Z", order="cpu", top=5
+        ),
+    ),
     "overview.totals": ("totals", lambda c: c.overview.totals("week")),
     "overview.ledger": (
         "ledger",

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from everbell.domain.audit import AuditEntry, AuditFilter
 from everbell.domain.job import HttpAction, NotifyAction, PythonAction
 from everbell.domain.jobs.order import JobOrder, sort_key
+from everbell.domain.ledger.sums import RunSums
 from everbell.domain.run import RunKey
 from everbell.ports.store import JobFilter, Page, RunFilter
 from support.contracts.making import (
@@ -149,6 +150,41 @@ class FiltersContract:
                 page = Page(limit=2, offset=offset)
                 found, total = await store.list_jobs(JobFilter(order=order), page)
                 assert ("".join(it.name for it in found), total) == (expected[offset:][:2], 6)
+
+    async def test_what_runs_used_is_stored_and_added_up(self, store):
+        job = await add_job(store)
+        for state, failures, cpu_ms, memory in (
+            ("succeeded", "reset", 5, 2**33),
+            ("failed", "count", 7, 9),
+            ("succeeded", "reset", None, None),
+        ):
+            run = await claimed(store, job)
+            finish = end(run, state=state, started_us=NOW, finished_us=NOW + SEC)
+            used = replace(finish, failures=failures, cpu_ms=cpu_ms, memory_bytes=memory)
+            await store.finish([used], NOW)
+            stored = await store.get_run(run.key)
+            assert (stored.cpu_ms, stored.memory_bytes) == (cpu_ms, memory)
+        await claimed(store, job)
+        sums = await store.sum_runs(RunFilter(from_us=NOW))
+        assert sums == {job.id: RunSums(3, 1, 3, 3 * SEC, 12, 2**33)}
+        assert await store.sum_runs(RunFilter(project_ids=())) == {}
+
+    async def test_running_at_finds_every_attempt_that_touches_the_minute(self, store):
+        job = await add_job(store)
+        long, retried, short, endless = [await claimed(store, job) for _ in range(4)]
+        await store.mark_running([(endless, NOW + 400 * SEC)], NOW)
+        again = {"state": "failed", "next_due_us": NOW + 9000 * SEC}
+        for run, first_s, last_s, more in (
+            (long, 0, 600, {}),
+            (retried, 60, 200, again),
+            (short, 121, 122, {}),
+        ):
+            times = {"started_us": NOW + first_s * SEC, "finished_us": NOW + last_s * SEC}
+            await store.finish([end(run, **times, **more)], NOW)
+        expected = {-60: [], 120: [short, retried, long], 300: [long], 900: [endless]}
+        for at_s, runs in expected.items():
+            listed = await store.list_runs(RunFilter(running_at_us=NOW + at_s * SEC), 9)
+            assert [run.key for run in listed] == [run.key for run in runs], at_s
 
     async def test_planned_slots_are_counted_by_step_and_kind(self, store):
         job = await add_job(store)

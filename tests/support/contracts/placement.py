@@ -7,6 +7,7 @@ import asyncio
 from msgspec.structs import replace
 
 from everbell.domain.cluster.placement import SHARDS, shard_of
+from everbell.domain.cluster.resources import Uses
 from everbell.domain.job import Job
 from everbell.domain.records import AGENT_ROLES
 from everbell.domain.run import RunKey
@@ -162,6 +163,11 @@ class PlacementContract:
         await store.report_loads({7: 1.5, 1023: 0.25}, NOW)
         await store.report_loads({7: 2.5, 0: 0.0}, NOW + 1)
         assert await store.shard_loads() == {0: 0.0, 7: 2.5, 1023: 0.25}
+
+    async def test_cpu_and_memory_are_kept_with_the_loads(self, store):
+        await store.report_loads({1: 1.0, 2: 1.0}, NOW, Uses({1: 2.5, 2: 3.0}, {2: 4.0}))
+        await store.report_loads({1: 1.0}, NOW + 1)
+        assert await store.shard_uses() == Uses({2: 3.0}, {2: 4.0})
 
     async def test_loads_may_be_reported_by_many_at_once(self, store: Store) -> None:
         forth = dict.fromkeys(range(SHARDS), 1.0)

@@ -10,11 +10,13 @@ from msgspec.structs import asdict, replace
 from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
 from everbell.domain.health.health import INTENDED
 from everbell.domain.job import Job, NotifyAction
-from everbell.domain.ledger.marks import RunCount, is_late
+from everbell.domain.ledger.marks import STATES, RunCount, is_late
+from everbell.domain.ledger.sums import RunSums
 from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.run_rules import may_plan
+from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import OutputChunk, RunFilter
 from support.memory_store.cluster import MemoryCluster
 from support.memory_store.ledger import MemoryLedger
@@ -77,6 +79,7 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
             run
             for run in self._data.all_runs()
             if _matches(run, where)
+            and await self._ran_at(run, where.running_at_us)
             and (before is None or (run.key > before if where.future else run.key < before))
             if not (where.without_alerts and self._is_message(run))
         ]
@@ -97,6 +100,27 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
 
     def _is_message(self, run: Run) -> bool:
         return isinstance(self._data.jobs[run.key.job_id].definition.action, NotifyAction)
+
+    async def sum_runs(self, where):
+        """See RunStore."""
+        sums = {}
+        for run in await self.list_runs(where, 1 << 60):
+            has_failed = run.state in STATES["failed"]
+            if run.state in FINAL and (run.started_us or has_failed):
+                is_timed = run.state != "lost" and 0 < (run.started_us or 0) <= run.finished_us
+                took_us = run.finished_us - run.started_us if is_timed else 0
+                own = RunSums(
+                    1, has_failed, is_timed, took_us, run.cpu_ms or 0, run.memory_bytes or 0
+                )
+                sums[run.key.job_id] = own.plus(sums.get(run.key.job_id, RunSums()))
+        return sums
+
+    async def _ran_at(self, run, at_us):
+        return at_us is None or any(
+            0 < (attempt.started_us or 0) < at_us + MINUTE_US
+            and (attempt.state == "running" or (attempt.finished_us or 0) >= at_us)
+            for attempt in (run, *await self.attempts(run.key))
+        )
 
     async def count_runs(self, where: RunFilter, step_us: int) -> list[RunCount]:
         """See RunStore."""

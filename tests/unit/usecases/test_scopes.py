@@ -17,6 +17,7 @@ NEEDS = {
         simulate.simulate verify.verify ledger.count ledger.search nodes.names outlook.herd
         outlook.outlook overview.group_sizes overview.passed overview.running overview.stalled
         sessions.create_link timeline.by_slot timeline.recorded totals.check totals.latest_check
+        report.compare ledger.read_in_parts
         totals.totals versions.history crontabs.convert crontabs.preview deliveries.covering
         deliveries.last deliveries.recent limits.open_runs secrets.users holds.pausing
         job_warnings.of_resolved runs.works_of failed_work.summary failed_work.count

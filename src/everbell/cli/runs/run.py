@@ -21,6 +21,7 @@ from everbell.cli.messages import (
 from everbell.cli.output import Column, count, print_answer, print_record
 from everbell.cli.runs.future_runs import without_future
 from everbell.cli.values import DURATION, PAST, Choices
+from everbell.domain.amounts import size
 from everbell.domain.errors import NotFoundError
 from everbell.domain.machines.machines import label_wanted
 from everbell.domain.run import State, Trigger
@@ -58,6 +59,8 @@ DETAILS: list[Column] = [
     ("NEEDS", "needs"),
     ("STANDS IN FOR", "first_run"),
     ("RESULT OF WORK", "deciding_run"),
+    ("CPU MS", "cpu_ms"),
+    ("MEMORY", "memory_bytes"),
 ]
 _run_id = click.argument("run_id", metavar="[ID]", required=False)
 _job = click.option("--job", "job_key", metavar="JOB", help="The latest run of this job.")
@@ -81,6 +84,7 @@ def run() -> None:
 )
 @click.option("--since", "from", type=PAST, help="Scheduled after: 2h, yesterday 18:00.")
 @click.option("--until", "to", type=PAST, help="Scheduled before.")
+@click.option("--running-at", type=PAST, help="Running during this minute: 03:00.")
 @click.option(
     "--trigger",
     "triggers",
@@ -164,6 +168,7 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
         ]
         if data["parent"]:
             data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
+        data["memory_bytes"] = data.get("memory_bytes") and size(data["memory_bytes"])
         data["needs"] = [f"{it['job']} ({it['state']})" for it in data.get("needs", ())]
         data["then"] = [_named(one) for one in _followers(api, data)]
         if (work := data.get("work")) and work["id"] != data["id"]:

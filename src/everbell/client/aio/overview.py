@@ -8,7 +8,16 @@ from datetime import datetime
 
 from everbell.client.aio.core import AsyncCore, AsyncPages, read
 from everbell.client.aio.jobs import ProjectRef
-from everbell.client.records import Changed, Diagnosis, LedgerRow, Outlook, Setting, Status, Totals
+from everbell.client.records import (
+    Changed,
+    Diagnosis,
+    LedgerRow,
+    Outlook,
+    Report,
+    Setting,
+    Status,
+    Totals,
+)
 from everbell.client.wire import Ask, decode_event
 
 
@@ -33,6 +42,19 @@ class AsyncOverview:
     async def totals(self, period: str | None = None) -> Totals:
         """Sum up the slots of the last ``hour``, ``day`` (the default), ``week`` or ``month``."""
         return await self._core.data(Ask("totals", query={"period": period}), Totals)
+
+    async def report(
+        self,
+        *,
+        project: ProjectRef | None = None,
+        start: datetime | str | None = None,
+        end: datetime | str | None = None,
+        order: str | None = None,
+        top: int | None = None,
+    ) -> Report:
+        """Compare each job's runs in a period (default: the last week) with the period before."""
+        query = {"project": project, "from": start, "to": end, "order": order, "top": top}
+        return await self._core.data(Ask("report", query=query), Report)
 
     def ledger(
         self,

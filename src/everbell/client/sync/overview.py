@@ -7,7 +7,16 @@ from collections.abc import Collection, Generator, Sequence
 from contextlib import closing
 from datetime import datetime
 
-from everbell.client.records import Changed, Diagnosis, LedgerRow, Outlook, Setting, Status, Totals
+from everbell.client.records import (
+    Changed,
+    Diagnosis,
+    LedgerRow,
+    Outlook,
+    Report,
+    Setting,
+    Status,
+    Totals,
+)
 from everbell.client.sync.core import Core, Pages, read
 from everbell.client.sync.jobs import ProjectRef
 from everbell.client.wire import Ask, decode_event
@@ -34,6 +43,19 @@ class Overview:
     def totals(self, period: str | None = None) -> Totals:
         """Sum up the slots of the last ``hour``, ``day`` (the default), ``week`` or ``month``."""
         return self._core.data(Ask("totals", query={"period": period}), Totals)
+
+    def report(
+        self,
+        *,
+        project: ProjectRef | None = None,
+        start: datetime | str | None = None,
+        end: datetime | str | None = None,
+        order: str | None = None,
+        top: int | None = None,
+    ) -> Report:
+        """Compare each job's runs in a period (default: the last week) with the period before."""
+        query = {"project": project, "from": start, "to": end, "order": order, "top": top}
+        return self._core.data(Ask("report", query=query), Report)
 
     def ledger(
         self,

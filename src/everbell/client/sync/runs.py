@@ -46,11 +46,13 @@ class Runs:
         limit: int | None = None,
         cursor: str | None = None,
         future: bool | None = None,
+        running_at: datetime | str | None = None,
     ) -> Pages[Run]:
         """List runs, newest slot first; ``start`` and ``end`` are the first and the last slot.
 
         ``limit`` is the size of a page, ``cursor`` the ``next`` of an earlier page. ``future``:
         only the runs that are requested for a later time, soonest first; False = none of them.
+        ``running_at``: only the runs that ran during the minute from that time.
         """
         query = {
             "job": job,
@@ -60,6 +62,7 @@ class Runs:
             "from": start,
             "to": end,
             "node": node,
+            "running_at": running_at,
             "late": late,
             "parent": parent,
             "grep": grep,

@@ -64,7 +64,7 @@ def moves(
         shard: [of.get(shard, 0.0) / total for of, total in zip(resources, totals, strict=True)]
         for shard in sorted({shard for amounts in resources for shard in amounts})
     }
-    largest = [max(column) for column in zip(*shares.values(), strict=True)]
+    largest: list[float] = [max(column) for column in zip(*shares.values(), strict=True)]
     loads = [[0.0] * len(resources) for _ in capacities]
 
     def add(node: int, shard: int, sign: int) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from everbell.domain.ledger.marks import RunCount
+from everbell.domain.ledger.sums import RunSums
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores import answers, rows
@@ -90,6 +91,13 @@ async def count_runs(sql: Sql, where: RunFilter, step_us: int) -> list[RunCount]
     condition, values = _condition(where)
     query = rows.COUNTS.format(step="$1::bigint", runs="ledger", where=condition)
     return [rows.run_count(row) for row in await sql.rows(query, step_us, *values)]
+
+
+async def sum_runs(sql: Sql, where: RunFilter) -> dict[int, RunSums]:
+    """See RunStore.sum_runs."""
+    condition, values = _condition(where)
+    query = rows.SUMS.format(runs="ledger", where=condition)
+    return rows.run_sums(await sql.rows(f"{query} LIMIT $1", None, *values))
 
 
 async def list_runs(

@@ -460,6 +460,63 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION finish_4(p_slot bigint[], p_job bigint[], p_trigger text[], p_attempt bigint[], p_token bigint[], p_state text[], p_started bigint[], p_finished bigint[], p_code bigint[], p_error text[], p_reason text[], p_bytes bigint[], p_truncated boolean[], p_failures text[], p_park bigint[], p_cpu bigint[], p_memory bigint[]) RETURNS void
+    LANGUAGE plpgsql
+    SET lock_timeout TO '20ms'
+    AS $$
+DECLARE
+    counted bigint[];
+    ended bigint;
+BEGIN
+    -- First, and by id, like all functions that wait for jobs. Few ends change a number of failures.
+    counted := ARRAY(SELECT a.job FROM unnest(p_job, p_failures) AS a (job, failures)
+        WHERE a.failures = 'count')
+        || ARRAY(SELECT id FROM jobs WHERE failures > 0 AND id = ANY (p_job));
+    IF counted <> '{}' THEN
+        PERFORM 1 FROM jobs WHERE id = ANY (counted) ORDER BY id FOR NO KEY UPDATE;
+    END IF;
+    WITH gone AS (
+        DELETE FROM runs r
+        USING unnest(p_slot, p_job, p_trigger, p_attempt, p_token, p_state, p_started, p_finished,
+            p_code, p_error, p_reason, p_bytes, p_truncated, p_cpu, p_memory)
+            AS a (slot, job, trigger, attempt, token, state, started, finished, code, error, reason,
+            bytes, truncated, cpu, memory)
+        WHERE r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job])
+            AND r.trigger_id = a.trigger AND r.attempt = a.attempt AND r.token = a.token
+            AND r.token > 0 AND r.state || '' IN ('claimed', 'running') AND NOT r.cancel_requested
+        RETURNING r.slot_us, r.job_id, r.trigger_id, r.project_id, r.version, a.state, r.cause,
+            a.reason, r.attempt, r.token, r.node, r.due_us, r.claimed_us, a.started, a.finished,
+            a.code, a.error, a.bytes, a.truncated, r.until_us, r.slots, r.cancel_requested,
+            r.crashes, r.parent, r.input, a.cpu, a.memory
+    )
+    INSERT INTO ended_runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
+        attempt, token, node, due_us, claimed_us, started_us, finished_us, code, error,
+        output_bytes, truncated, until_us, slots, cancel_requested, crashes, parent, input,
+        cpu_ms, memory_bytes)
+    SELECT * FROM gone;
+    GET DIAGNOSTICS ended = ROW_COUNT;
+    IF ended <> cardinality(p_slot) THEN
+        RAISE EXCEPTION 'not plain' USING ERRCODE = 'EB001';
+    END IF;
+    IF counted <> '{}' THEN
+        -- In the order of the ends: a success resets the failures before it.
+        UPDATE jobs j SET failures = n.failures + CASE WHEN n.reset > 0 THEN 0 ELSE j.failures END
+        FROM (SELECT a.job, max(a.reset) AS reset,
+                count(*) FILTER (WHERE a.failures = 'count' AND a.place > a.reset) AS failures
+            FROM (SELECT u.*, coalesce(max(place) FILTER (WHERE failures = 'reset')
+                    OVER (PARTITION BY job), 0) AS reset
+                FROM unnest(p_job, p_failures) WITH ORDINALITY AS u (job, failures, place)
+                WHERE u.failures <> 'keep' AND u.job = ANY (counted)) a
+            GROUP BY a.job) n
+        WHERE j.id = ANY (ARRAY[n.job]);
+        UPDATE jobs j SET parked = j.failures || ' failed runs in a row', updated_us = a.finished
+        FROM unnest(p_job, p_failures, p_park, p_finished) AS a (job, failures, park, finished)
+        WHERE j.id = ANY (ARRAY[a.job]) AND a.failures = 'count' AND a.park > 0
+            AND j.failures >= a.park AND j.parked = '';
+    END IF;
+END
+$$;
+
 CREATE FUNCTION finish_plain_1(p_slot bigint[], p_job bigint[], p_trigger text[], p_attempt bigint[], p_token bigint[], p_state text[], p_started bigint[], p_finished bigint[], p_code bigint[], p_error text[], p_reason text[], p_bytes bigint[], p_truncated boolean[], p_reset bigint[]) RETURNS void
     LANGUAGE plpgsql
     AS $$
@@ -743,7 +800,9 @@ CREATE TABLE runs (
     crashes bigint DEFAULT 0 NOT NULL,
     parent text DEFAULT ''::text NOT NULL,
     input text,
-    line bigint DEFAULT 0 NOT NULL
+    line bigint DEFAULT 0 NOT NULL,
+    cpu_ms bigint,
+    memory_bytes bigint
 )
 WITH (autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
 
@@ -847,7 +906,7 @@ BEGIN
     FOR f IN SELECT * FROM jsonb_to_recordset(p_finishes) AS x (run jsonb, state text,
         started_us bigint, finished_us bigint, code bigint, error text, reason text,
         output_bytes bigint, truncated boolean, next_due_us bigint, failures text,
-        park_after bigint, "then" jsonb)
+        park_after bigint, "then" jsonb, cpu_ms bigint, memory_bytes bigint)
     LOOP
         -- The run as it was claimed.
         was := jsonb_populate_record(NULL::runs, f.run || (f.run -> 'key')
@@ -906,6 +965,8 @@ BEGIN
             run.error := f.error;
             run.output_bytes := f.output_bytes;
             run.truncated := f.truncated;
+            run.cpu_ms := f.cpu_ms;
+            run.memory_bytes := f.memory_bytes;
             INSERT INTO ended_runs SELECT run.*;
         ELSE
             INSERT INTO attempts (slot_us, job_id, trigger_id, attempt, token, node, state,
@@ -1148,7 +1209,9 @@ CREATE TABLE ended_runs (
     crashes bigint DEFAULT 0 NOT NULL,
     parent text DEFAULT ''::text NOT NULL,
     input text,
-    line bigint
+    line bigint,
+    cpu_ms bigint,
+    memory_bytes bigint
 )
 PARTITION BY RANGE (slot_us);
 
@@ -1178,7 +1241,9 @@ CREATE TABLE ended_runs_rest (
     crashes bigint DEFAULT 0 NOT NULL,
     parent text DEFAULT ''::text NOT NULL,
     input text,
-    line bigint
+    line bigint,
+    cpu_ms bigint,
+    memory_bytes bigint
 );
 
 CREATE TABLE expired_work (
@@ -1257,7 +1322,9 @@ CREATE VIEW ledger AS
     runs.crashes,
     runs.parent,
     runs.input,
-    runs.line
+    runs.line,
+    runs.cpu_ms,
+    runs.memory_bytes
    FROM runs
 UNION ALL
  SELECT ended_runs.slot_us,
@@ -1285,7 +1352,9 @@ UNION ALL
     ended_runs.crashes,
     ended_runs.parent,
     ended_runs.input,
-    ended_runs.line
+    ended_runs.line,
+    ended_runs.cpu_ms,
+    ended_runs.memory_bytes
    FROM ended_runs;
 
 CREATE TABLE limits (
@@ -1449,7 +1518,9 @@ CREATE TABLE secrets (
 CREATE TABLE shard_loads (
     shard integer NOT NULL,
     weight double precision NOT NULL,
-    at_us bigint NOT NULL
+    at_us bigint NOT NULL,
+    cpu double precision,
+    memory double precision
 );
 
 CREATE TABLE signing_salts (

@@ -205,6 +205,7 @@ class PostgresStore(Connected):
     get_run = reads(ledger.get_run)
     attempts = reads(history.attempts)
     list_runs = reads(history.list_runs)
+    sum_runs = reads(history.sum_runs)
     count_runs = reads(history.count_runs)
     count_future_runs = reads(history.count_future_runs)
     count_unfinished_runs = reads(history.count_unfinished_runs)

@@ -8,6 +8,7 @@ from typing import Any
 import apsw
 
 from everbell.domain.ledger.marks import RunCount
+from everbell.domain.ledger.sums import RunSums
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.stores import answers, rows
@@ -74,6 +75,14 @@ def count_runs(sql: apsw.Cursor, where: RunFilter, step_us: int) -> list[RunCoun
     condition, values = _condition(where)
     query = rows.COUNTS.format(step="?", runs="runs", where=condition)
     return [rows.run_count(row) for row in sql.execute(query, (step_us, *values))]
+
+
+def sum_runs(sql: apsw.Cursor, where: RunFilter) -> dict[int, RunSums]:
+    """See RunStore.sum_runs."""
+    condition, values = _condition(where)
+    # The ``+`` keeps SQLite from reading the whole ledger in the order of its jobs.
+    query = rows.SUMS.format(runs="runs", where=condition).replace("BY job_id", "BY +job_id")
+    return rows.run_sums(sql.execute(query, values))
 
 
 def _sources(where: RunFilter) -> list[tuple[str, tuple[int, ...]]]:

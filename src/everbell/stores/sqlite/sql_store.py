@@ -100,6 +100,7 @@ class SqlStore(Connected):
     cancel_flags = reads(ledger.cancel_flags)
     get_run = reads(ledger.get_run)
     attempts = reads(history.attempts)
+    sum_runs = reads(history.sum_runs)
     count_runs = reads(history.count_runs)
     count_future_runs = reads(history.count_future_runs)
     count_unfinished_runs = reads(history.count_unfinished_runs)

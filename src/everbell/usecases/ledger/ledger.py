@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -49,20 +50,37 @@ async def count(
 
     A step can have several counts of the same kind.
     """
+    counts: list[RunCount] = []
+
+    async def read(part: RunFilter) -> int:
+        counted = await services.store.count_runs(part, step_us)
+        counts.extend(counted)
+        return sum(row.slots for row in counted)
+
+    await read_in_parts(services, actor, where, read, pause)
+    return counts
+
+
+async def read_in_parts(
+    services: Services,
+    actor: Actor,
+    where: RunFilter,
+    read: Callable[[RunFilter], Awaitable[int]],
+    pause: Pause | None = None,
+) -> None:
+    """Call ``read``, which returns a number of rows, for parts of the filter's times.
+
+    Raises ForbiddenError.
+    """
     where = _visible(actor, where)
     clock, from_us, to_us = services.clock, where.from_us or 0, where.to_us or 0
-    found, length_us = list[RunCount](), FIRST_US
+    length_us = FIRST_US
     while to_us >= from_us:
         began_s, first_us = clock.monotonic(), max(from_us, to_us - length_us)
-        part = await services.store.count_runs(
-            replace(where, from_us=first_us, to_us=to_us), step_us
-        )
-        found += part
-        rows = sum(it.slots for it in part)
+        rows = await read(replace(where, from_us=first_us, to_us=to_us))
         length_us, to_us = _next_length(length_us, clock.monotonic() - began_s, rows), first_us - 1
         if pause is not None:
             await pause()
-    return found
 
 
 async def search(

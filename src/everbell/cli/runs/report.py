@@ -1,0 +1,66 @@
+"""``everbell report``."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+import click
+
+from everbell.cli.base import Command, project_option, state
+from everbell.cli.connection import connect
+from everbell.cli.messages import note, say
+from everbell.cli.output import Column, print_answer
+from everbell.cli.values import PAST
+from everbell.domain.ledger.sums import FIGURES, MAX_JOBS, ORDERS, PARTIAL, figure_text
+
+_EXACT: list[Column] = [
+    ("ID", "id"),
+    ("JOB", "name"),
+    *(
+        (field.replace("_", " ") + suffix, f"{period}.{field}")
+        for field in (*(field for _, field in FIGURES.values()), "is_partial")
+        for period, suffix in (("period", ""), ("before", " before"))
+    ),
+    ("SLOWER PERCENT", "slower_percent"),
+]
+_READABLE: list[Column] = [
+    ("JOB", "name"),
+    *((heading.upper(), field) for heading, field in FIGURES.values()),
+    ("SLOWER", "slower"),
+]
+
+
+@click.command("report", cls=Command)
+@project_option
+@click.option("--since", "from", type=PAST, help="Start of the period (default: 7 days long).")
+@click.option("--until", "to", type=PAST, help="End of the period (default: now).")
+@click.option("--order", type=click.Choice(list(ORDERS)), help="Highest first (default: cpu).")
+@click.option("--limit", "top", metavar="N", type=click.IntRange(1, MAX_JOBS), help="Only N jobs.")
+def report(**query: Any) -> None:
+    """Compare each job's duration, CPU and memory with the period before."""
+    compared = connect(state(), reads=True).call("report", query=query)["data"]
+    rows = compared.pop("jobs")
+    if state().form == "table" and sys.stdout.isatty():
+        print_answer({"data": rows}, _READABLE, _readable)
+        say("The period before is in brackets.")
+        if any(row["before"]["is_partial"] for row in rows):
+            say(f"* {PARTIAL}")
+    else:
+        print_answer({"data": rows, **compared}, _EXACT)
+    if compared["total"] > len(rows):
+        note(f"these are {len(rows):,} of {compared['total']:,} jobs; raise --limit to see more")
+
+
+def _readable(row: dict[str, Any]) -> dict[str, Any]:
+    cells = {
+        field: "{} ({})".format(
+            *(
+                figure_text(field, figures[field], is_partial=figures["is_partial"])
+                for figures in (row["period"], row["before"])
+            )
+        )
+        for _, field in FIGURES.values()
+    }
+    slower = figure_text("slower_percent", row["slower_percent"])
+    return {"name": row["name"], **cells, "slower": slower}

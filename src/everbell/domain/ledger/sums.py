@@ -1,0 +1,75 @@
+"""What the runs of one job add up to in a period, and how a report shows that. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from everbell.domain.amounts import size, span
+
+
+class RunSums(NamedTuple):
+    """Sums over the last attempts of finished runs. A figure that no run has is 0.
+
+    ``timed`` counts the runs with a known duration. ``memory_bytes`` is the highest peak.
+    """
+
+    runs: int = 0
+    failures: int = 0
+    timed: int = 0
+    duration_us: int = 0
+    cpu_ms: int = 0
+    memory_bytes: int = 0
+
+    def plus(self, other: RunSums) -> RunSums:
+        """Return the sums of both periods together."""
+        sums = RunSums(*(a + b for a, b in zip(self, other, strict=True)))
+        return sums._replace(memory_bytes=max(self.memory_bytes, other.memory_bytes))
+
+    @property
+    def mean_ms(self) -> float | None:
+        """The mean duration."""
+        return round(self.duration_us / self.timed / 1000, 1) if self.timed else None
+
+
+def slower_percent(period: RunSums, before: RunSums) -> int | None:
+    """Return how much the mean duration has grown; None = one of them isn't known."""
+    if period.mean_ms is None or not before.mean_ms:
+        return None
+    return round(100 * (period.mean_ms / before.mean_ms - 1))
+
+
+ORDERS: dict[str, Callable[[RunSums, RunSums], float | None]] = {
+    "cpu": lambda period, _: period.cpu_ms,
+    "memory": lambda period, _: period.memory_bytes,
+    "duration": lambda period, _: period.mean_ms,
+    "slower": slower_percent,
+    "failures": lambda period, _: period.failures,
+    "runs": lambda period, _: period.runs,
+    "name": lambda *_: None,
+}
+"""The figure by which each order of a report sorts: the highest first, and then by name."""
+MAX_JOBS = 20_000
+"""The most jobs with runs that a report can compare."""
+FIGURES = {
+    "runs": ("Runs", "runs"),
+    "failures": ("Failures", "failures"),
+    "duration": ("Mean duration", "duration_ms"),
+    "cpu": ("Total CPU", "cpu_ms"),
+    "memory": ("Peak memory", "memory_bytes"),
+}
+"""The heading and the field of each figure of a report, by the order that sorts by it."""
+PARTIAL = "The job, or the history that is kept, covers only a part of this period."
+
+
+def figure_text(field: str, value: float | None, *, is_partial: bool = False) -> str:
+    """Return a figure of a report with its unit. The runs of a partial period get a ``*``."""
+    if value is None:
+        return "-"
+    if field.endswith("_ms"):
+        return span(value / 1000)
+    if field.endswith("_percent"):
+        return f"{value:+,} %"
+    if field.endswith("_bytes"):
+        return size(value)
+    return f"{value:,}" + "*" * (is_partial and field == "runs")

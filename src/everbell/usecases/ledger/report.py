@@ -1,0 +1,97 @@
+"""Compares the runs of each job in a period with those in the period before."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import LimitError, UserError
+from everbell.domain.job import US
+from everbell.domain.ledger.sums import MAX_JOBS, ORDERS, RunSums, slower_percent
+from everbell.ports.store import RunFilter
+from everbell.shapes.report import FiguresOut, ReportOut, ReportRowOut
+from everbell.shapes.times import iso
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.ledger import ledger
+
+DAY_US = 86_400 * US
+DEFAULT_US = 7 * DAY_US
+MAX_S = 25.0
+JOBS_AT_ONCE = 100
+_NARROW = "choose a shorter period, or one project"
+
+
+async def compare(
+    services: Services, actor: Actor, where: RunFilter, order: str, limit: int
+) -> ReportOut:
+    """Report on the slots from the filter's first time until just before its last time.
+
+    Raises ForbiddenError, UserError, and LimitError above MAX_JOBS or after MAX_S.
+    """
+    actor.require("read")
+    now_us, until_s = services.clock.now_us(), services.clock.monotonic() + MAX_S
+    end_us = now_us if where.to_us is None else min(where.to_us, now_us)
+    start_us = end_us - DEFAULT_US if where.from_us is None else where.from_us
+    if not 0 <= start_us < end_us:
+        raise UserError("the period must begin in the past, after 1970 and before it ends")
+    before_us = max(2 * start_us - end_us, 0)
+    sums, earlier = [
+        await _sums(services, actor, replace(where, from_us=first_us, to_us=next_us - 1), until_s)
+        for first_us, next_us in ((start_us, end_us), (before_us, start_us))
+    ]
+    _check_count(len(job_ids := sorted({*sums, *earlier})))
+    kept_us = now_us - int(services.settings.engine.history_days * DAY_US)
+    ranked = []
+    for first in range(0, len(job_ids), JOBS_AT_ONCE):
+        for job in await services.store.get_jobs(job_ids[first : first + JOBS_AT_ONCE]):
+            period, before = sums.get(job.id, RunSums()), earlier.get(job.id, RunSums())
+            known_us, figure = max(kept_us, job.created_us), ORDERS[order](period, before)
+            row = ReportRowOut(
+                id=job.id,
+                name=job.name,
+                project_id=job.project_id,
+                period=_figures(period, is_partial=start_us < known_us),
+                before=_figures(before, is_partial=before_us < known_us),
+                slower_percent=slower_percent(period, before),
+            )
+            ranked.append((figure is None, -(figure or 0), job.name.casefold(), job.id, row))
+    return ReportOut(
+        start=iso(start_us),
+        end=iso(end_us),
+        before_start=iso(before_us),
+        total=len(ranked),
+        jobs=tuple(entry[-1] for entry in sorted(ranked)[:limit]),
+    )
+
+
+async def _sums(
+    services: Services, actor: Actor, where: RunFilter, until_s: float
+) -> dict[int, RunSums]:
+    sums: dict[int, RunSums] = {}
+
+    async def read(part: RunFilter) -> int:
+        if services.clock.monotonic() > until_s:
+            raise LimitError(f"the runs can't be added up within {MAX_S:g} s", hint=_NARROW)
+        summed = await services.store.sum_runs(part)
+        for job_id, more in summed.items():
+            sums[job_id] = more.plus(sums[job_id]) if job_id in sums else more
+        _check_count(len(sums))
+        return len(summed)
+
+    await ledger.read_in_parts(services, actor, replace(where, without_alerts=True), read)
+    return sums
+
+
+def _check_count(jobs: int) -> None:
+    if jobs > MAX_JOBS:
+        raise LimitError(f"over {MAX_JOBS:,} jobs have runs in these periods", hint=_NARROW)
+
+
+def _figures(sums: RunSums, *, is_partial: bool) -> FiguresOut:
+    return FiguresOut(
+        runs=sums.runs,
+        failures=sums.failures,
+        duration_ms=sums.mean_ms,
+        cpu_ms=sums.cpu_ms or None,
+        memory_bytes=sums.memory_bytes or None,
+        is_partial=is_partial,
+    )

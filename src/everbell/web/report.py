@@ -1,0 +1,45 @@
+"""The report: each job's runs in a period, beside the period before."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from starlette.responses import Response
+
+from everbell.domain.errors import UserError
+from everbell.domain.job import US
+from everbell.domain.ledger.sums import FIGURES, ORDERS, PARTIAL, figure_text
+from everbell.ports.store import RunFilter
+from everbell.usecases.ledger import report
+from everbell.usecases.ledger.totals import PERIODS_S
+from everbell.web.render import page
+from everbell.web.visit import Route, Visit
+
+SHOWN = 200
+
+
+@Route("GET", "report")
+async def show_report(visit: Visit) -> Response:
+    """Show the jobs with the highest figures."""
+    order, period = visit.choice("order", ORDERS, "cpu"), visit.choice("period", PERIODS_S, "week")
+    compared, times = None, []
+    try:
+        to_us = visit.instant("to", past=True) or visit.times.now_us
+        from_us = visit.instant("from", past=True) or to_us - PERIODS_S[period] * US
+        where = RunFilter(from_us=from_us, to_us=to_us, future=None)
+        compared = await report.compare(visit.services, visit.actor, where, order, SHOWN)
+        times = [compared.before_start, compared.start, compared.end]
+    except UserError as error:
+        visit.refuse(error)
+    return await page(
+        visit,
+        "report.html",
+        report=compared,
+        times_us=[int(datetime.fromisoformat(time).timestamp() * US) for time in times],
+        order=order,
+        period=period,
+        periods=PERIODS_S,
+        figures=FIGURES,
+        figure_text=figure_text,
+        partial=PARTIAL,
+    )

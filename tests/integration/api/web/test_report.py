@@ -1,0 +1,75 @@
+"""The report compares each job's runs with the period before."""
+
+import pytest
+
+from everbell.domain.ledger.sums import ORDERS
+from everbell.ports.store import Finish
+from everbell.shapes.times import iso
+from everbell.usecases.ledger import report
+from support.contracts.making import SEC, claimed
+
+
+async def run_once(world, job, seconds=2, state="succeeded", **used):
+    stored = await world.store.get_job(job["id"])
+    at_us = stored.next_slot_us
+    run = await claimed(world.store, stored, now_us=at_us)
+    finish = Finish(
+        run=run, state=state, started_us=at_us, finished_us=at_us + seconds * SEC, **used
+    )
+    await world.store.finish([finish], at_us)
+    world.clock.us = max(world.clock.us, at_us + SEC)
+    return at_us
+
+
+@pytest.fixture
+async def target(world):
+    """Each job is the first in the order that it is named after."""
+    changes = {
+        "cpu": {"cpu_ms": 900},
+        "memory": {"cpu_ms": 1, "memory_bytes": 10**9},
+        "duration": {"seconds": 30},
+        "slower": {"seconds": 5},
+        "failures": {"state": "failed"},
+    }
+    jobs = {order: await world.job(name=order) for order in ORDERS}
+    for order, job in jobs.items():
+        await run_once(world, job, 40 if order == "duration" else 2)
+        start_us = await run_once(world, job, **changes.get(order, {}))
+    await run_once(world, jobs["runs"])
+    return f"/report?from={iso(start_us)}"
+
+
+async def test_each_order_finds_its_job(world, target):
+    for order in ORDERS.keys() - {"name"}:
+        response = await world.local.get(f"{target}&order={order}&top=1")
+        assert response.status == 200, response.text
+        compared = response.data
+        assert ([job["name"] for job in compared["jobs"]], compared["total"]) == ([order], 7)
+    jobs = (await world.local.get(f"{target}&order=name")).data["jobs"]
+    assert [job["name"] for job in jobs] == sorted(ORDERS)
+    assert (jobs[-1]["slower_percent"], jobs[-1]["before"]["runs"]) == (150, 1)
+    figures = {"runs": 1, "failures": 0, "duration_ms": 5000, "cpu_ms": None, "memory_bytes": None}
+    assert jobs[-1]["period"] == figures | {"is_partial": False}
+
+
+async def test_a_period_before_the_job_or_the_history_is_marked(world, target):
+    assert (await world.local.get("/report")).data["jobs"][0]["period"]["is_partial"]
+    world.clock.us += 400 * 86_400 * SEC
+    assert (await world.local.get(target)).data["jobs"][0]["period"]["is_partial"]
+
+
+async def test_other_projects_bad_periods_and_too_many_jobs(world, target, monkeypatch):
+    await world.local.post("/projects", {"name": "other"})
+    tenant = await world.client(project="other", scopes=["read"])
+    assert (await tenant.get(target)).data["total"] == 0
+    assert "before it ends" in (await world.local.get(f"{target}&to=2001-01-01T00:00:00Z")).text
+    monkeypatch.setattr(report, "MAX_JOBS", 6)
+    assert (await world.local.get(target)).status == 413
+
+
+async def test_the_pages_show_what_runs_used(target, admin):
+    await admin.open(target[1:])
+    text = (await admin.click("Peak memory")).text
+    assert text.index("1.0 GB") < text.index("900 ms")
+    await admin.click("memory")
+    assert "up to 1.0 GB" in (await admin.click("peak memory")).text
