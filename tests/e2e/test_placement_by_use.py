@@ -9,7 +9,8 @@ import pytest
 from support.effort import EFFORT
 from support.nodes import NodeProcess, until
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.skipif(EFFORT == 1, reason="takes minutes")]
+pytestmark = pytest.mark.timeout(600)
+__test__ = EFFORT > 1  # it takes over two minutes
 CODE = {
     "compute": "while time.process_time() < .3: pass",
     "large": "data = b'x' * (100 << 20)",
@@ -45,6 +46,5 @@ def test_after_five_runs_no_process_has_much_more_of_anything_and_jobs_stay(tmp_
         loads = Counter()
         for run in later:
             loads[run["node"]] += run[figure]
-        print(figure, 3 * max(loads.values()) / loads.total())
         assert 3 * max(loads.values()) <= 1.25 * loads.total(), (figure, loads)
     assert len({(run["job"], run["node"]) for run in later}) == len(KINDS)
