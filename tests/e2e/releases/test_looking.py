@@ -59,6 +59,7 @@ LOOKS = (
     "import keiji db.db --dry-run", "import machine --dry-run",
     "import scheduler0 . --dry-run", "import systemd sync.timer --as-node --dry-run",
     "migrate --to sqlite:///other.db --plan", "restore copy.db --dry-run",
+    "failed list", "failed retry --dry-run", "failed dismiss --job a --dry-run",
 )  # fmt: skip
 CHANGES = (
     "agent add web", "agent remove web", "alert create b --to http://127.0.0.1:9/",
@@ -76,7 +77,8 @@ CHANGES = (
     "person remove ann --yes", "person reset ann", "person role ann admin", "project create shop",
     "project delete shop --yes", "run cancel 1-1", "run retry 1-1", "secret delete A --yes",
     "secret rekey --yes", "secret rotate A -f crontab", "secret set B -f crontab",
-    "sign-in revoke ann",
+    "sign-in revoke ann", "failed retry --yes", "failed dismiss --job a --yes", "failed scan",
+    "job delete-finished --yes", "project rotate-secret default",
 )  # fmt: skip
 NOT_RUN = (
     "start", "demo", "agent start", "node join", "config init", "credential init",

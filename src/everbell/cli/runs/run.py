@@ -57,11 +57,14 @@ DETAILS: list[Column] = [
     ("UNTIL", "until"),
     ("COUNT", "count"),
     ("NEEDS", "needs"),
-    ("STANDS IN FOR", "first_run"),
-    ("RESULT OF WORK", "deciding_run"),
+]
+ONLY_FOR_PEOPLE: list[Column] = [
     ("CPU MS", "cpu_ms"),
     ("MEMORY", "memory_bytes"),
+    ("STANDS IN FOR", "first_run"),
+    ("RESULT OF WORK", "deciding_run"),
 ]
+"""In CSV, these would move the columns that ``csv_columns`` appends."""
 _run_id = click.argument("run_id", metavar="[ID]", required=False)
 _job = click.option("--job", "job_key", metavar="JOB", help="The latest run of this job.")
 
@@ -176,7 +179,7 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
         if work and work["run"] != data["id"]:
             data["deciding_run"] = f"{work['state']} (run {work['run']})"
         answer = {"data": data}
-    print_record(answer, DETAILS)
+    print_record(answer, [*DETAILS, *ONLY_FOR_PEOPLE] if state().form == "table" else DETAILS)
 
 
 def _named(run: dict[str, Any]) -> str:
