@@ -177,8 +177,8 @@ async def test_cookies_are_not_kept(http, server):
         return answer
 
     server.reply = reply
-    await go(http, HttpAction(url=server.url))
-    await go(http, HttpAction(url=server.url))
+    for _ in range(2):  # by name, because aiohttp never keeps the cookies of an IP address
+        await go(http, HttpAction(url=f"http://localhost:{server.port}/"))
     assert "cookie" not in server.seen[1].headers
 
 

@@ -329,3 +329,15 @@ def test_a_run_stays_decided_when_its_row_is_deleted():
     new = replace(it.job, definition=replace(it.job.definition, exclude=("2027-03-24",)))
     past = Past(from_us=it.now - REACH_US, versions=it.versions, complete_us=it.now)
     assert carry_over(it.job, new, past, it.now).job.next_slot_us == us("2027-04-26T09:00")
+
+
+@pytest.mark.parametrize(("schedule", "on_day_off"), [row[:2] for row in MONTHLY])
+def test_a_calendar_edit_names_its_cursor_so_that_a_claim_meanwhile_refuses_it(
+    schedule, on_day_off
+):
+    model = Model(schedule, on_day_off=on_day_off)
+    old = model.job
+    now_us = old.next_slot_us - US // 4  # not due yet, but a node can claim it
+    new = replace(old, definition=replace(old.definition, timezone="America/New_York"))
+    carried = carry_over(old, new, Past(True, now_us - REACH_US, set(), model.versions), now_us)
+    assert (carried.undecided.cursor_us, carried.undecided.marks) == (old.next_slot_us, ())

@@ -20,7 +20,7 @@ from everbell.executors.notify import chat
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.executor import ProgramMail
 from everbell.shapes.job import Draft
-from everbell.usecases.alerts import undelivered
+from everbell.usecases.alerts import health_alerts, undelivered
 from everbell.usecases.alerts.health_alerts import check_failing
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL
@@ -478,5 +478,26 @@ def test_a_test_message_is_sent_at_once_and_says_what_that_proves():
         await passes(1)
         assert to.titles(MAIL) == ["test message of ops"]
         assert "if it doesn't arrive" in (await small.store.get_run(test.key)).reason
+
+    story(tell)
+
+
+def test_the_periodic_check_reaches_failing_jobs_beyond_its_first_page(monkeypatch):
+    monkeypatch.setattr(health_alerts, "FAILING_MAX", 2)
+
+    async def tell(small):
+        to, failing = Receivers(small), [await small.job(f"job-{number}") for number in range(5)]
+        for job in failing:
+            await to.run(job, FAILED)
+        checked = set()
+
+        async def check(_, page):
+            checked.update(job.id for job in page)
+
+        monkeypatch.setattr(health_alerts, "_check", check)
+        cursors = [0]
+        for _ in range(3):
+            cursors.append(await check_failing(small.services, cursors[-1]))
+        assert (checked, cursors[-1]) == ({job.id for job in failing}, 0)
 
     story(tell)

@@ -57,11 +57,6 @@ class ActionKind(NamedTuple):
         """The value of ``kind`` in a job's action."""
         return str(self.record.__struct_config__.tag)
 
-    @property
-    def needs_exec(self) -> bool:
-        """Whether it needs the scope ``exec``."""
-        return self.rights >= Rights.EXEC
-
 
 WITHOUT_CODES = ("min_duration", "text", "no_text")
 ALL_RULES = ("codes", *WITHOUT_CODES)
