@@ -22,7 +22,7 @@ import pytest
 
 from everbell.config.secrets import load_secrets
 from support import real_cron, untidy_machine
-from support.booted_machine import CHECKOUT, Machine, call
+from support.booted_machine import CHECKOUT, Machine, booted
 from support.effort import EFFORT
 from support.nodes import NodeProcess, until
 from support.restarts import Gate, output_of
@@ -44,19 +44,8 @@ UIDS = 1_900_000_000
 @pytest.fixture(scope="module")
 def machine() -> Iterator[Machine]:
     """Boot a machine on which Everbell is installed as the page about deployment says."""
-    if os.geteuid() != 0:
-        pytest.skip("only root can boot a container")
-    place = Path("/dev/shm") / f"everbell-machine-{os.getpid()}"
-    place.mkdir()
-    call("mount", "-t", "tmpfs", "tmpfs", str(place))
-    made = Machine(place)
-    try:
-        made.boot()
+    with booted() as made:
         yield made
-    finally:
-        made.close()
-        call("umount", "--lazy", str(place))
-        place.rmdir()
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,10 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
+
+import pytest
 
 from support.nodes import until
 
@@ -89,3 +92,20 @@ class Machine:
 
 def call(*words: str) -> None:
     subprocess.run(words, check=True, timeout=30)
+
+
+@contextlib.contextmanager
+def booted():
+    """Boot a container, and remove it afterwards."""
+    if os.geteuid() != 0:
+        pytest.skip("only root can boot a container")
+    place = Path(tempfile.mkdtemp(prefix="everbell-machine-", dir="/dev/shm"))
+    call("mount", "-t", "tmpfs", "tmpfs", str(place))
+    made = Machine(place)
+    try:
+        made.boot()
+        yield made
+    finally:
+        made.close()
+        call("umount", "--lazy", str(place))
+        place.rmdir()

@@ -9,6 +9,12 @@ SPOOL = "var/spool/cron/crontabs"
 UNITS = "etc/systemd/system"
 RUN_PARTS = "17 * * * * root cd / && run-parts --report /etc/cron.hourly\n"
 MOVE = ("import", "machine", "--move", "--yes")
+PROGRAMS = {
+    "debian": "Syntax error, this crontab file will be ignored",
+    "cronie": "bad value of RANDOM_DELAY",
+    "busybox": "BusyBox v1.35.0",
+    "unknown": "dillon's cron daemon",
+}
 
 
 class Machine:
@@ -30,6 +36,9 @@ class Machine:
         link.parent.mkdir(exist_ok=True)
         link.symlink_to(file)
         return link
+
+    def install(self, cron):
+        self.write("usr/sbin/cron" + "d" * (cron != "debian"), PROGRAMS[cron])
 
     def fill(self):
         self.write(f"{SPOOL}/root", "A=1\n# backup\n0 1 * * * echo same\n")

@@ -23,14 +23,19 @@ TIMER = (
 HOMES = {user: f"/home/{user}/.config/systemd/user" for user in ("ann", "bob")}
 
 
-def install(machine) -> None:
-    """Fill a container. Ann's systemd is running, and Bob is logged out. Cron isn't started."""
+def unpack(machine) -> None:
+    """Put Debian's cron into a container."""
     packages = sorted(PACKAGES.glob("*.deb"))
     assert packages, "`make test-setup` downloads cron"
     for package in packages:
         files = subprocess.check_output(["dpkg-deb", "--fsys-tarfile", package])
-        unpack = ["tar", "-x", "--keep-directory-symlink", "--no-overwrite-dir", "-C", machine.root]
-        subprocess.run(unpack, input=files, check=True)
+        tar = ["tar", "-x", "--keep-directory-symlink", "--no-overwrite-dir", "-C", machine.root]
+        subprocess.run(tar, input=files, check=True)
+
+
+def install(machine) -> None:
+    """Fill a container. Ann's systemd is running, and Bob is logged out. Cron isn't started."""
+    unpack(machine)
     machine.file(TICK, _SCRIPT, 0o755)
     machine.file("/srv/ticks/log", "", 0o666)
     machine.file("/etc/cron.d/shop", SHOP)

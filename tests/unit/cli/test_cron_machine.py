@@ -20,7 +20,7 @@ DEBIAN = {
 }
 UBUNTU = DEBIAN | {"lib/systemd/system/cron.service": "ExecStart=/usr/sbin/cron -f -P $EXTRA_OPTS"}
 CRONIE = {
-    "usr/sbin/crond": "",
+    "usr/sbin/crond": "RANDOM_DELAY",
     "etc/pam.d/crond": "auth include system-auth\n",
     "etc/pam.d/system-auth": "auth required pam_env.so\n",
     "etc/environment": DEBIAN["etc/environment"],

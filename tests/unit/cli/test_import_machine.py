@@ -278,7 +278,7 @@ def test_the_lines_of_an_expired_account_stay_and_limits_are_named(running):
 def test_the_installed_cron_decides_which_files_run(machine, is_cronie, runs):
     line = "@daily root echo {}\n".format
     if is_cronie:
-        machine.write("usr/sbin/crond", "")
+        machine.install("cronie")
     machine.write("etc/cron.d/example.com", line("dotted"))
     machine.write("etc/cron.d/a.rpmnew", line("new"))
     machine.write("etc/cron.d/wide", line("wide")).chmod(0o755)

@@ -13,6 +13,7 @@ from everbell.cli.base import state
 from everbell.cli.messages import UsageError, say
 from everbell.cli.output import count
 from everbell.compat.crontab.environment import cron_environment
+from everbell.compat.crontab.installed import installed_cron
 from everbell.compat.crontab.machine_export import Machine, machine_crontab
 from everbell.core.importing import local_zone
 from everbell.domain.machines.machines import commands_user
@@ -25,7 +26,7 @@ def print_crontab(api: Api, jobs: Sequence[dict[str, Any]], user: str | None) ->
     own = [it["labels"] for it in api.call("nodes_list")["data"] if it["host"] == host]
     default_user = next(filter(None, map(commands_user, own)), "") or _configured_user(api)
     default_user = default_user if default_user in homes else ""
-    machine = Machine(host, local_zone(), default_user, homes, cron_environment())
+    machine = Machine(host, local_zone(), default_user, homes, cron_environment(), installed_cron())
     written = machine_crontab(jobs, machine, user)
     if user is not None and not written.jobs:
         # Piped into `crontab -`, an empty result would erase the user's crontab.

@@ -5,20 +5,32 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+import click
 from msgspec.structs import replace
 
 from everbell.cli.api import Api
 from everbell.cli.importing import importing
 from everbell.cli.messages import caret_lines, note, say
+from everbell.cli.values import field_type
 from everbell.client.errors import Conflict, Forbidden, Invalid
 from everbell.compat.crontab import Choices, Crontab, Finding, Owner, files, job_bodies
 from everbell.compat.crontab.environment import UNKNOWN, CronEnvironment, cron_environment
 from everbell.compat.crontab.model import Dialect
 from everbell.compat.crontab.moved import TAG
 from everbell.domain.errors import OLDER_NODE
+from everbell.domain.job import Definition, Misfire
 
 if TYPE_CHECKING:
     from everbell.usecases.importing.crontab_jobs import Fitted, Remark
+
+misfire_option = click.option(
+    "--misfire",
+    type=field_type(Misfire, "policy"),
+    help="Runs missed while no node was up: run none, the latest, or all.",
+)
+overlap_option = click.option(
+    "--overlap", type=field_type(Definition, "overlap"), help="If the previous run is still active."
+)
 
 
 def cron_variables(dialect: Dialect, *, is_elsewhere: bool) -> CronEnvironment:

@@ -31,7 +31,7 @@ from everbell.compat.crontab.model import Dialect
 from everbell.config.fields import without_password
 from everbell.config.limited_files import CONFIGURATION
 from everbell.core.importing import local_zone
-from everbell.domain.job import Definition, Misfire
+from everbell.domain.job import Definition
 from everbell.telemetry.clock import SystemClock
 
 BATCH_SIZE = 500
@@ -78,14 +78,8 @@ def import_() -> None:
 @click.option("--cwd", metavar="DIR", help="Working directory (default: the home directory).")
 @click.option("--run-on", metavar="LABEL", help="Machines that run the jobs (default: this one).")
 @click.option("--as-node", is_flag=True, help="Run all commands as the node's user.")
-@click.option(
-    "--misfire",
-    type=field_type(Misfire, "policy"),
-    help="Runs missed while no node was up: run none, the latest, or all.",
-)
-@click.option(
-    "--overlap", type=field_type(Definition, "overlap"), help="If the previous run is still active."
-)
+@crontab_steps.misfire_option
+@crontab_steps.overlap_option
 @click.option(
     "--delivery",
     type=field_type(Definition, "delivery"),
@@ -147,6 +141,12 @@ def crontab(
     read, skipped = files.read_crontabs(
         file, reader, zone, prefix, now_us, system=system, dialect=dialect
     )
+    if not run_on:
+        is_folder = file != "-" and Path(file).is_dir()
+        read = [
+            files.with_meanings(table, reader(table.source.name if is_folder else file))
+            for table in read
+        ]
     notes = not (no_notes or watch)
     if not _can_import(read, skipped, notes=notes, general=dry_run, skip_bad=skip_bad):
         return EXIT_USAGE

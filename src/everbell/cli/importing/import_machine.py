@@ -6,7 +6,8 @@ import contextlib
 import os
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from pathlib import Path
+from typing import Any, get_args
 
 import click
 from msgspec.structs import replace
@@ -21,7 +22,8 @@ from everbell.cli.importing.moving.plan import Plan
 from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.messages import EXIT_FAILED, EXIT_USAGE, UsageError, confirm, plain, say
 from everbell.cli.output import count, print_answer, print_json
-from everbell.compat.crontab import files
+from everbell.compat.crontab import Choices, files
+from everbell.compat.crontab.installed import KnownCron, installed_cron
 from everbell.core.importing import local_zone
 from everbell.domain.errors import ConflictError
 from everbell.domain.records import FINISHING_ROLE, LIVING
@@ -37,6 +39,13 @@ COLUMNS = [(it.upper(), it) for it in ("change", "job", "user", "schedule", "sou
 )
 @click.option("--exclude", metavar="NAME", multiple=True, help="Leave this file or timer alone.")
 @project_option
+@crontab_steps.overlap_option
+@crontab_steps.misfire_option
+@click.option(
+    "--dialect",
+    type=click.Choice(get_args(KnownCron)),
+    help="The cron that reads the crontabs (default: the installed one).",
+)
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
 @click.option("--skip-bad", is_flag=True, help="Leave what can't be read, import the rest.")
 @yes_option
@@ -76,7 +85,8 @@ def _moving() -> Iterator[None]:
 
 def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
     zone, dry_run = local_zone(), given["dry_run"]
-    found = Sources(given["include"], given["exclude"], zone, SystemClock().now_us())
+    cron = given["dialect"] or installed_cron()
+    found = Sources(given["include"], given["exclude"], zone, SystemClock().now_us(), cron)
     read = [it.crontab for it in found.tables]
     crontab_steps.report(read, (), notes=True, general=False)
     if any(it.entries for it in read) and (limits := sources.files_with_limits()):
@@ -93,7 +103,8 @@ def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
         say("hint: fix that, or add --skip-bad to leave it where it is and import the rest")
         return EXIT_USAGE
     found.stays |= dict.fromkeys(sorted(bad), "can't be imported")
-    plan = Plan(api, found, timers, host, given["project"])
+    policies = Choices(overlap=given["overlap"], misfire=given["misfire"])
+    plan = Plan(api, found, timers, host, given["project"], policies)
     answer = plan.send(dry_run=True)  # no batch is stored unless all are valid
     if not (dry_run or given["move"]):
         answer = plan.send(dry_run=False)
@@ -173,7 +184,9 @@ def _command(given: Mapping[str, Any]) -> str:
     """Return the command that moves what these options select."""
     words = ["everbell", "import", "machine", "--move", *["--skip-bad"] * given["skip_bad"]]
     words += [f"--{it}={name}" for it in ("include", "exclude") for name in given[it]]
-    values = {"project": given["project"], "config": state().config, "server": state().server}
+    values = {name: given[name] for name in ("project", "overlap", "misfire", "dialect")}
+    config = state().config
+    values |= {"config": config and Path(config).expanduser().absolute(), "server": state().server}
     return shlex.join([*words, *(f"--{name}={it}" for name, it in values.items() if it)])
 
 

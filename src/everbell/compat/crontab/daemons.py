@@ -1,7 +1,8 @@
 """Says which files and lines this machine's cron doesn't run, and why.
 
-The rules are those of database.c, user.c and entry.c, in Debian's cron and in cronie. Each
-function returns "" for what cron runs.
+The rules are those of database.c, user.c and entry.c, in Debian's cron and in cronie, and of
+BusyBox's crond.c. A machine without cron gets Debian's. Each function returns "" for what
+cron runs.
 """
 
 from __future__ import annotations
@@ -11,10 +12,12 @@ import re
 import stat
 from pathlib import Path
 
-from everbell.compat.crontab import environment
+from everbell.compat.crontab.installed import Cron
+from everbell.compat.crontab.model import Dialect
 
 MAX_COMMAND = 998
 """Bytes of a command in Debian's cron."""
+_LIKE_DEBIAN = ("debian", "none")
 _NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
 _CRONIE_SKIPS = re.compile(r"[.#]|.*(?:~|.\.rpm(?:save|orig|new))\Z")
 _WORDS = {"reboot", "yearly", "annually", "monthly", "weekly", "daily", "midnight", "hourly"}
@@ -26,27 +29,33 @@ _SETTING = re.compile(r"""(?:"[^"]*"|'[^']*'|[^\s=]+)\s*=\s*(.*)""", re.DOTALL)
 _VALUE = re.compile(r"""(?:"[^"]*"\s*|'[^']*'\s*|[^"'].*)\Z""", re.DOTALL)
 
 
-def is_cronie() -> bool:
-    """Return whether cronie is installed. On SUSE, only its spool has another name."""
-    return environment.has_crond() or (environment.ROOT / "var/spool/cron/tabs").is_dir()
+def dialect_of(cron: Cron) -> Dialect:
+    """Return the dialect in which the files of a cron are parsed."""
+    return "busybox" if cron == "busybox" else "cron"
 
 
-def ignored_name(name: str) -> str:
+def ignored_name(cron: Cron, name: str) -> str:
     """Return why cron skips a file of /etc/cron.d because of its name."""
-    is_skipped = _CRONIE_SKIPS.match(name) if is_cronie() else not _NAME.match(name)
+    is_skipped = not _NAME.match(name) if cron in _LIKE_DEBIAN else _CRONIE_SKIPS.match(name)
     return "cron ignores this name" if is_skipped else ""
 
 
-def ignored_file(path: Path, *, system: bool) -> str:
+def ignored_file(cron: Cron, path: Path, *, system: bool) -> str:
     """Return why cron skips a file because of its user, owner, mode or links. Raises OSError."""
     account = None if system else _account(path.name)
     if not system and account is None:
         return "there is no such user"
     status, link = path.stat(), path.lstat()
+    if cron == "busybox":
+        if system:
+            return "BusyBox reads only the crontabs of users"
+        if "." in path.name:
+            return "its name has a dot"
+        return "it doesn't belong to root" if status.st_uid else ""
     mode = stat.S_IMODE(status.st_mode)
     if status.st_uid not in {0, account.pw_uid if account else 0} or (system and mode & 0o022):
         return f"a user other than {'root' if system else path.name} can write it"
-    if is_cronie():
+    if cron == "cronie":
         is_wrong, is_link = mode & 0o7533 != 0o400, not system and status.st_nlink > 1
     else:
         is_wrong = not system and mode != 0o600
@@ -54,33 +63,33 @@ def ignored_file(path: Path, *, system: bool) -> str:
     return f"its mode is {mode:04o}" if is_wrong else "it is a link" if is_link else ""
 
 
-def ignored_text(text: str, *, system: bool) -> str:
+def ignored_text(cron: Cron, text: str, *, system: bool) -> str:
     """Return why cron skips a whole file because of one line, as Debian's does."""
-    bad = {} if is_cronie() else bad_lines(text, system=system)
+    bad = bad_lines(cron, text, system=system) if cron in _LIKE_DEBIAN else {}
     return next((f"line {number} {why}" for number, why in bad.items()), "")
 
 
-def bad_lines(text: str, *, system: bool) -> dict[int, str]:
+def bad_lines(cron: Cron, text: str, *, system: bool) -> dict[int, str]:
     """Return what is wrong with each line that cron refuses, by its number."""
-    lines, cronie = text.split("\n"), is_cronie()
+    lines = text.split("\n")
     found = {}
     for number, raw in enumerate(lines, 1):
         line = raw.lstrip(" \t")
         if not line or line.startswith("#"):
             continue
-        if number == len(lines):
+        if cron == "busybox" and any(
+            part.endswith("\\") for part in lines[max(number - 2, 0) : number]
+        ):
+            found[number] = "is joined to another line by a backslash"
+        elif number == len(lines) and cron != "busybox":
             found[number] = "has no newline at its end"
-        elif why := _bad_line(line, system=system, cronie=cronie):
+        elif why := _bad_line(cron, line, system=system):
             found[number] = why
     return found
 
 
-def reads_differently(schedule: str) -> bool:
-    """Return whether cron ignores the end of a field, as of ``5#2``, which a job would obey."""
-    return "#" in schedule or ("~" in schedule and not is_cronie())
-
-
-def _bad_line(line: str, *, system: bool, cronie: bool) -> str:
+def _bad_line(cron: Cron, line: str, *, system: bool) -> str:
+    cronie = cron == "cronie"
     setting = _SETTING.match(line)
     if setting and (_VALUE.match(setting[1]) or (cronie and not setting[1])):
         return ""
@@ -99,7 +108,7 @@ def _bad_line(line: str, *, system: bool, cronie: bool) -> str:
         return "has times that cron can't read"
     if system and _account(words[times]) is None:
         return f"names the user {words[times]:.40}, who doesn't exist"
-    is_long = not cronie and len(words[-1].encode(errors="replace")) > MAX_COMMAND
+    is_long = cron in _LIKE_DEBIAN and len(words[-1].encode(errors="replace")) > MAX_COMMAND
     return "has a command that is too long" if is_long else ""
 
 

@@ -68,6 +68,8 @@ def crontab_text(jobs: Sequence[Mapping[str, Any]]) -> str:
         lines += ["", f"# {plain(job['name'])}"]
         lines += [f"# {plain(line)}" for line in str(job.get("description", "")).splitlines()]
         lines += losses(job)
+        if "\\\\" in command_of(job["action"])[0]:
+            lines.append("# For cronie; Debian's cron needs four backslashes for two.")
         lines.append(f"{schedule_of(job)} {command_line(*command_of(job['action']))}")
     return "\n".join(lines) + "\n"
 

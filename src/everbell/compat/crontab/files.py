@@ -13,6 +13,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from everbell.compat.crontab import daemons
+from everbell.compat.crontab.installed import Cron, installed_cron
+from everbell.compat.crontab.meanings import different_lines
 from everbell.compat.crontab.model import Crontab, Dialect, Finding, Source
 from everbell.compat.crontab.names import STDIN, Names, Owner
 from everbell.compat.crontab.parse import parse_crontab
@@ -30,9 +32,13 @@ def read_crontabs(
     *,
     system: bool,
     dialect: Dialect = "cron",
+    cron: Cron | None = None,
 ) -> tuple[list[Crontab], list[str]]:
-    """Return the crontabs of a file or directory, and the names that cron would skip."""
-    path = Path(file)
+    """Return the crontabs of a file or directory, and the names that cron would skip.
+
+    ``cron``: None = the installed one.
+    """
+    path, cron = Path(file), cron or installed_cron()
     names = Names()
     if file == "-" or not path.is_dir():
         in_cron_d = path.absolute().parent.name == "cron.d"
@@ -44,18 +50,37 @@ def read_crontabs(
         source = replace(source, dialect=dialect, users=_users_in(text))
         is_file = system and file != "-"
         return [
-            _checked(path, text, source, names) if is_file else parse_crontab(text, source, names)
+            _checked(cron, path, text, source, names)
+            if is_file
+            else parse_crontab(text, source, names)
         ], []
     found, skipped = [], []
     for one in sorted(path.iterdir()):
-        if not one.is_file() or daemons.ignored_name(one.name):
+        if not one.is_file() or daemons.ignored_name(cron, one.name):
             skipped += [one.name] if one.is_file() and not one.name.startswith(".") else []
             continue
         start = f"{prefix}-{one.name}" if prefix else one.name
         source = Source(name=str(one), timezone=zone, system=True, prefix=start, now_us=now_us)
         source = replace(source, dialect=dialect)
-        found.append(_checked(one, read_text(str(one)), source, names))
+        found.append(_checked(cron, one, read_text(str(one)), source, names))
     return found, skipped
+
+
+def with_meanings(crontab: Crontab, text: str) -> Crontab:
+    """Add a warning for each line that this machine's cron reads differently."""
+    cron = installed_cron()
+    is_for_it = crontab.source.dialect in {"cron", daemons.dialect_of(cron)}
+    if cron in {"none", "unknown"} or not is_for_it:
+        return crontab
+    hint = "if this machine's cron ran the line, check that the job does what you want"
+    if crontab.source.dialect != daemons.dialect_of(cron):
+        hint = "if this machine's cron ran the line, import it with --dialect busybox"
+    warnings = [
+        Finding(level="warning", code="meaning", message=why, line=line, hint=hint)
+        for line, why in different_lines(cron, crontab, text).items()
+    ]
+    findings = sorted((*crontab.findings, *warnings), key=lambda finding: finding.line)
+    return replace(crontab, findings=tuple(findings))
 
 
 def _users_in(text: str) -> frozenset[str]:
@@ -132,7 +157,7 @@ def user_of(file: str) -> str:
         return _own_user() if os.getuid() else str(uid)
 
 
-def _checked(path: Path, text: str, source: Source, names: Names) -> Crontab:
+def _checked(cron: Cron, path: Path, text: str, source: Source, names: Names) -> Crontab:
     """Parse a system crontab, and say so if it is in /etc and cron doesn't run it.
 
     One that others can write is refused: they could have put root's jobs into it.
@@ -147,8 +172,9 @@ def _checked(path: Path, text: str, source: Source, names: Names) -> Crontab:
         )
         return Crontab(source=Source(name=str(path)), entries=(), findings=(refusal,))
     found = parse_crontab(text, source, names)
-    why = daemons.ignored_file(path, system=True) or daemons.ignored_text(text, system=True)
-    if not why or source.dialect != "cron" or not found.entries:
+    why = daemons.ignored_file(cron, path, system=True)
+    why = why or daemons.ignored_text(cron, text, system=True)
+    if not why or cron == "unknown" or source.dialect != "cron" or not found.entries:
         return found
     message, hint = f"cron ignores this whole file, because {why}", "check that its jobs should run"
     warning = Finding(level="warning", code="ignored", message=message, line=1, hint=hint)

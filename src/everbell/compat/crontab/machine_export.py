@@ -10,8 +10,9 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from everbell.compat.crontab import export
+from everbell.compat.crontab import export, meanings
 from everbell.compat.crontab.environment import CronEnvironment
+from everbell.compat.crontab.installed import Cron
 from everbell.compat.crontab.jobs import WITH_INPUT
 from everbell.domain.fields import MASK
 
@@ -30,6 +31,7 @@ class Machine(NamedTuple):
     default_user: str
     homes: Mapping[str, str]
     cron: CronEnvironment
+    installed: Cron = "none"
 
 
 class Written(NamedTuple):
@@ -51,7 +53,7 @@ def machine_crontab(jobs: Sequence[Job], machine: Machine, user: str | None) -> 
         defaults = {"SHELL": "/bin/sh", **machine.cron.variables, "MAILTO": own}
         defaults |= {"HOME": machine.homes[own]} if own in machine.homes else {}
         line, wanted = _as_line(job, machine, own, defaults, variables)
-        why = export.refusal(line) or _refusal(own, wanted)
+        why = export.refusal(line) or _refusal(own, wanted) or _misread(line, machine.installed)
         if why:
             lines += ["", f"# omitted: {export.plain(job['name'])}: {export.plain(why)}"]
             continue
@@ -102,6 +104,11 @@ def _as_line(
         action = {"kind": "command", "argv": ["/bin/sh", "-c", *argv]} if is_plain else action
     is_here = job.get("run_on") == f"host={machine.host}"
     return {**job, "action": action, **({"run_on": ""} if is_here else {})}, wanted
+
+
+def _misread(job: Job, cron: Cron) -> str:
+    command, stdin = export.command_of(job["action"])
+    return meanings.of_command(cron, command, uses_percent="%" in command or stdin is not None)
 
 
 def _refusal(user: str, variables: Mapping[str, str]) -> str:

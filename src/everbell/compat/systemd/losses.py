@@ -16,6 +16,7 @@ _CONSEQUENCES = {
     ("ExecStop",): "it isn't run; use `--then JOB:always`",
     ("Restart",): "a failed run isn't repeated; use `--retries` with `--delivery at-least-once`",
     ("Assert", "Requisite"): "the job runs without that test; use `--check`",
+    ("RequiresMountsFor", "WantsMountsFor"): "the job doesn't wait for that mount; use `--check`",
     _STARTS_OTHERS: "that service no longer starts with the job; give it a job, and use `--then`",
     ("LoadCredential", "SetCredential", "ImportCredential"): "it is missing; use `everbell secret`",
     ("Group", "SupplementaryGroups"): "the job has only the groups of its user",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -115,6 +116,9 @@ async def _prepare(services: Services, actor: Actor, paste: Paste, *, only_adds:
     here = services.settings.node.host or socket.gethostname() if sees_machine else ""
     host = host_of(paste.run_on) or here
     is_here = bool(here) and host == here
+    if is_here:
+        text = paste.text.replace("\r\n", "\n")  # as browsers send it
+        crontab = await services.offload.run(partial(files.with_meanings, crontab, text))
     default_user = _commands_user(services) if is_here else ""
     user = paste.user or default_user
     homes = files.home_directories([crontab], user) if is_here else {}

@@ -16,6 +16,7 @@ from everbell.cli.importing.moving.earlier import Earlier
 from everbell.cli.importing.moving.record import Original
 from everbell.cli.importing.moving.sources import Sources, Table
 from everbell.compat.crontab import Choices, Owner, files, moved
+from everbell.compat.crontab.daemons import dialect_of
 from everbell.compat.systemd.jobs import Imported
 
 Body = dict[str, Any]
@@ -44,6 +45,7 @@ class Plan:
         timers: Mapping[Timer, Imported],
         host: str,
         project: str | None,
+        policies: Choices,
     ) -> None:
         self.batches: list[Batch] = []
         self.alerts: dict[str, Body] = {}
@@ -56,7 +58,8 @@ class Plan:
         self._add_timers(timers)  # first, because lines can take any name
         groups = list(self._by_owner([it for it in found.tables if it.crontab.entries]))
         if groups:
-            choices = Choices(cron=crontab_steps.cron_variables("cron", is_elsewhere=False))
+            variables = crontab_steps.cron_variables(dialect_of(found.cron), is_elsewhere=False)
+            choices = replace(policies, cron=variables)
             for owner, tables in groups:
                 self._add_tables(owner, tables, choices)
 

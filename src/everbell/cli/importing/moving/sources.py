@@ -18,7 +18,8 @@ from everbell.cli.importing.moving.packages import packages_of
 from everbell.cli.input_files import CRONTAB, CrontabReader, reading
 from everbell.cli.messages import UsageError
 from everbell.compat.both_days import NotImported
-from everbell.compat.crontab import Crontab, Entry, daemons, files
+from everbell.compat.crontab import Crontab, Entry, daemons, files, meanings
+from everbell.compat.crontab.installed import Cron
 from everbell.compat.systemd.units import Directories
 from everbell.domain.errors import UserError
 from everbell.domain.machines.accounts import expired_accounts
@@ -26,6 +27,8 @@ from everbell.domain.machines.accounts import expired_accounts
 _RUN_PARTS = re.compile(
     r"run-parts\b.*/etc/cron\.(?:hourly|daily|weekly|monthly|yearly)\b|/run-crons\b"
 )
+_PERIODIC = re.compile(r"run-parts\s+/etc/periodic/\w+\Z")
+"""Alpine has these lines in root's own crontab."""
 _OWN = ("etc", "run")
 _WATCHED = re.compile(r"everbell'? (?:\S+ ){0,4}ping ")
 
@@ -52,13 +55,14 @@ class Sources:
     """
 
     def __init__(
-        self, include: Sequence[str], exclude: Sequence[str], zone: str, now_us: int
+        self, include: Sequence[str], exclude: Sequence[str], zone: str, now_us: int, cron: Cron
     ) -> None:
+        self.cron = cron
         self.tables: list[Table] = []
         self.links: dict[Timer, list[Path]] = {}
         self.stays: dict[str, str] = {}
         self._include, self._exclude, self._seen = set(include), set(exclude), set[str]()
-        self._expired = expired(now_us, passwords=True)
+        self._expired, self._closed = expired(now_us, passwords=True), expired(now_us)
         earlier = record.load()
         done = {it.name for it in earlier}
         paths = _crontab_files()
@@ -72,6 +76,12 @@ class Sources:
                 self.stays[str(path)] = table.why
             else:
                 self.tables.append(table)
+        other = record.ROOT / "etc/crontabs"
+        if (
+            other.is_dir()
+            and other.resolve() != (record.ROOT / "var/spool/cron/crontabs").resolve()
+        ):
+            self.stays[str(other)] = "/var/spool/cron/crontabs is not a link to it"
         for timer, links in timers.items():
             found = self._unwanted(units[timer], timer.name, packages) or self._timer(timer, links)
             if isinstance(found, Stays):
@@ -94,12 +104,14 @@ class Sources:
         return Stays(PACKAGED) if is_packaged and not names & self._include else None
 
     def _table(self, path: Path, zone: str, now_us: int) -> Table | Stays:
-        system = not files.is_spool(path.parent)
-        if why := system and daemons.ignored_name(path.name):
+        system, cron = not files.is_spool(path.parent), self.cron
+        if cron == "unknown":
+            return Stays("the installed cron is unknown; --dialect names the one that it is like")
+        if why := system and daemons.ignored_name(cron, path.name):
             return Stays(why)
         try:
             with reading(str(path)):
-                if why := daemons.ignored_file(path, system=system):
+                if why := daemons.ignored_file(cron, path, system=system):
                     return Stays(f"cron ignores it, because {why}")
                 data = CRONTAB.read_bytes(path)
             text = CrontabReader()(str(path))
@@ -108,13 +120,24 @@ class Sources:
         if b"\0" in data or text != files.decoded(data) or text.count("\n") != data.count(b"\n"):
             return Stays("cron can't read its encoding or its line ends")
         raw = data.decode(errors="surrogateescape")
-        if why := daemons.ignored_text(raw, system=system):
+        if why := daemons.ignored_text(cron, raw, system=system):
             return Stays(f"cron ignores the whole file, because {why}")
         [found], _ = files.read_crontabs(
-            str(path), lambda _: text, zone, None, now_us, system=system
+            str(path),
+            lambda _: text,
+            zone,
+            None,
+            now_us,
+            system=system,
+            dialect=daemons.dialect_of(cron),
+            cron=cron,
         )
-        author, bad = "root" if system else path.name, daemons.bad_lines(raw, system=system)
-        judged = {it.line: self._line(it, author, bad.get(it.line, "")) for it in found.entries}
+        author, bad = "root" if system else path.name, daemons.bad_lines(cron, raw, system=system)
+        different = meanings.different_lines(cron, found, text)
+        judged = {
+            it.line: self._line(it, author, bad.get(it.line, ""), different.get(it.line, ""))
+            for it in found.entries
+        }
         left = {line: it.why for line, it in judged.items() if isinstance(it, Stays)}
         for why in dict.fromkeys(left.values()):
             self.stays[f"{path}:{','.join(str(it) for it in left if left[it] == why)}"] = why
@@ -122,14 +145,18 @@ class Sources:
         findings = tuple(it for it in found.findings if it.line not in left)
         return Table(path, data, replace(found, entries=entries, findings=findings))
 
-    def _line(self, entry: Entry, author: str, fault: str) -> Entry | Stays:
-        if why := self._expired.get(entry.user or author) or (fault and f"it {fault}"):
+    def _line(self, entry: Entry, author: str, fault: str, difference: str) -> Entry | Stays:
+        expiry = self._expired.get(entry.user or author)
+        # BusyBox never asks PAM, and cronie doesn't for root's lines in the system's files.
+        if self.cron == "busybox" or (self.cron, entry.user) == ("cronie", "root"):
+            if why := self._closed.get(entry.user or author):
+                return Stays(f"its job would fail, because {why}")
+            expiry = None
+        if why := expiry or (fault and f"it {fault}"):
             return Stays(f"cron doesn't run it, because {why}")
-        if why := takes_secret(author, entry):
+        if why := takes_secret(author, entry) or difference:
             return Stays(why)
-        if daemons.reads_differently(entry.schedule):
-            return Stays("cron ignores what follows `#` or `~` in its times, and a job would not")
-        if entry.user and _RUN_PARTS.search(entry.command):
+        if (entry.user and _RUN_PARTS.search(entry.command)) or _PERIODIC.match(entry.command):
             return Stays("runs the scripts of packages")
         return Stays("reports to Everbell with `ping`") if _WATCHED.search(entry.command) else entry
 

@@ -1,0 +1,96 @@
+"""Finds valid lines that mean something else to the installed cron than to an import.
+
+The rules may name a line that would have worked. That is harmless, because it stays in cron.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from everbell.compat.crontab.installed import Cron
+from everbell.compat.crontab.model import Crontab, Entry, Source
+from everbell.compat.crontab.parse import TO_SUNDAY, variable_of
+
+_FLAGS = re.compile(r"\s(-[nqs]+)\s+\Z")
+_BUSYBOX_SETTING = re.compile(r"""\s*(?:MAILTO=[^\s#]*|(?:SHELL|PATH)=[^\s"'#]+)[ \t]*\Z""")
+_SHELL_COMMENT = re.compile(r"""(?:[^"'`\\(#{]|"[^"#\\]*"|'[^'#]*')*\s#""")
+
+
+def different_lines(cron: Cron, crontab: Crontab, text: str) -> dict[int, str]:
+    """Return how cron reads each such entry of a crontab with this ``text``, by its line."""
+    entries = {entry.line: entry for entry in crontab.entries}
+    variables: dict[str, str] = {}
+    reasons = {}
+    for number, line in enumerate(text.split("\n"), 1):
+        if entry := entries.get(number):
+            own = filter(None, _of_entry(cron, entry, line, crontab.source))
+            if why := next(own, "") or next(iter(variables.values()), ""):
+                reasons[number] = why
+        elif variable := variable_of(line):
+            variables.pop(variable[0], None)
+            if why := _of_variable(cron, *variable, line):
+                variables[variable[0]] = why
+    return reasons
+
+
+def of_command(cron: Cron, command: str, *, uses_percent: bool) -> str:
+    """Return how cron changes a command; "" = it doesn't.
+
+    ``uses_percent``: the line relies on the meaning that other crons give to ``%``.
+    """
+    if cron == "debian" and "\\\\" in command:
+        return "Debian's cron reads `\\\\` as one backslash, and a job keeps both"
+    if cron == "busybox" and uses_percent:
+        return "BusyBox gives `%` no special meaning"
+    if cron == "busybox" and "#" in command and not _SHELL_COMMENT.match(command):
+        return "BusyBox ends the command at `#`, and a job would not"
+    return ""
+
+
+def _of_entry(cron: Cron, entry: Entry, line: str, source: Source) -> Iterator[str]:
+    if "#" in entry.schedule or ("~" in entry.schedule and cron != "cronie"):
+        yield "cron ignores what follows `#` or `~` in its times, and a job would not"
+    if cron == "none":
+        return
+    start, command = line[: entry.command_at], line[entry.command_at :]
+    yield of_command(cron, entry.command, uses_percent="%" in command and source.dialect == "cron")
+    if line.endswith("\r"):
+        yield "cron passes the carriage return at its end to the command"
+    if entry.stdin == "\n" and command.endswith("%") and not command.endswith("%%"):
+        yield "after a final `%`, cron gives the command no input, and a job an empty line"
+    if (flags := _FLAGS.search(start)) and (cron, flags[1]) != ("cronie", "-n"):
+        yield f"this cron doesn't know `{flags[1]}`, so the command doesn't run"
+    if cron == "busybox":
+        yield _of_busybox_days(start.split())
+    elif days := TO_SUNDAY.search(start):
+        yield f"cron may read `{days[0]}` as no day at all; `{days[1]}-7` includes Sunday"
+    zones = {zone.removeprefix("Etc/") for zone in (entry.timezone, source.timezone)}
+    if cron != "cronie" and len(zones) > 1:
+        yield "this cron ignores CRON_TZ, and a job would obey it"
+    if cron != "cronie" and entry.jitter_s:
+        yield "this cron ignores RANDOM_DELAY, and a job would obey it"
+
+
+def _of_busybox_days(fields: list[str]) -> str:
+    if len(fields) < 5:
+        return ""
+    day, weekday = fields[2], fields[4]
+    if "7" in weekday:
+        return "BusyBox doesn't read 7 as Sunday"
+    if "*/" in day and day != "*/1":
+        return "BusyBox counts the steps of days from 0, and a job from 1"
+    if "*" not in {day, weekday} and ("*" in day or not weekday.isalnum()):
+        return "BusyBox has its own rule for a day of the month together with weekdays"
+    return ""
+
+
+def _of_variable(cron: Cron, name: str, value: str, line: str) -> str:
+    if cron == "busybox" and not _BUSYBOX_SETTING.match(line):
+        return f"BusyBox doesn't set {name:.40} as it is written, and a job would"
+    if cron == "debian" and name == "USER":
+        return "Debian's cron passes USER from the crontab, and a job gets the name of its user"
+    is_quoted_twice = len(value) > 1 and value[0] == value[-1] and value[0] in "\"'"
+    if cron == "debian" and (value != value.rstrip() or is_quoted_twice):
+        return f"Debian's cron drops the final spaces or inner quotes of {name:.40}"
+    return ""
