@@ -483,6 +483,7 @@ def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -
     assert "run as that user: ann, bob," in doctor
     assert "moved slow.timer" in as_root(machine, move)
     assert "tick.timer" not in machine.run("systemctl", "list-timers")
+    _change_the_originals(machine)
     _expire_an_account_and_boot(machine)
     each = {"root root one", "ann ann two", "shop bob", "timer-system root", "timer-ann ann"}
     expected = each | {"timer-bob bob"}
@@ -507,7 +508,29 @@ def test_a_machine_moves_in_and_out_again(machine: Machine, node: NodeProcess) -
     until(lambda: real_cron.ticks(machine, "original", ran) == each, 30, "the originals run")
     assert not json.loads(as_root(machine, "job get slow --json"))["data"]["enabled"]
     assert "nothing to change" in as_root(machine, "service uninstall")
+    assert "check-moved" not in as_root(machine, "job list")
     _compare_minutes(machine, plan, moved_minute, real_cron.last_minute(machine, "original"))
+
+
+def _change_the_originals(machine: Machine) -> None:
+    """No unit starts a moved timer, and the job of the move notices what people do."""
+    check = "job run check-moved-originals --wait"
+    as_root(machine, "job edit check-moved-originals --cron @yearly")
+    machine.run("systemd-run", "--wait", "-pWants=slow.timer", "-pAfter=slow.timer", "true")
+    assert machine.run("systemctl", "is-active", "slow.timer", check=False) == "inactive\n"
+    real_cron.sh(
+        machine,
+        "rm -r /etc/systemd/system/slow.timer.d; systemctl daemon-reload;"
+        "systemctl start slow.timer; mv /var/spool/cron/crontabs/leaver /srv",
+    )
+    said = as_root(machine, f"{check} 2>&1 || true")
+    assert "slow.timer is switched on again" in said
+    assert "`everbell job disable leaving`" in said
+    assert "can't see" not in said, "the job reads the database"
+    assert "check-moved-originals" in as_root(machine, "job list --failing")
+    machine.run("mv", "/srv/leaver", "/var/spool/cron/crontabs")
+    assert "switched off slow.timer" in as_root(machine, "import machine --move --skip-bad -y")
+    as_root(machine, check)
 
 
 def _expire_an_account_and_boot(machine: Machine) -> None:

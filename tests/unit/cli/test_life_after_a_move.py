@@ -96,11 +96,15 @@ class Life:
         with self.monkeypatch.context() as patch, contextlib.suppress(Killed):
             patch.setattr(record, "save", dying)
             self.machine(*MOVE)
+        self.machine.cli.capsys.readouterr()
         self.move()
 
     def move(self):
         self.deleted -= self.outside().keys()
+        if self.outside() & self.inside():
+            assert self.machine.cli("doctor", "--moved") == 1
         self.machine(*MOVE)
+        self.machine("doctor", "--moved")
         assert not self.outside()
         assert self.inside() == Counter(set(TASKS) - self.disabled - self.deleted)
 
@@ -116,7 +120,7 @@ class Life:
         self.monkeypatch.setattr(service_uninstall, "NODE", kind)
         self.monkeypatch.setattr(service_uninstall, "_stop_steps", lambda *_, **__: [stop])
         self.monkeypatch.setattr(service_uninstall, "_remove_steps", lambda *_, **__: [])
-        self.machine("service", "uninstall", "--yes")
+        self.said = self.machine("service", "uninstall", "--yes")
         assert (self.outside(), self.inside()) == (expected, Counter())
         assert at_the_stop == [expected], "no slot is lost while the node waits for its runs"
 
@@ -151,3 +155,11 @@ def test_an_original_that_returns_as_it_was_leaves_the_edits_of_its_job(life):
 def test_a_line_that_is_replaced_by_another_command_is_reported(life):
     life.machine.write("etc/cron.d/shop", "0 5 * * * root /bin/other\n")
     assert "has no line any more, but still runs" in life.machine(*MOVE)
+
+
+def test_the_uninstall_unblocks_timers_and_promises_no_line_that_is_gone(life):
+    life.change("changes", "gamma")
+    life.uninstall()
+    assert not list(life.machine.root.rglob("*.timer.d"))
+    assert "gamma" not in re.search(r"will run again: .*", life.said)[0]
+    assert "gamma" in re.search(r"only a similar line .*", life.said)[0]

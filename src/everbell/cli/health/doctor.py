@@ -28,8 +28,9 @@ from everbell.cli.health.doctor_checks import (
     zones,
 )
 from everbell.cli.health.doctor_containers import containers
+from everbell.cli.health.doctor_crontabs import misread_commands
 from everbell.cli.health.doctor_sign_in import sign_in
-from everbell.cli.messages import EXIT_FAILED, EXIT_OK, plain
+from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, plain, say
 from everbell.cli.output import print_json
 from everbell.config.fields import without_password
 from everbell.config.secrets import load_secrets, permission_note
@@ -57,12 +58,19 @@ MANY_WAL_BYTES = 512 * 1024 * 1024
 
 
 @click.command(cls=Command)
-def doctor() -> int:
+@click.option(
+    "--moved",
+    is_flag=True,
+    help="Only check the originals of moved jobs, as root. Exit code 1 if one is back or gone.",
+)
+def doctor(*, moved: bool) -> int:
     """Check configuration, secrets, database, clock and jobs. Changes nothing.
 
     Each line is ok, warn or bad, and says how to fix it. Exit code 1 if anything is bad.
     """
     at = state()
+    if moved:
+        return _only_moves(at)
     if at.server:
         at.load_here("doctor")
     findings = list(_examine(at))
@@ -70,6 +78,19 @@ def doctor() -> int:
         findings = [one for one in findings if (one.what, one.level) != ("jobs", OK)]
     _show(at, findings)
     return EXIT_FAILED if any(one.level == BAD for one in findings) else EXIT_OK
+
+
+def _only_moves(at: State) -> int:
+    if os.geteuid() != 0:
+        raise UsageError("only root can check the moved crontabs and timers", hint="use sudo")
+    findings = moves(is_alone=True)
+    problems = [finding for finding in findings if finding.level != OK]
+    if at.form == "json" or not problems:
+        _show(at, findings)
+    # `status` and alerts quote one line as the cause, so each line has its advice.
+    for problem in problems:
+        say(plain("; ".join(filter(None, (f"error: {problem.found}", problem.hint)))))
+    return EXIT_FAILED if problems else EXIT_OK
 
 
 def _show(at: State, findings: list[Finding]) -> None:
@@ -383,6 +404,7 @@ async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
 
     async with open_read_only(loaded) as store:
         settings = loaded.settings
-        return await check_work(
+        misread = await misread_commands(store, state().host())
+        return misread + await check_work(
             store, now_us, settings.sign_in.access, settings.engine.history_days
         )

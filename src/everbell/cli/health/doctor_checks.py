@@ -241,25 +241,18 @@ def service_unit(directory: str) -> Iterable[Finding]:
         yield Finding(WARN, "service", text, "run `sudo everbell service install` once")
 
 
-def moves() -> Iterable[Finding]:
-    """Check that each move has ended, and that its originals are still switched off."""
+def moves(*, is_alone: bool = False) -> list[Finding]:
+    """Check the originals of moved jobs. ``is_alone``: report only what needs an alert."""
     from everbell.cli.importing.moving import record
 
     try:
         if not (moved := record.load()):
-            return
-        from everbell.cli.importing.moving import originals  # most machines have no move
+            return [Finding(OK, "move", "this machine has no record of a move")] * is_alone
+        from everbell.cli.health.doctor_moves import check_originals  # most machines have no move
 
-        done = [it for it in moved if it.is_done]
-        back = [it.name for it in done if originals.jobs_on(it)]
+        return check_originals(moved, with_advice=not is_alone)
     except UserError as error:
-        yield Finding(BAD, "move", error.message, error.hint)
-        return
-    if interrupted := record.unfinished(moved):
-        yield Finding(BAD, "move", *interrupted)
-    if back:
-        text = f"switched on again after the move, so jobs may run twice: {', '.join(back[:10])}"
-        yield Finding(WARN, "move", text, "`everbell import machine --move` switches them off")
+        return [Finding(BAD, "move", error.message, error.hint)]
 
 
 def callbacks(settings: Settings) -> Iterable[Finding]:

@@ -16,17 +16,17 @@ from everbell.cli.api import Api
 from everbell.cli.base import Command, project_option, state, yes_option
 from everbell.cli.connection import connect
 from everbell.cli.importing import crontab_steps, import_systemd, importing
+from everbell.cli.importing.moving import drift, notices, originals, record, sources
 from everbell.cli.importing.moving import move as moves
-from everbell.cli.importing.moving import record, sources
 from everbell.cli.importing.moving.plan import Plan
 from everbell.cli.importing.moving.sources import Sources
-from everbell.cli.messages import EXIT_FAILED, EXIT_USAGE, UsageError, confirm, plain, say
-from everbell.cli.output import count, print_answer, print_json
+from everbell.cli.importing.moving.watcher import Watcher
+from everbell.cli.messages import EXIT_FAILED, EXIT_USAGE, UsageError, can_ask, confirm, plain, say
+from everbell.cli.output import count, print_answer, print_json, some
 from everbell.compat.crontab import Choices, files
 from everbell.compat.crontab.installed import KnownCron, installed_cron
 from everbell.core.importing import local_zone
 from everbell.domain.errors import ConflictError
-from everbell.domain.records import FINISHING_ROLE, LIVING
 from everbell.telemetry.clock import SystemClock
 
 COLUMNS = [(it.upper(), it) for it in ("change", "job", "user", "schedule", "source")]
@@ -48,6 +48,12 @@ COLUMNS = [(it.upper(), it) for it in ("change", "job", "user", "schedule", "sou
 )
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
 @click.option("--skip-bad", is_flag=True, help="Leave what can't be read, import the rest.")
+@click.option(
+    "--accept",
+    metavar="NAME",
+    multiple=True,
+    help="Import nothing; accept what `doctor` reports about this moved job, file or timer.",
+)
 @yes_option
 def machine(**given: Any) -> int | None:
     """Import all users' crontabs, /etc/crontab, /etc/cron.d and the enabled timers.
@@ -58,6 +64,12 @@ def machine(**given: Any) -> int | None:
     if os.geteuid() != 0:
         hint = "use sudo; `crontab -l | everbell import crontab -` imports your own"
         raise UsageError("only root can read all crontabs and timers", hint=hint)
+    if given["accept"]:
+        if given["move"] or given["dry_run"]:
+            raise UsageError("--accept can't be combined with --move or --dry-run")
+        with record.locked():
+            drift.accept(given["accept"])
+        return None
     host, _ = importing.machine(None, watch=False)
     api = connect(state(), changes=not given["dry_run"])
     is_moving = given["move"] and not given["dry_run"]
@@ -113,11 +125,26 @@ def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
     rows = _rows(plan, answer)
     if state().form == "table":
         _show(rows, found, answer)
-    is_whole = True
+    findings += notices.show(plan, found, policies)
+    watcher = Watcher(api, plan.nodes, host, given["project"])
+    has_moved = any(original.server == moves.server() for original in record.load())
+    loose = _announce(api, watcher, given) if rows or has_moved else []
+    is_whole, is_moving = True, given["move"] and not dry_run
     if not rows:
         say("there is nothing to import")
-    elif given["move"] and not dry_run:
-        is_whole = _move(api, plan, found, host, given)
+        # A script that repeats a finished move needs no --yes.
+        if (
+            is_moving
+            and has_moved
+            and (loose or watcher.is_missing)
+            and (given["yes"] or can_ask())
+        ):
+            confirm("Make these changes to the earlier move?", yes=given["yes"])
+            watcher.add()
+            _switch_off(loose)
+    elif is_moving:
+        is_whole = _move(api, plan, found, host, given, watcher)
+        _switch_off(loose)
         answer["data"]["applied"] = True
     elif not dry_run:
         _say_how_to_switch_off(plan, found, given)
@@ -128,22 +155,42 @@ def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
     return None if is_whole else EXIT_FAILED
 
 
+def _announce(api: Api, watcher: Watcher, given: Mapping[str, Any]) -> list[record.Original]:
+    """Say what a move does besides its jobs, and return the timers that it switches off again."""
+    if not (given["move"] or given["dry_run"]):
+        return []
+    watcher.announce()
+    excluded = {name.removesuffix(".timer") for name in given["exclude"]}
+    loose = [old for old in moves.loose_timers(api) if Path(old.timer).stem not in excluded]
+    if names := some([timer.name for timer in loose]):
+        say(f"note: a move keeps other units from starting these moved timers: {plain(names)}")
+    return loose
+
+
+def _switch_off(timers: Sequence[record.Original]) -> None:
+    for timer in timers:
+        originals.switch_off(timer)
+        say(f"switched off {plain(timer.name)}")
+
+
 def _finish_earlier(api: Api, host: str, *, yes: bool) -> None:
     for it in record.load():
-        if not it.is_done and it.server != _server(api):
-            message = f"that move stores its jobs in {it.server}, not in {_server(api)}"
+        if not it.is_done and it.server != moves.server():
+            message = f"that move stores its jobs in {it.server}, not in {moves.server()}"
             raise ConflictError(message, hint="name it with --config or --server")
     _runner(api.call("nodes_list")["data"], host, ())
     confirm("Finish that move?", yes=yes)
     moves.finish(api)
 
 
-def _move(api: Api, plan: Plan, found: Sources, host: str, given: Mapping[str, Any]) -> bool:
+def _move(
+    api: Api, plan: Plan, found: Sources, host: str, given: Mapping[str, Any], watcher: Watcher
+) -> bool:
     """Move the jobs of a plan; return whether all were moved."""
     bodies = [body for batch in plan.batches for body in batch.bodies]
     by_agent = "agent" in _runner(plan.nodes, host, bodies)["roles"]
     confirm(f"Move {count(len(bodies), 'job')}, and switch the originals off?", yes=given["yes"])
-    about = {"server": _server(api), "by_agent": by_agent, "command": _command(given)}
+    about = {"server": moves.server(), "by_agent": by_agent, "command": _command(given)}
     new = [replace(it, **about) for batch in plan.batches for it in batch.originals]
     paths = {it.path for it in new}
     moves.keep_copies({it.path: it.data for it in found.tables if str(it.path) in paths})
@@ -151,6 +198,7 @@ def _move(api: Api, plan: Plan, found: Sources, host: str, given: Mapping[str, A
     plan.send(dry_run=False, moving=True)
     plan.add_alerts(dry_run=False)
     moves.note_stored(api, given["project"])
+    watcher.add()  # first, so that it also reports a move that is interrupted
     is_whole = moves.finish(api)
     if is_whole:
         say(f"done; `everbell service uninstall{' --agent' * by_agent}` restores the originals")
@@ -161,23 +209,14 @@ def _move(api: Api, plan: Plan, found: Sources, host: str, given: Mapping[str, A
 
 def _runner(nodes: Sequence[Any], host: str, bodies: Sequence[Any]) -> Mapping[str, Any]:
     """Return the node or agent that will run the jobs. Raises ConflictError if none can."""
-    living = [it for it in nodes if it["state"] in LIVING and FINISHING_ROLE not in it["roles"]]
-    own = [it for it in living if it["host"] == host and {"worker", "agent"} & set(it["roles"])]
-    if not own:
+    if (node := moves.runner_on(host, nodes)) is None:
         message = f"no node or agent is running on {host}, so the jobs would stop"
         raise ConflictError(message, hint="`everbell service install --no-sandbox` starts one")
-    node: Mapping[str, Any] = min(own, key=lambda it: "agent" in it["roles"])
     for user in sorted({it["action"].get("user") or "" for it in bodies} - {""}):
         if "agent" not in node["roles"] and not importing.can_run_as(node["labels"], user):
             message = f"the node can't run commands as {user}, so the jobs would fail"
             raise ConflictError(message, hint="run it as the service: `everbell service install`")
     return node
-
-
-def _server(api: Api) -> str:
-    if api.is_local:
-        return str(state().load(notes=False).directory)
-    return state().server or os.environ.get("EVERBELL_SERVER", "")
 
 
 def _command(given: Mapping[str, Any]) -> str:

@@ -30,7 +30,7 @@ from everbell.cli.messages import (
     plain,
     say,
 )
-from everbell.cli.output import count
+from everbell.cli.output import count, some
 from everbell.cli.server import service
 from everbell.cli.server.service import AGENT, NODE, Kind, Step, run_program
 from everbell.client.errors import ClientError
@@ -80,6 +80,9 @@ def uninstall(
     restores = [
         Step(_restore_text(it, own, jobs), partial(_restore, api, it, own)) for it, own in back
     ]
+    watchers = {original.watcher for original in moved}
+    stopping = [job for job in stopping if job["uuid"] not in watchers]
+    restores[:0] = _watcher_steps(api, jobs or {}, watchers) if back else ()
     # A stop waits for running jobs, and meanwhile no slot would run. But only a stop keeps jobs
     # that can't be disabled from running beside their originals.
     steps = [*restores, *stops] if api else [*stops, *restores]
@@ -104,6 +107,16 @@ def uninstall(
     if record.directory().exists():
         note(f"{record.directory()} keeps the record of the move, and copies of the crontabs")
     note(f"the program stays: {service.own_program()}")
+
+
+def _watcher_steps(api: Api | None, jobs: Jobs, uuids: set[str]) -> Iterator[Step]:
+    """Yield the steps that delete the job which checks the moved originals."""
+    if api:
+        for uuid in uuids & jobs.keys():
+            delete = partial(api.call, "jobs_delete", uuid)
+            yield Step(f"delete the job {jobs[uuid]['name']}", delete)
+    elif any(uuids):
+        note("on the server, delete the job that checks this machine's moved originals")
 
 
 def _take(steps: Sequence[Step], paused: Sequence[str]) -> None:
@@ -189,7 +202,7 @@ def _restore(api: Api | None, original: Original, jobs: Sequence[MovedJob]) -> N
     originals.switch_on(original, jobs)
     for job in jobs:
         # Otherwise both would run it after the next `service install`.
-        if api and (stored := move.stored_job(api, job)):
+        if api and (stored := move.stored_job(api, job.uuid)):
             move.give_back(api, stored)
     if jobs and api is None:
         names = _some([it.name for it in jobs])
@@ -204,8 +217,11 @@ def _say_what_stops(
     stopping: Sequence[Mapping[str, Any]],
 ) -> None:
     ids = {it.uuid for it in restored}
-    if restored:
-        say(f"cron and systemd will run again: {_some([it.name for it in restored])}")
+    replaced = {job for original in moved for job in originals.jobs_replaced(original)}
+    if names := [job.name for job in restored if job not in replaced]:
+        say(f"cron and systemd will run again: {_some(names)}")
+    if names := [job.name for job in restored if job in replaced]:
+        say(f"warning: cron has only a similar line for these jobs, not their own: {_some(names)}")
     if jobs is None:
         names = [job.name for it in moved for job in it.jobs if job.uuid not in ids]
         among = f", including {_some(names)}" if names else ""
@@ -288,5 +304,4 @@ def _delete(directory: Path) -> None:
 
 
 def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMED:,} more" if len(names) > NAMED else ""
-    return plain(", ".join(names[:NAMED])) + more
+    return plain(some(names, NAMED))

@@ -21,19 +21,16 @@ def _note(code: str, message: str, hint: str = "") -> Finding:
     return Finding(level="note", code=code, message=message, hint=hint)
 
 
-_ALWAYS = (
-    _note(
-        "missed",
-        "cron never catches up; here the latest missed run starts late, as with anacron",
-        "to get cron's behavior: --misfire skip",
-    ),
-    _note(
-        "overlap",
-        "cron starts a command again while it is still running; here that run is skipped",
-        "to get cron's behavior: --overlap allow",
-    ),
+MISSED = _note(
+    "missed",
+    "cron never catches up; here the latest missed run starts late, as with anacron",
+    "to get cron's behavior: --misfire skip",
 )
-"""Differences that concern every crontab."""
+OVERLAP = _note(
+    "overlap",
+    "cron starts a command again while it is still running; here that run is skipped",
+    "to get cron's behavior: --overlap allow",
+)
 
 
 def of_entry(entry: Entry, schedule: Schedule | None, now_us: int) -> list[Finding]:
@@ -95,4 +92,4 @@ def of_file(source: Source, entries: Sequence[Entry]) -> list[Finding]:
     found.append(_note("mail", what, "`everbell run logs --job NAME` shows it"))
     what = "as under cron, a run never starts twice, so these jobs are not retried"
     found.append(_note("delivery", what, "to allow retries: --delivery at-least-once"))
-    return [*found, *_ALWAYS]
+    return [*found, MISSED, OVERLAP]

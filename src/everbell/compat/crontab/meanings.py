@@ -13,7 +13,7 @@ from everbell.compat.crontab.model import Crontab, Entry, Source
 from everbell.compat.crontab.parse import TO_SUNDAY, variable_of
 
 _FLAGS = re.compile(r"\s(-[nqs]+)\s+\Z")
-_BUSYBOX_SETTING = re.compile(r"""\s*(?:MAILTO=[^\s#]*|(?:SHELL|PATH)=[^\s"'#]+)[ \t]*\Z""")
+_BUSYBOX_SETTING = re.compile(r"""\s*(?:MAILTO=[^\s#]*|SHELL=[^\s"'#]+)[ \t]*\Z""")
 _SHELL_COMMENT = re.compile(r"""(?:[^"'`\\(#{]|"[^"#\\]*"|'[^'#]*')*\s#""")
 
 
@@ -87,7 +87,7 @@ def _of_busybox_days(fields: list[str]) -> str:
 
 def _of_variable(cron: Cron, name: str, value: str, line: str) -> str:
     if cron == "busybox" and not _BUSYBOX_SETTING.match(line):
-        return f"BusyBox doesn't set {name:.40} as it is written, and a job would"
+        return f"BusyBox may not set {name:.40} as it is written, and a job would"
     if cron == "debian" and name == "USER":
         return "Debian's cron passes USER from the crontab, and a job gets the name of its user"
     is_quoted_twice = len(value) > 1 and value[0] == value[-1] and value[0] in "\"'"

@@ -13,6 +13,7 @@ MARK = "#moved-to-everbell# "
 TAG = MOVED_TAG
 MAX_PAIRS = 250_000
 """Comparisons of edited lines with jobs. With more, only equal commands and names match."""
+ENTRY = re.compile(r"\s*[\d*@~-]")
 REDIRECT = re.compile(r"[12&]?>>?\s*/dev/null|2>&1")
 
 
@@ -49,7 +50,7 @@ def returned(moved: Sequence[str], lines: Sequence[str], *, system: bool) -> dic
     found = {at: waiting[text].pop(0) for at, text in enumerate(lines) if waiting.get(text)}
     there = set(lines)
     gone = [it for text, left in waiting.items() if MARK + text not in there for it in left]
-    new = [at for at, it in enumerate(lines) if at not in found and re.match(r"\s*[\d*@~-]", it)]
+    new = [at for at, it in enumerate(lines) if at not in found and ENTRY.match(it)]
     if len(gone) * len(new) > MAX_PAIRS:
         return found
     scores = [(-_likeness(moved[it], lines[at], system), at, it) for it in gone for at in new]

@@ -12,6 +12,8 @@ from everbell.compat.systemd import accounts, syntax
 
 SYSTEM = ("/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib")
 """The directories with ``systemd/system`` and ``systemd/user``, highest priority first."""
+MOVED_DROP_IN = "zz-moved-to-everbell.conf"
+"""Keeps a moved timer from starting. It sorts last, because a later file can reset conditions."""
 MAX_SETTINGS = 1000
 Read = Callable[[Path], str]
 """Returns the text of a file. Raises NotImported."""
@@ -151,6 +153,7 @@ class Directories:
         folders = [path / f"{it}.d" for path in self._paths for it in _names(name)]
         for folder in (*folders, *(path / f"{name.rpartition('.')[2]}.d" for path in self._paths)):
             drop_ins = {it.name: it for it in folder.glob("*.conf")} | drop_ins
+        drop_ins.pop(MOVED_DROP_IN, None)
         found: list[tuple[str, str, str]] = []
         for one in (file, *(drop_ins[it] for it in sorted(drop_ins))):
             text = self.read(one)

@@ -11,8 +11,25 @@ from everbell.cli.importing.moving.record import MovedJob
 from everbell.cli.importing.moving.sources import Table
 from everbell.cli.messages import note, plain, say
 from everbell.compat.crontab import moved
+from everbell.domain.records import LIVING
 
 _WHEN = ("schedule", "timezone")
+
+
+def under_new_host(jobs: Mapping[str, Any], host: str, nodes: Iterable[Any]) -> dict[str, Any]:
+    """Return the jobs that this machine moved under an earlier name, with their owner of today.
+
+    If a node with that name is alive, this machine is a copy of it, and the jobs aren't its own.
+    """
+    uuids = {job.uuid for original in record.load() for job in original.jobs}
+    taken = {host, *(node["host"] for node in nodes if node["state"] in LIVING)}
+    renamed = {}
+    for name, job in jobs.items():
+        kind, *place = job["owner"].split(":", 2)
+        is_moved = job["uuid"] in uuids and kind in {"crontab", "systemd"}
+        if is_moved and place and place[0] not in taken:
+            renamed[name] = job | {"owner": ":".join([kind, host, *place[1:]])}
+    return renamed
 
 
 class Earlier:
@@ -43,7 +60,9 @@ class Earlier:
     def returned(self, table: Table) -> dict[int, MovedJob]:
         """Return the job of each line that is back, by the line's number."""
         jobs = [it for it in self.of(str(table.path)) if self.name(it)]
-        return originals.returned(str(table.path), jobs, table.data)
+        own = (original for original in self._done if original.path == str(table.path))
+        others = [line for original in own for line in original.other_lines]
+        return originals.returned(str(table.path), jobs, table.data, others)
 
     def names_of(self, table: Table) -> list[str]:
         """Return the job of each entry, or "", and warn about jobs that a new line may replace."""
@@ -58,7 +77,7 @@ class Earlier:
     def warn_about(self, jobs: Iterable[MovedJob], lack: str) -> None:
         """Warn about those of the jobs that are enabled, although their original is gone."""
         for job in jobs:
-            if self._stored.get(job.uuid, {}).get("enabled"):
+            if self._stored.get(job.uuid, {}).get("enabled") and "gone" not in job.accepted:
                 say(f"warning: `{plain(self.name(job))}` {lack} any more, but still runs")
 
     def moving(self, body: dict[str, Any], line: str = "") -> MovedJob:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -11,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from everbell.cli.api import Api
+from everbell.cli.base import state
 from everbell.cli.importing import importing
 from everbell.cli.importing.moving import originals, record
 from everbell.cli.importing.moving.record import MovedJob, Original
@@ -19,10 +21,36 @@ from everbell.cli.output import count
 from everbell.client.errors import NotFound
 from everbell.compat.crontab.moved import TAG
 from everbell.domain.job import US
+from everbell.domain.records import FINISHING_ROLE, LIVING
 from everbell.domain.schedule import parse_schedule
 from everbell.telemetry.clock import SystemClock
 
 POLL_S = 1.0
+
+
+def server() -> str:
+    """Return the URL or the directory in which this command finds jobs."""
+    url = state().server or os.environ.get("EVERBELL_SERVER")
+    return url or str(state().load(notes=False).directory)
+
+
+def runner_on(host: str, nodes: Sequence[Any]) -> Mapping[str, Any] | None:
+    """Return the node that runs the commands of a machine, or else its agent."""
+    living = [it for it in nodes if it["state"] in LIVING and FINISHING_ROLE not in it["roles"]]
+    own = [it for it in living if it["host"] == host and {"worker", "agent"} & set(it["roles"])]
+    return min(own, key=lambda it: "agent" in it["roles"], default=None)
+
+
+def loose_timers(api: Api) -> list[Original]:
+    """Return the disabled timers of earlier moves that can still run beside their jobs."""
+    timers = (old for old in record.load() if old.is_done and old.timer and originals.has_unit(old))
+    return [
+        timer
+        for timer in timers
+        if not originals.jobs_on(timer)
+        and (not originals.is_blocked(timer) or originals.is_active(timer))
+        and any((stored_job(api, job.uuid) or {}).get("enabled") for job in timer.jobs)
+    ]
 
 
 def keep_copies(contents: Mapping[Path, bytes]) -> None:
@@ -64,7 +92,7 @@ def finish(api: Api) -> bool:
     everything = record.load()
     done, left = ([it for it in everything if it.is_done is flag] for flag in (True, False))
     waiting = [it for it in left if all(job.uuid for job in it.jobs)]
-    stored = {job.uuid: stored_job(api, job) for it in waiting for job in it.jobs}
+    stored = {job.uuid: stored_job(api, job.uuid) for it in waiting for job in it.jobs}
     is_whole = len(waiting) == len(left)
     started = set[str]()
     while waiting:
@@ -103,6 +131,7 @@ def _enable(api: Api, original: Original, stored: Mapping[str, Any]) -> tuple[Mo
     if off:
         say(f"moved {plain(original.name)}: {count(len(off), 'job')}")
     if len(off) < len(original.jobs):
+        originals.unblock(original)
         say(f"warning: {plain(original.name)} has changed since the import; what runs there stays")
     return tuple(off)
 
@@ -130,10 +159,10 @@ def _with(done: Sequence[Original], new: Original) -> list[Original]:
     return [it for it in (*others, new) if it.jobs]
 
 
-def stored_job(api: Api, job: MovedJob) -> dict[str, Any] | None:
+def stored_job(api: Api, uuid: str) -> dict[str, Any] | None:
     """Return a job as it is now; None if it is gone, or was never stored."""
     try:
-        return dict(api.call("jobs_get", job.uuid)["data"]) if job.uuid else None
+        return dict(api.call("jobs_get", uuid)["data"]) if uuid else None
     except NotFound:
         return None
 

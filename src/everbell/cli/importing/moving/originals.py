@@ -8,19 +8,28 @@ import os
 import pwd
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
+from everbell.cli.importing.import_systemd import read_unit
 from everbell.cli.importing.moving import record
 from everbell.cli.importing.moving.record import MovedJob, Original
 from everbell.cli.input_files import CRONTAB
 from everbell.cli.messages import say
+from everbell.compat.both_days import NotImported
 from everbell.compat.crontab import files, moved
 from everbell.compat.systemd.accounts import account_of, acting_as
+from everbell.compat.systemd.units import MOVED_DROP_IN, Directories
 from everbell.telemetry.clock import SystemClock
 
 QUIET_S = (5, 50)
 """The part of a minute in which cron has started its jobs, and won't look at its files soon."""
+_NEVER = """\
+# Everbell runs this timer's work. This condition is never true, so no other unit starts the timer.
+# `everbell service uninstall` removes this file.
+[Unit]
+ConditionPathExists=!/
+"""
 
 
 def digest(data: bytes) -> str:
@@ -44,7 +53,7 @@ def wait_for_quiet() -> None:
 def switch_off(original: Original) -> None:
     """Switch a timer off, or a crontab's lines if it hasn't changed since the import."""
     if original.path:
-        data = _content(original)
+        data = content(original)
         if digest(data) == original.digest:
             lines = {job.line for job in original.jobs}
             _replace(Path(original.path), moved.switched_off(data, lines))
@@ -52,6 +61,7 @@ def switch_off(original: Original) -> None:
     if _is_orphan(original):
         return
     with _as_owner(original):
+        _block(_drop_in(original))
         for link in original.links:
             Path(link).unlink(missing_ok=True)
     # The service that the timer has started continues.
@@ -60,11 +70,63 @@ def switch_off(original: Original) -> None:
     _systemctl(original, "daemon-reload")
 
 
+def _units_folder(original: Original) -> Path:
+    if not original.user:
+        return record.ROOT / "etc/systemd/system"
+    return record.ROOT / pwd.getpwnam(original.user).pw_dir.lstrip("/") / ".config/systemd/user"
+
+
+def _drop_in(original: Original) -> Path:
+    return _units_folder(original) / f"{original.timer}.d" / MOVED_DROP_IN
+
+
+def _block(drop_in: Path) -> None:
+    drop_in.parent.mkdir(parents=True, exist_ok=True)
+    drop_in.unlink(missing_ok=True)
+    with drop_in.open("x") as file:
+        file.write(_NEVER)
+        os.fchmod(file.fileno(), 0o644)
+
+
+def unblock(original: Original) -> None:
+    """Allow a timer to start again, without enabling it."""
+    if not is_blocked(original):
+        return
+    with _as_owner(original):
+        _drop_in(original).unlink()
+        with contextlib.suppress(OSError):  # it has other files
+            _drop_in(original).parent.rmdir()
+    _systemctl(original, "daemon-reload")
+
+
+def is_blocked(original: Original) -> bool:
+    """Return whether a move keeps a timer from starting."""
+    return bool(original.timer) and not _is_orphan(original) and _drop_in(original).is_file()
+
+
+def is_active(original: Original) -> bool:
+    """Return whether a timer waits for its next slot, even if it isn't enabled."""
+    if _is_orphan(original):
+        return False
+    return _systemctl(original, "show", "--value", "-pActiveState", original.timer) == "active"
+
+
+def has_unit(original: Original) -> bool:
+    """Return whether a timer's file and user exist, and the timer isn't masked."""
+    if _is_orphan(original):
+        return False
+    try:
+        file = Directories(_units_folder(original), read_unit).file(original.timer)
+    except NotImported:
+        return False
+    return file is not None and file.is_file()
+
+
 def jobs_off(original: Original) -> list[MovedJob]:
     """Return the jobs whose line or timer is switched off, and can be switched on again."""
     if not original.path:
         return [] if jobs_on(original) or _is_orphan(original) else list(original.jobs)
-    lines = set(moved.lines_of(_content(original)))
+    lines = set(moved.lines_of(content(original)))
     return [it for it in original.jobs if moved.MARK + it.line in lines and it.line not in lines]
 
 
@@ -72,13 +134,29 @@ def jobs_on(original: Original) -> list[MovedJob]:
     """Return the jobs that cron or systemd runs."""
     if not original.path:
         return list(original.jobs) if any(map(os.path.lexists, original.links)) else []
-    back = set(returned(original.path, original.jobs, _content(original)).values())
+    data = content(original)
+    back = set(returned(original.path, original.jobs, data, original.other_lines).values())
     return [it for it in original.jobs if it in back]
 
 
-def returned(path: str, jobs: Sequence[MovedJob], data: bytes) -> dict[int, MovedJob]:
-    """Return the moved job of each line that is back in a crontab, even changed, by its number."""
+def jobs_replaced(original: Original) -> list[MovedJob]:
+    """Return the jobs for which cron runs a similar line, but not their own."""
+    if not original.path:
+        return []
+    lines = set(moved.lines_of(content(original)))
+    return [job for job in jobs_on(original) if job.line not in lines]
+
+
+def returned(
+    path: str, jobs: Sequence[MovedJob], data: bytes, other_lines: Collection[str]
+) -> dict[int, MovedJob]:
+    """Return the moved job of each line that is back in a crontab, even changed, by its number.
+
+    ``other_lines`` were there before, so none of them is a changed line, however similar.
+    """
     system, lines = not files.is_spool(Path(path).parent), moved.lines_of(data)
+    others = set(other_lines) - {job.line for job in jobs}
+    lines = ["" if line in others else line for line in lines]
     found = moved.returned([it.line for it in jobs], lines, system=system)
     return {at + 1: jobs[index] for at, index in found.items()}
 
@@ -94,10 +172,11 @@ def is_running(original: Original) -> bool:
 def switch_on(original: Original, jobs: Sequence[MovedJob]) -> None:
     """Let cron run the lines of these jobs again, or systemd the timer."""
     if original.path:
-        data = _content(original)
+        data = content(original)
         if (restored := moved.switched_on(data, [job.line for job in jobs])) != data:
             _replace(Path(original.path), restored)
         return
+    unblock(original)
     if not jobs or _is_orphan(original):
         return
     account = account_of(original.user) if original.user else None
@@ -122,7 +201,8 @@ def _is_orphan(original: Original) -> bool:
     return bool(original.user) and account_of(original.user) is None
 
 
-def _content(original: Original) -> bytes:
+def content(original: Original) -> bytes:
+    """Return a crontab as it is now; nothing if it is gone."""
     path = Path(original.path)
     return CRONTAB.read_bytes(path) if path.is_file() else b""
 

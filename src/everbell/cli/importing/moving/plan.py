@@ -12,7 +12,7 @@ from everbell.cli.api import Api
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.import_systemd import Timer
 from everbell.cli.importing.moving import originals, sources
-from everbell.cli.importing.moving.earlier import Earlier
+from everbell.cli.importing.moving.earlier import Earlier, under_new_host
 from everbell.cli.importing.moving.record import Original
 from everbell.cli.importing.moving.sources import Sources, Table
 from everbell.compat.crontab import Choices, Owner, files, moved
@@ -54,6 +54,8 @@ class Plan:
         self._api, self._found, self._host, self._project = api, found, host, project
         self._jobs = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
         self._ids = {it["id"] for it in self._jobs.values()}
+        self._renamed = under_new_host(self._jobs, host, self.nodes)
+        self._jobs |= self._renamed
         self._earlier = Earlier(self._jobs)
         self._add_timers(timers)  # first, because lines can take any name
         groups = list(self._by_owner([it for it in found.tables if it.crontab.entries]))
@@ -83,7 +85,8 @@ class Plan:
         crontab_steps.add_alerts(self._api, list(self.alerts.values()), common)
 
     def _add(self, batch: Batch) -> None:
-        self.batches.append(batch)
+        is_renamed = any(body["name"] in self._renamed for body in batch.bodies)
+        self.batches.append(batch._replace(take_over=batch.take_over or is_renamed))
         for body in batch.bodies:
             self._jobs[body["name"]] = {"enabled": True, "tags": [], **body, "owner": batch.owner}
 
@@ -161,7 +164,16 @@ class Plan:
         for path, data, crontab in tables:
             lines = moved.lines_of(data)
             jobs = [self._earlier.moving(next(each), lines[it.line - 1]) for it in crontab.entries]
-            found.append(Original(jobs=tuple(jobs), path=str(path), digest=originals.digest(data)))
+            others = set(filter(moved.ENTRY.match, lines)) - {job.line for job in jobs}
+            found.append(
+                Original(
+                    jobs=tuple(jobs),
+                    path=str(path),
+                    digest=originals.digest(data),
+                    other_lines=tuple(sorted(others)),
+                    cron=self._found.cron,
+                )
+            )
         places = crontab_steps.places_of(read)
         self._add(Batch(str(owner), fitted.bodies, places, found, fitted.take_over or bool(copies)))
 

@@ -7,6 +7,7 @@ import fcntl
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
@@ -18,12 +19,15 @@ from everbell.domain.job import Record
 ROOT = Path("/")
 """The root directory of the machine."""
 _FILE = FileKind("the record of a move", 64 * MIB, ConfigError)
+Change = Literal["back", "blocked", "gone", "differs"]
+"""An original runs again, is enabled but can't start, was removed, or had another meaning."""
 
 
 class MovedJob(Record, frozen=True):
     """A job, with the ``line`` of its crontab. ``work``: a digest of its schedule and command.
 
     ``keeps_state``: it was moved before, so this move neither disables nor enables it.
+    ``accepted``: the changes of its original that are no longer reported.
     """
 
     name: str
@@ -31,6 +35,7 @@ class MovedJob(Record, frozen=True):
     uuid: str = ""
     work: str = ""
     keeps_state: bool = False
+    accepted: tuple[Change, ...] = ()
 
 
 class Original(Record, frozen=True):
@@ -40,6 +45,9 @@ class Original(Record, frozen=True):
     ``service``, the ``links`` that enable it with their targets, and a ``user`` unless it is the
     system's. ``server`` is the directory or URL that has the jobs; ``by_agent``: an agent runs
     them. ``command`` began the move, and ``is_done`` says that its last step has ended.
+
+    ``other_lines`` stayed in the crontab. ``cron`` decided what its lines mean; "" = the move
+    didn't ask. ``watcher`` is the uuid of the job that checks the original.
     """
 
     jobs: tuple[MovedJob, ...] = ()
@@ -53,6 +61,9 @@ class Original(Record, frozen=True):
     by_agent: bool = False
     command: str = ""
     is_done: bool = False
+    other_lines: tuple[str, ...] = ()
+    cron: str = ""
+    watcher: str = ""
 
     @property
     def name(self) -> str:
@@ -105,6 +116,15 @@ def locked() -> Iterator[None]:
     except OSError as error:
         message = f"can't change {error.filename or 'a file'}: {error.strerror}"
         raise ConfigError(message, hint="fix that, then run this command again") from None
+
+
+def is_locked() -> bool:
+    """Return whether a move is running."""
+    try:
+        with locked():
+            return False
+    except ConflictError:
+        return True
 
 
 def unfinished(originals: Sequence[Original]) -> tuple[str, str] | None:

@@ -1,0 +1,38 @@
+"""The part of ``everbell doctor`` about jobs that were imported from a crontab without a move."""
+
+from __future__ import annotations
+
+from everbell.cli.output import some
+from everbell.compat.crontab.installed import installed_cron
+from everbell.compat.crontab.jobs import WITH_INPUT
+from everbell.compat.crontab.meanings import of_command
+from everbell.core.lookup import all_jobs
+from everbell.domain.jobs.tags import MOVED_TAG
+from everbell.ports.store import JobFilter, Store
+from everbell.usecases.health.doctor import WARN, Finding
+
+SEARCHED = 20_000
+"""Enabled jobs that are read; twice as many as one import can have."""
+
+
+async def misread_commands(store: Store, host: str) -> list[Finding]:
+    """Name the jobs of this machine's crontabs whose command its cron reads differently."""
+    if (cron := installed_cron()) not in {"debian", "busybox"}:
+        return []
+    names: dict[str, list[str]] = {}
+    left = SEARCHED
+    async for job in all_jobs(store, JobFilter(enabled=True, without_copies=True)):
+        definition = job.definition
+        if definition.owner.startswith(f"crontab:{host}:") and MOVED_TAG not in definition.tags:
+            argv = getattr(definition.action, "argv", ())
+            has_input = WITH_INPUT in argv
+            command = "".join(argv[4:5] if has_input else argv[2:3])
+            if why := of_command(cron, command, uses_percent=has_input):
+                names.setdefault(why, []).append(job.name)
+        if not (left := left - 1):
+            break
+    hint = "check the command that `everbell job get NAME` shows"
+    return [
+        Finding(WARN, "imports", f"{some(jobs)} may differ from what cron did: {why}", hint)
+        for why, jobs in names.items()
+    ]

@@ -1,0 +1,77 @@
+"""The part of ``everbell doctor`` about the crontabs and timers that this machine has moved."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+
+from everbell.cli.importing.moving import drift, record
+from everbell.cli.importing.moving.drift import Drift
+from everbell.cli.importing.moving.record import Original
+from everbell.cli.messages import plain
+from everbell.cli.output import some
+from everbell.compat.systemd.units import MOVED_DROP_IN
+from everbell.domain.errors import UserError
+from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
+
+_ACCEPT = "everbell import machine --accept"
+
+
+def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Finding]:
+    """Check that each move has ended, and that its originals are as it left them.
+
+    ``with_advice``: also report what is no reason for an alert.
+    """
+    findings, drifts = [], list[Drift]()
+    if (interrupted := record.unfinished(moved)) and (with_advice or not record.is_locked()):
+        findings.append(Finding(BAD, "move", *interrupted))
+    done = [original for original in moved if original.is_done]
+    for original in done:
+        try:
+            drifts += drift.changes_of(original)
+            drifts += drift.misread_lines(original) if with_advice else ()
+        except (UserError, OSError) as error:
+            findings.append(Finding(BAD, "move", f"can't check {original.name}: {error}"))
+    drifts = [change for change in drifts if not change.is_settled({})]
+    watchers = [(original, original.watcher) for original in done if with_advice]
+    stored = drift.read_jobs(
+        [*watchers, *((change.original, change.job.uuid) for change in drifts)]
+    )
+    groups: dict[tuple[str, ...], list[Drift]] = {}
+    for change in drifts:
+        if not change.is_settled(stored):
+            groups.setdefault((change.original.name, change.change, change.why), []).append(change)
+    for group in groups.values():
+        text, hint = _describe(group[0], [change.name(stored) for change in group])
+        if group[0].change in {"back", "gone"} and group[0].job.uuid not in stored:
+            hint += f"; this machine can't see a disabled job, so then also run `{_ACCEPT} JOB`"
+        findings.append(Finding(WARN, "move", text, plain(hint)))
+    findings += _unwatched(done, stored) if with_advice and done else ()
+    return findings or [Finding(OK, "move", "no moved crontab line or timer needs attention")]
+
+
+def _describe(change: Drift, names: Sequence[str]) -> tuple[str, str]:
+    original, jobs = change.original, some(names)
+    job = shlex.quote(names[0]) if len(names) == 1 else "JOB"
+    disable = f"`everbell job disable {job}`"
+    match change.change:
+        case "back":
+            text = f"{original.name} is switched on again, so jobs may run twice: {jobs}"
+            return text, f"`{original.command}` switches it off; to keep it, run {disable}"
+        case "blocked":
+            text = f"{original.name} is enabled again, but can't start since its move to {jobs}"
+            undo = f"to go back, run {disable} and remove {original.timer}.d/{MOVED_DROP_IN}"
+            return text, f"`{original.command}` applies its changes to the job; {undo}"
+        case "gone":
+            what = f"moved lines of {original.path} are" if original.path else f"{original.name} is"
+            keep = f"to keep the jobs, run `{_ACCEPT} {shlex.quote(original.name)}`"
+            return f"{what} gone, but jobs still run: {jobs}", f"{disable} stops one; {keep}"
+        case "differs":
+            text = f"{jobs} may differ from what cron did with {original.name}: {change.why}"
+            return text, f"correct the job, or run `{_ACCEPT} {job}`"
+
+
+def _unwatched(done: Sequence[Original], stored: drift.Stored) -> Iterator[Finding]:
+    if not any(original.watcher and stored.get(original.watcher, True) for original in done):
+        text = "no job checks whether the moved crontab lines and timers are back or gone"
+        yield Finding(WARN, "move", text, plain(f"`{done[-1].command}` adds one"))

@@ -1,0 +1,124 @@
+"""Finds what has happened to the originals since their move."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.cli.base import state
+from everbell.cli.connection import connect
+from everbell.cli.importing.moving import move, originals, record
+from everbell.cli.importing.moving.record import Change, MovedJob, Original
+from everbell.cli.messages import UsageError, plain, say
+from everbell.client.errors import ClientError
+from everbell.compat.crontab import Source, files, moved, parse_crontab
+from everbell.compat.crontab.installed import installed_cron
+from everbell.compat.crontab.meanings import different_lines
+from everbell.core.importing import local_zone
+from everbell.domain.errors import EverbellError
+
+Stored = Mapping[str, Mapping[str, Any] | None]
+"""Jobs by their uuid. A deleted job is None, and a job that can't be read is missing."""
+
+
+class Drift(NamedTuple):
+    """What is wrong with the original of one job. ``why``: how its meaning differs."""
+
+    original: Original
+    job: MovedJob
+    change: Change
+    why: str = ""
+
+    def name(self, stored: Stored) -> str:
+        """Return the latest known name of the job."""
+        return str((stored.get(self.job.uuid) or {}).get("name", self.job.name))
+
+    def is_settled(self, stored: Stored) -> bool:
+        """Return whether a person has decided what the job does."""
+        if self.change in self.job.accepted:
+            return True
+        if self.change == "blocked" or self.job.uuid not in stored:
+            return False
+        job = stored[self.job.uuid]
+        if job is None or not job["enabled"]:
+            return True
+        return self.change == "differs" and move.work_of(job) != self.job.work
+
+
+def changes_of(original: Original) -> list[Drift]:
+    """Return the jobs whose original isn't as the move left it. Raises UserError, OSError."""
+    if original.timer:
+        change = _of_timer(original)
+        return [Drift(original, job, change) for job in original.jobs] if change else []
+    on, off = set(originals.jobs_on(original)), set(originals.jobs_off(original))
+    changed = (job for job in original.jobs if job not in off)
+    return [Drift(original, job, "back" if job in on else "gone") for job in changed]
+
+
+def _of_timer(original: Original) -> Change | None:
+    if originals.is_active(original):
+        return "back"
+    if not originals.has_unit(original):
+        return "gone"
+    if originals.jobs_on(original):
+        return "blocked" if originals.is_blocked(original) else "back"
+    return None
+
+
+def misread_lines(original: Original) -> Iterator[Drift]:
+    """Yield the jobs of a move that didn't ask how this cron reads their lines."""
+    if original.cron or not original.path or (cron := installed_cron()) in {"none", "unknown"}:
+        return
+    data = moved.switched_on(originals.content(original), [job.line for job in original.jobs])
+    text, system = data.decode(errors="replace"), not files.is_spool(Path(original.path).parent)
+    crontab = parse_crontab(text, Source(name=original.path, timezone=local_zone(), system=system))
+    lines = moved.lines_of(data)
+    reasons = {lines[at - 1]: why for at, why in different_lines(cron, crontab, text).items()}
+    unread = "BusyBox never reads that file" if system and cron == "busybox" else ""
+    for job in original.jobs:
+        if why := unread or reasons.get(job.line):
+            yield Drift(original, job, "differs", why)
+
+
+def read_jobs(wanted: Sequence[tuple[Original, str]]) -> Stored:
+    """Return the jobs with these uuids, as far as this command reaches the server of their move."""
+    # The machine of an agent has no database, and the originals must be checked there too.
+    with contextlib.suppress(EverbellError, ClientError):
+        server = move.server()
+        if uuids := {uuid for original, uuid in wanted if original.server == server}:
+            api = connect(state(), reads=True)
+            return {uuid: move.stored_job(api, uuid) for uuid in uuids}
+    return {}
+
+
+def accept(names: Sequence[str]) -> None:
+    """Stop reporting what is wrong now with these jobs, or gone from these crontabs and timers.
+
+    Raises UsageError for a name without such a change.
+    """
+    everything = record.load()
+    done = (original for original in everything if original.is_done)
+    drifts = [drift for old in done for drift in (*changes_of(old), *misread_lines(old))]
+    stored = read_jobs([(drift.original, drift.job.uuid) for drift in drifts])
+    accepted: dict[MovedJob, set[Change]] = {}
+    for name in names:
+        named = [
+            drift
+            for drift in drifts
+            if name == drift.name(stored) or (name, "gone") == (drift.original.name, drift.change)
+        ]
+        if not named:
+            message = f"there is nothing to accept for {name!r:.200}"
+            raise UsageError(message, hint="`everbell doctor` lists what has changed")
+        for drift in named:
+            accepted.setdefault(drift.job, set(drift.job.accepted)).add(drift.change)
+
+    def marked(job: MovedJob) -> MovedJob:
+        return replace(job, accepted=tuple(sorted(accepted.get(job, job.accepted))))
+
+    record.save([replace(old, jobs=tuple(map(marked, old.jobs))) for old in everything])
+    say(f"accepted {plain(', '.join(names))}; no job was changed")

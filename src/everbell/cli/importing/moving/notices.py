@@ -1,0 +1,110 @@
+"""What people should know before they agree to a move."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from everbell.cli.importing.crontab_steps import finding
+from everbell.cli.importing.moving.plan import Plan
+from everbell.cli.importing.moving.sources import Sources
+from everbell.cli.messages import plain, say
+from everbell.cli.output import some
+from everbell.compat.crontab import Choices, Crontab, Finding, Source
+from everbell.compat.crontab.differences import MISSED, OVERLAP
+from everbell.domain.machines.machines import AT_BOOT
+
+_COMMENT = re.compile(r"^[ \t]*[#;].*", re.MULTILINE)
+_MANAGED = re.compile(
+    r"\b(?:(ansible)(?::|[ _]managed)|(puppet|chef) name:|(salt)_cron_identifier"
+    r"|(?:by|via|with) (ansible|puppet|chef|salt)(?:stack)?\b)",
+    re.IGNORECASE,
+)
+_GUARD = re.compile(r"(?:test|\[\[?|pgrep|pidof|mountpoint|grep)\s[^&;|]*&&[^;|]*\Z")
+
+
+def show(plan: Plan, sources: Sources, policies: Choices) -> list[dict[str, Any]]:
+    """Print the notices of a plan, and return them as findings for JSON output."""
+    notices = list(_of_plan(plan, sources, policies))
+    for notice in notices:
+        say(f"{notice.level}: {plain(notice.message)}")
+        if notice.hint:
+            say(f"  hint: {plain(notice.hint)}")
+    no_file = Crontab(source=Source(name=""), entries=(), findings=())
+    return [finding(no_file, notice) for notice in notices]
+
+
+def _of_plan(plan: Plan, sources: Sources, policies: Choices) -> Iterator[Finding]:
+    """Yield how the jobs will differ from cron, and which originals another program owns."""
+    batches = (batch for batch in plan.batches if batch.originals[0].path)
+    if lines := [body for batch in batches for body in batch.bodies]:
+        is_busybox = sources.cron == "busybox"  # it never overlaps, and mails only to MAILTO
+        if not (policies.overlap or is_busybox):
+            yield OVERLAP
+        if not policies.misfire:
+            yield MISSED
+        yield from _of_lines(lines, mails_users=not is_busybox)
+    managed: dict[str, dict[str, None]] = {}
+    for name, text in _texts(plan, sources):
+        if mark := _MANAGED.search("\n".join(_COMMENT.findall(text))):
+            managed.setdefault("".join(mark.groups("")).title(), {})[name] = None
+    for tool, names in managed.items():
+        options = " ".join(f"--exclude {shlex.quote(name)}" for name in names)
+        yield Finding(
+            level="warning",
+            code="managed",
+            message=f"{tool} manages {some(list(names))}: its next run can switch the originals on"
+            " again, and it can't stop the jobs",
+            hint=f"remove those tasks from {tool} first, or add {options}",
+        )
+
+
+def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterator[Finding]:
+    unmailed = [job["name"] for job in jobs if "MAILTO" not in job["action"].get("env", {})]
+    if unmailed and mails_users:
+        yield _note(
+            "mail",
+            f"cron mails the user if there is no MAILTO; these jobs don't: {some(unmailed)}",
+            "to keep that mail, set MAILTO= in the crontab first",
+        )
+    guarded = [
+        job["name"] for job in jobs if _GUARD.match("".join(job["action"].get("argv", ())[2:3]))
+    ]
+    yield _note(
+        "exit_code",
+        "cron ignores exit codes; here every code except 0 is a failure"
+        + (f", even that of the test in front of `&&`: {some(guarded)}" if guarded else ""),
+        "write `if TEST; then COMMAND; fi` instead" if guarded else "",
+    )
+    at_boot = [job["name"] for job in jobs if AT_BOOT in job.get("tags", ())]
+    yield _note(
+        "stop",
+        "when the service stops, running jobs have execution.shutdown_grace to end, and then fail",
+        f"an @reboot program that never ends belongs in a systemd service; check {some(at_boot)}"
+        if at_boot
+        else "",
+    )
+    yield _note(
+        "crontab_edit",
+        "after a move, users can no longer stop or change a job with `crontab -e`",
+        "`everbell job disable NAME` needs sudo or a key; --exclude USER leaves a crontab in cron",
+    )
+
+
+def _note(code: str, message: str, hint: str) -> Finding:
+    return Finding(level="note", code=code, message=message, hint=hint)
+
+
+def _texts(plan: Plan, sources: Sources) -> Iterator[tuple[str, str]]:
+    """Yield each file of the plan, with the name that excludes it."""
+    planned = [original for batch in plan.batches for original in batch.originals]
+    paths = {original.path for original in planned if original.jobs}
+    for table in sources.tables:
+        if str(table.path) in paths:
+            yield str(table.path), table.data.decode("latin-1")
+    services = [original.service for original in planned if original.timer]
+    for timer, service in zip(plan.timers, services, strict=True):
+        for file in filter(None, map(timer.units.file, (timer.name, service))):
+            yield timer.name, timer.units.read(file)

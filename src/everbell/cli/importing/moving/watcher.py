@@ -1,0 +1,133 @@
+"""The job that checks the originals after a move. Its failures reach `status` and the alerts."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import psutil
+from msgspec.structs import replace
+
+from everbell.cli.api import Api
+from everbell.cli.base import state
+from everbell.cli.importing import importing
+from everbell.cli.importing.moving import move, record
+from everbell.cli.messages import note, plain, say
+from everbell.cli.server import service
+from everbell.client.errors import Conflict, Forbidden, Invalid
+from everbell.compat.crontab.names import digest
+from everbell.config.service import SANDBOX, USER
+from everbell.domain.machines.machines import USER_LABEL
+
+NAME = "check-moved-originals"
+MINUTES = 5
+_DESCRIPTION = (
+    "Fails if a crontab line or timer that was moved to Everbell is back or gone."
+    " Its output has the command that settles it."
+)
+
+
+def obstacle(runner: Mapping[str, Any] | None) -> str:
+    """Return why a node or agent of this machine can't run the check; "" if it can."""
+    if runner is None:
+        return "no node or agent is running here"
+    is_agent = "agent" in runner["roles"]
+    if f"{USER_LABEL}=root" in runner["labels"] or (is_agent and _is_roots(runner["pid"])):
+        return ""
+    unit = (service.AGENT if is_agent else service.NODE).unit
+    if not unit.is_file() or not (is_agent or f"{USER_LABEL}={USER}" in runner["labels"]):
+        return f"the {'agent' if is_agent else 'node'} can't run commands as root"
+    if SANDBOX.encode() in unit.read_bytes():
+        command = f"everbell service install{' --agent' * is_agent} --no-sandbox"
+        return f"the service's sandbox hides the users' crontabs (`{command}` removes it)"
+    return ""
+
+
+def _is_roots(pid: int) -> bool:
+    with contextlib.suppress(psutil.Error):
+        return bool(psutil.Process(pid).uids().effective == 0)
+    return False
+
+
+class Watcher:
+    """This machine's job. One that exists stays as people have edited or disabled it."""
+
+    def __init__(self, api: Api, nodes: Sequence[Any], host: str, project: str | None) -> None:
+        self._api, self._nodes, self._host, self._project = api, nodes, host, project
+        uuids = {original.watcher for original in record.load()}
+        self._job = next(filter(None, (move.stored_job(api, uuid) for uuid in uuids)), None)
+        self._obstacle = obstacle(move.runner_on(host, nodes))
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether ``add`` would create the job."""
+        return self._job is None and not self._obstacle
+
+    def announce(self) -> None:
+        """Say that a move adds the job, or why it can't."""
+        if self.is_missing:
+            note(
+                f"a move adds the job `{self._free_name()}`, which runs as root every {MINUTES}"
+                " minutes, and fails if an original is back or gone"
+            )
+        elif self._job is None:
+            _warn(self._obstacle)
+        elif not self._job["enabled"]:
+            _warn(f"`{self._job['name']}` is disabled")
+
+    def add(self) -> None:
+        """Create the job if it is missing, and put it into the record."""
+        if self.is_missing:
+            try:
+                self._job = self._create()
+            except (Conflict, Forbidden, Invalid) as error:
+                _warn((error.fields[0] if error.fields else error).message)
+        if self._job:
+            uuid, server = self._job["uuid"], move.server()
+            record.save(
+                [
+                    replace(old, watcher=uuid) if old.server == server else old
+                    for old in record.load()
+                ]
+            )
+
+    def _free_name(self) -> str:
+        job = self._named(NAME)
+        return (
+            NAME if job is None or job["owner"] == self._owner else f"{NAME}-{digest(self._host)}"
+        )
+
+    def _named(self, name: str) -> dict[str, Any] | None:
+        jobs = importing.stored_jobs(self._api, self._project or "default", {"name": name})
+        return jobs[0] if jobs else None
+
+    @property
+    def _owner(self) -> str:
+        return f"move:{self._host}"
+
+    def _create(self) -> dict[str, Any] | None:
+        argv, cwd, name = [str(service.own_program()), "doctor", "--moved"], "/", self._free_name()
+        if self._api.is_local:
+            loaded = state().load(notes=False)
+            argv += ["--config", loaded.path] if loaded.path else []
+            cwd = cwd if loaded.path else loaded.directory
+        body = {
+            "name": name,
+            "description": _DESCRIPTION,
+            "schedule": f"*/{MINUTES} * * * *",
+            "timeout": MINUTES * 60,
+            "action": {"kind": "command", "argv": argv, "user": "root", "cwd": cwd},
+        }
+        importing.bind(self._nodes, [body], self._host)
+        request = {"jobs": [body], "owner": self._owner, "prune": False, "plan": False}
+        self._api.call(
+            "jobs_apply", body=request | ({"project": self._project} if self._project else {})
+        )
+        say(f"added `{name}`; your alerts report when it fails")
+        return self._named(name)
+
+
+def _warn(why: str) -> None:
+    say(f"warning: no job will notice an original that is back or gone, because {plain(why)}")
+    say("  hint: let your monitoring run `everbell doctor --moved` as root")
