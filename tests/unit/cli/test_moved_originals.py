@@ -241,3 +241,8 @@ def test_cronie_runs_the_system_lines_of_root_with_an_expired_password(machine):
 def test_a_mount_is_not_called_a_service(machine):
     machine.timer("rotate", "OnCalendar=daily\n[Unit]\nRequiresMountsFor=/var/log")
     assert "doesn't wait for that mount" in machine(*PLAN)
+
+
+def test_the_check_fails_without_its_record(machine):
+    assert machine.cli(*CHECK) == 1
+    assert "no record of a move" not in doctor(machine)

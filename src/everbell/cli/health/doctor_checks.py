@@ -247,7 +247,9 @@ def moves(*, is_alone: bool = False) -> list[Finding]:
 
     try:
         if not (moved := record.load()):
-            return [Finding(OK, "move", "this machine has no record of a move")] * is_alone
+            text = f"{record.directory()} has no record of a move, so nothing is checked"
+            hint = "restore that directory, or delete the job that runs this check"
+            return [Finding(WARN, "move", text, hint)] * is_alone
         from everbell.cli.health.doctor_moves import check_originals  # most machines have no move
 
         return check_originals(moved, with_advice=not is_alone)

@@ -141,12 +141,7 @@ def crontab(
     read, skipped = files.read_crontabs(
         file, reader, zone, prefix, now_us, system=system, dialect=dialect
     )
-    if not run_on:
-        is_folder = file != "-" and Path(file).is_dir()
-        read = [
-            files.with_meanings(table, reader(table.source.name if is_folder else file))
-            for table in read
-        ]
+    read = read if run_on else _with_meanings(file, read, reader)
     notes = not (no_notes or watch)
     if not _can_import(read, skipped, notes=notes, general=dry_run, skip_bad=skip_bad):
         return EXIT_USAGE
@@ -195,6 +190,17 @@ def crontab(
     crontab_steps.add_alerts(api, fitted.alerts, body)
     _show_import(answer, request["jobs"][: len(bodies)], read, skipped, "" if no_notes else file)
     return None
+
+
+def _with_meanings(
+    file: str, read: Sequence[Crontab], reader: Callable[[str], str]
+) -> list[Crontab]:
+    """Add warnings about the lines that this machine's cron reads differently."""
+    is_folder = file != "-" and Path(file).is_dir()
+    return [
+        files.with_meanings(table, reader(table.source.name if is_folder else file))
+        for table in read
+    ]
 
 
 def _import_spool(directory: str) -> int | None:
