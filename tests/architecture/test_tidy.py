@@ -20,7 +20,11 @@ TEMPLATE_LINE_LENGTH = 120
 POSITIONAL = 5
 
 # Nothing imports these: they are where programs begin.
-ENTRY_POINTS = {"everbell.__main__", "everbell.cli.main"}
+ENTRY_POINTS = {
+    "everbell.core.functions",  # pickles of 1.1 name it
+    "everbell.__main__",
+    "everbell.cli.main",
+}
 # Users of the library import the first two; Django finds its modules by their names.
 ENTRY_PACKAGES = (
     "everbell.services",

@@ -447,7 +447,7 @@ class Telemetry(Record, frozen=True):
     traces: bool = False
     """Whether each attempt is traced with OpenTelemetry; needs `everbell[otel]`."""
     traces_endpoint: str = ""
-    """URL for traces (OTLP over HTTP); empty = `OTEL_EXPORTER_OTLP_ENDPOINT`."""
+    """Full URL for OTLP over HTTP, with `/v1/traces`; empty = `OTEL_EXPORTER_OTLP_ENDPOINT`."""
     traces_sample: Annotated[float, Meta(ge=0, le=1)] = 1.0
     """Share of attempts that are traced, from 0 to 1."""
 

@@ -95,7 +95,8 @@ _LOST = (
 _UNREACHABLE = "check that it runs, and the host in database.url, or database.addr"
 _UNTRUSTED = (
     "check database.tls.ca or sslrootcert in the URL, and that the server's certificate is valid"
-    " for the host in database.url (database.addr)"
+    " for the host in database.url (database.addr); since Python 3.13, the certificate of the"
+    " authority needs the extension keyUsage"
 )
 IDLE = "25P03"
 READ_ONLY = "25006"
