@@ -13,7 +13,7 @@ import click
 from msgspec.structs import replace
 
 from everbell.cli.api import Api
-from everbell.cli.base import Command, project_option, state, yes_option
+from everbell.cli.base import Command, Layout, project_option, state, yes_option
 from everbell.cli.connection import connect
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.moving import drift, notices, originals, record, sources
@@ -30,9 +30,20 @@ from everbell.domain.errors import ConflictError
 from everbell.telemetry.clock import SystemClock
 
 COLUMNS = [(it.upper(), it) for it in ("change", "job", "user", "schedule", "source")]
+_LAYOUT = Layout(
+    {
+        "Common options": "--dry-run --move --include --exclude --skip-bad --project",
+        "Crontab lines": "--overlap --misfire --dialect",
+        "After a move": "--accept",
+    },
+    {
+        "See the plan": "everbell import machine --dry-run",
+        "Move with cron's rules": "everbell import machine --move --overlap allow --misfire skip",
+    },
+)
 
 
-@click.command("machine", cls=Command)
+@click.command("machine", cls=Command, layout=_LAYOUT)
 @click.option("--move", is_flag=True, help="Also switch the originals off; no slot runs twice.")
 @click.option(
     "--include", metavar="NAME", multiple=True, help="Also import this file or timer of a package."
