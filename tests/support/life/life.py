@@ -241,7 +241,8 @@ class Life:
             at
             for it in calendars
             if latest and it.days == latest.days
-            for at in occurrences(it, now, now + (100 * DAY if it.times else 600)).values()
+            for begin in [max(now, it.start)]
+            for at in occurrences(it, begin, begin + (100 * DAY if it.times else 600)).values()
         )
         self._planned[job.id] = len(job.versions)
         again = now + (self.plan.pace.durations[-1] if latest else NEVER)
