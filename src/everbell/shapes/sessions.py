@@ -9,7 +9,7 @@ from everbell.shapes.forms import In, Out, Time, shows
 from everbell.shapes.reading import Key
 from everbell.shapes.records import Name
 
-Role = Literal["viewer", "operator", "developer", "admin"]
+Role = Literal["viewer", "runner", "operator", "developer", "admin"]
 
 
 @shows(Credential, "api_key", "secret_hash", "old_hash", "old_until_us", "archived", "origin")

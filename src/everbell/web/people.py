@@ -13,6 +13,7 @@ from everbell.web.visit import Needs, Route, Visit
 _MANAGE = Needs("manage people", "admin", all_projects=True)
 _ROLES = {
     "viewer": "Viewer: sees jobs, runs and output",
+    "runner": "Runner: also starts, retries and cancels runs, but changes and deletes no job",
     "operator": (
         "Operator: also starts, cancels, holds, disables and deletes any job, with its runs and"
         " history; changes web requests and alerts; deletes projects, secrets and limits"

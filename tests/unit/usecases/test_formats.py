@@ -8,12 +8,14 @@ import pytest
 
 from everbell.domain.cluster import formats
 from everbell.domain.database.stored import decode, encode
-from everbell.domain.errors import ConflictError
+from everbell.domain.errors import ConflictError, ForbiddenError
 from everbell.domain.job import Definition, HttpAction, Needs, NotifyAction, Retry, Then
 from everbell.shapes.job import Draft
 from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import LOCAL, Actor
 from everbell.usecases.jobs import jobs
+from everbell.usecases.rights import people
+from everbell.usecases.runs import runs
 from support.contracts.making import node
 
 PLAIN = Definition(name="a", action=HttpAction(url="http://example.com"), retry=Retry())
@@ -161,3 +163,17 @@ def test_a_reader_gets_the_choices_that_it_knows_and_loses_no_others(kind, field
         assert seen == job(readable or choices)
         assert formats.with_hidden_choices(seen, stored, known) == stored
         assert formats.with_hidden_choices(PLAIN, stored, known).action == PLAIN.action
+
+
+async def test_a_runner_reruns_but_cannot_delete_and_needs_new_nodes(services):
+    ann = (await people.invite(services, LOCAL, "ann", "runner")).person
+    runner = Actor(name="ann", scopes=ann.scopes)
+    [job] = await jobs.create(services, LOCAL, [Draft(definition=PLAIN)])
+    assert (await runs.trigger(services, job, actor=runner)).state == "queued"
+    with pytest.raises(ForbiddenError):
+        await jobs.delete(services, runner, job.id)
+    await join(services, "old", 3)
+    await people.set_role(services, LOCAL, "ann", "viewer")
+    for change, name in ((people.invite, "bob"), (people.set_role, "ann")):
+        with pytest.raises(ConflictError, match="the role `runner` can't be used yet"):
+            await change(services, LOCAL, name, "runner")

@@ -12,6 +12,7 @@ from everbell.domain.records import Scope
 
 ROLES: dict[str, tuple[Scope, ...]] = {
     "viewer": ("read",),
+    "runner": ("read", "run"),
     "operator": ("read", "run", "write"),
     "developer": ("read", "run", "write", "exec"),
     "admin": ("admin",),

@@ -31,6 +31,7 @@ from everbell.domain.rights.access import ROLES
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
 from everbell.ports.store import Page
 from everbell.usecases.audit import audited_store, keep_name
+from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import LOCAL, MACHINES, Actor, Services, as_key
 from everbell.usecases.ids import api_secret, uuid7
 from everbell.usecases.projects import projects
@@ -79,6 +80,8 @@ def _require_administrator(actor: Actor) -> None:
 async def _scopes(services: Services, role: str, project_id: int | None) -> tuple[Scope, ...]:
     if role not in ROLES:
         raise ValidationError.of(FieldProblem("/role", f"is not one of {', '.join(ROLES)}"))
+    if role == "runner":  # older nodes can't list people if one has a role that they don't know
+        await require_format(services, LOCAL, "the role `runner`", 4)
     if "exec" in ROLES[role] and project_id is not None:
         await credentials.require_separate_users(services)
     return ROLES[role]

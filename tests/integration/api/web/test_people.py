@@ -45,11 +45,13 @@ class Proxied(Visitor):
         return await super().send(method, url, fields, self.added)
 
 
-@pytest.mark.parametrize(("allowed", "role"), list(enumerate(ROLES)))
+@pytest.mark.parametrize(("allowed", "role"), list(zip((0, 0, 1, 2, 3), ROLES, strict=True)))
 async def test_each_role_can_do_more_than_the_one_before(world, role, allowed):
     await world.job()
     person = Proxied(world, "ann", f"others, {role}s")
     assert ("Your role can't create jobs" in (await person.open("jobs/new")).text) == (not allowed)
+    await person.open("jobs/1")
+    assert ("Run now" in person.page.text) == (role != "viewer")
     assert (await person.open("jobs/1/delete")).url == "/ui/jobs/1/delete"
     await person.post()
     await person.open("jobs/crontab")
