@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from datetime import UTC, datetime
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 from zoneinfo import ZoneInfo, available_timezones
@@ -11,7 +12,7 @@ import click
 from msgspec import Struct
 
 from everbell.cli.input_files import PART_OF_JOB, read_text
-from everbell.cli.messages import UsageError
+from everbell.cli.messages import UsageError, note
 from everbell.config.limited_files import FileKind
 from everbell.core.importing import local_zone
 from everbell.domain.fields import Count
@@ -86,7 +87,7 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return ISO 8601 in UTC."""
         try:
-            return _read(str(value), local_zone(), past=self._past)
+            return _read(str(value), local_zone(), past=self._past, usual="UTC")
         except ValueError as error:
             self.fail(f"`{value}` {error}", param, ctx)
 
@@ -112,8 +113,22 @@ def time_in(text: str, zone: str, option: str, *, past: bool = False) -> str:
         raise UsageError(f"{option}: `{text}` {error}", hint=hint) from None
 
 
-def _read(text: str, zone: str, *, past: bool) -> str:
-    at_us = parse_time(text, SystemClock().now_us(), ZoneInfo(zone), past=past)
+def _read(text: str, zone: str, *, past: bool, usual: str = "") -> str:
+    """Return a time as ISO 8601 in UTC, and say which zone was used if that may surprise.
+
+    ``usual``: a zone that the user may have expected, besides that of this machine.
+    """
+    now_us, here = SystemClock().now_us(), local_zone()
+
+    def read_in(name: str) -> int:
+        return parse_time(text, now_us, ZoneInfo(name), past=past)
+
+    at_us = read_in(zone)
+    # A terminal always gets the note, because the jobs may have any zone.
+    others = (here, "UTC", "Etc/GMT-1") if sys.stderr.isatty() else (here, usual or here)
+    if any(read_in(other) != at_us for other in others):
+        whose = "this machine's time zone" if zone == here else f"not in this machine's {here}"
+        note(f"`{text}` was read in {zone}, {whose}")
     seconds, rest = divmod(at_us, 1_000_000)
     return datetime.fromtimestamp(seconds, UTC).replace(microsecond=rest).isoformat()
 

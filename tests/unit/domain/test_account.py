@@ -131,6 +131,15 @@ def test_a_row_of_no_slot():
     assert found[0].run == odd.id
 
 
+def test_a_row_an_hour_beside_its_slot_may_be_from_older_zone_rules():
+    daily = version(schedule="CRON_TZ=Etc/GMT-1 0 9 * * *")
+    day = 1440 * MIN
+    for minutes, is_named in ((540, True), (547, False)):
+        rows = [row((T0 // day + 1) * day + minutes * MIN)]
+        details = [finding.detail for finding in findings(rows, daily, end=T0 + 2 * day)]
+        assert ("Etc/GMT-1 may have been updated" in str(details)) == is_named
+
+
 def test_a_disabled_time_has_no_slots():
     versions = (
         version(),

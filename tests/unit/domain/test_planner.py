@@ -442,3 +442,23 @@ def test_a_decision_carries_what_it_was_made_on():
     changed = msgspec.structs.replace(due(), version=9, project_id=4)
     decision = plan(changed, definition(), EVERY_S, T0, LIMITS).decision
     assert (decision.job_id, decision.version, decision.project_id) == (1, 9, 4)
+
+
+@pytest.mark.parametrize(
+    "text", ["0 9 * * *", "0,30 9 * * *", "0 9,10 * * *", "@at 2027-01-16T09:00"]
+)
+@pytest.mark.parametrize(
+    "updated", ["Etc/GMT-4", "Etc/GMT-5", "Asia/Kolkata", "Etc/GMT-7", "Etc/GMT-8"]
+)
+def test_new_rules_of_a_zone_run_nothing_twice(text, updated):
+    before, after = parse_schedule(text, "Etc/GMT-6"), parse_schedule(text, updated)
+    cursor_us, end_us, ran = before.next_us(T0), T0 + 2 * 86_400 * US, []
+    while cursor_us and cursor_us < end_us:
+        decision = plan(due(cursor_us), definition(), after, cursor_us, LIMITS).decision
+        ran += [claim.slot_us for claim in decision.claims]
+        cursor_us = decision.next_slot_us
+    wanted = after.slots_us(T0, 10, end_us)
+    if wanted[0] > before.next_us(T0):
+        assert ran == wanted
+    else:  # slots that have moved before the stored time run once, at that time
+        assert ran == [before.next_us(T0), *after.slots_us(before.next_us(T0), 10, end_us)]

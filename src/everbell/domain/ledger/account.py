@@ -16,6 +16,7 @@ from everbell.domain.job import Job, JobVersion, Record, compile_schedule
 from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.run import Run
 from everbell.domain.schedule import Schedule
+from everbell.domain.schedule.zone_updates import zone_shift_us
 
 SLACK_US = 100_000
 """The clocks of two nodes differ by less than this."""
@@ -171,9 +172,7 @@ class Account:
         for row in rows:
             going.append(_Range(row, whole=True))
             if row.key.slot_us not in slots.must and not self._by_hand(row):
-                yield _of_row(
-                    "no_slot", row, "the schedule has no such slot", why=self._why_no_slot(row)
-                )
+                yield _of_row("no_slot", row, self._no_slot_text(row), why=self._why_no_slot(row))
         for item in going:
             inside = self._inside(item, order, slots)
             again = [slot for slot in inside if slot in covered and not self._passed_twice(slot)]
@@ -247,6 +246,13 @@ class Account:
         if row.skip_note is None:
             return False
         return self._own(row.version, row.key.slot_us - 1, row.key.slot_us, 1) != []
+
+    def _no_slot_text(self, row: Run) -> str:
+        text, version = "the schedule has no such slot", self._versions.get(row.version)
+        schedule = None if version is None else self._schedule(version)
+        if schedule is not None and zone_shift_us(schedule, row.key.slot_us):
+            return f"{text}; the rules of the time zone {schedule.tz} may have been updated"
+        return text
 
     def _why_no_slot(self, row: Run) -> str:
         """Explain a slot of an earlier version that ran while the clock was ahead.

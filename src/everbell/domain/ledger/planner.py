@@ -22,6 +22,7 @@ from everbell.domain.ledger.decision import (
 from everbell.domain.pipelines.needs import NEEDS, wait_us
 from everbell.domain.run import UNDECIDED_MAX, Trigger
 from everbell.domain.schedule import Schedule
+from everbell.domain.schedule.zone_updates import zone_shift_us
 
 SLOTS_MAX = 20_000
 """Slots of one job that are decided in one pass; a longer backlog takes several passes."""
@@ -89,6 +90,10 @@ def plan(
     """
     if schedule is None:
         return Plan(_decision(due, None, [], []))
+    # If new rules of the time zone have moved the slot later, it must not run at both times. A slot
+    # that has moved earlier runs at its stored time, because the new one has passed.
+    if (shift_us := zone_shift_us(schedule, due.next_slot_us)) > 0:
+        return Plan(_decision(due, due.next_slot_us + shift_us, [], []))
     if due.releases:
         seen = sorted((it.seen_at(now_us) for it in due.releases), key=lambda it: it.until_us)
         due = replace(due, releases=tuple(seen))

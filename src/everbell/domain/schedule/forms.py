@@ -142,7 +142,9 @@ def _weekday(options: Options, _word: str, rest: str, at: int) -> Schedule:
     """``monday at 10:00PM``, ``on monday,friday at 22:00``."""
     match = re.fullmatch(r"(\S+(?:\s*,\s*\S+)*?)(?:\s+at\s+(.+))?", rest, re.IGNORECASE)
     if match is None:
-        options.fail(at, "can't read this as a weekday and a time", "write monday at 10:00PM")
+        without_at = re.fullmatch(r"([A-Za-z,]{3,60}) (\d[\w:]{0,10})", rest)
+        example = " at ".join(without_at.groups()) if without_at else "monday at 10:00PM"
+        options.fail(at, "can't read this as a weekday and a time", f"write {example}")
     mask = 0
     for part in re.finditer(r"[^\s,]+", match[1]):
         value = WEEKDAY.names.get(part[0].lower())
