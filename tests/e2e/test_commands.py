@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import stat
+import sys
 from collections.abc import Callable
 
 import pytest
 
+from support import program
 from support.nodes import NodeProcess
 
 pytestmark = pytest.mark.timeout(240)
@@ -31,3 +33,26 @@ def test_a_node_answers_its_user(new_node: Callable[..., NodeProcess]) -> None:
     hidden.rename(secrets)
     assert node.stop() == 0
     assert not path.exists()
+
+
+def test_everyday_scripts_get_hints(new_node: Callable[..., NodeProcess]) -> None:
+    node = new_node()
+    node.start()
+    script = node.directory / "windows.sh"
+    script.write_bytes(b"#!/bin/sh\r\ntrue\r\n")
+    script.chmod(0o755)
+    sleeper = (
+        "--timeout",
+        "1s",
+        "--",
+        sys.executable,
+        "-c",
+        "import time; print(); time.sleep(99)",
+    )
+    for name, words, hint in (
+        ("silent", sleeper, "PYTHONUNBUFFERED=1"),
+        ("windows", ("--", str(script)), "Windows line ends"),
+    ):
+        node.cli("job", "create", name, *words)
+        node.cli("job", "run", name, "--wait", check=False)
+        assert hint in program.run(["logs", name], node.directory).stderr

@@ -141,6 +141,7 @@ async def create_jobs(call: Call) -> Response:
         raise earlier_routes.name_taken(error) if is_earlier else error from None
     shown = await views.jobs(call.services, call.actor, stored)
     notes += await job_warnings.of_jobs(call.services, call.actor, stored)
+    notes += job_warnings.of_new(job.definition for job in stored)
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     place = f"/api/v1/jobs/{stored[0].id}" if stored else ""
     if is_earlier and not many:

@@ -13,6 +13,7 @@ from starlette.responses import Response
 from everbell.core.defaults import job_defaults
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
+from everbell.domain.jobs.script_hints import silence_hint
 from everbell.domain.ledger.marks import mark_of
 from everbell.domain.rights.masking import masked
 from everbell.domain.run import Run
@@ -118,6 +119,7 @@ async def show_job(visit: Visit) -> Response:
             for number, it in enumerate((*past, *coming))
         ],
         why=why,
+        silence_hint=silence_hint,
         is_explained=at_us is not None or not is_plain,
         chosen=chosen and run_row(chosen, job, length=None),
         history=history,

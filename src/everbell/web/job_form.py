@@ -53,6 +53,7 @@ PROJECTS = 200
 FIRST_TIME = "04:00"
 """The time that the form suggests. No change of the clocks skips or repeats it."""
 _TIME = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
+_SET_BY_IMPORT = frozenset({"delivery", "user", "env", "umask", "background", "run_on", "tags"})
 _NEW = Definition(name="", action=CommandAction(argv=()))
 _CHANGED = (
     "Not saved: the job was changed while this form was open. To replace that change with what you"
@@ -208,6 +209,8 @@ async def edit_job(visit: Visit) -> Response:
 async def _done(visit: Visit, verb: str, job: Job, *parts: object) -> Response:
     """Go to the job's page, which shows its warnings, or to another page and show them there."""
     said = [f"{verb} {job.name}"]
+    if job.version == 1:
+        said += job_warnings.of_new([job.definition])
     if parts or visit.text("back"):
         said += await job_warnings.of_jobs(visit.services, visit.actor, [job])
     return visit.done("; ".join(said).replace("`", ""), *(parts or ("jobs", job.id)))
@@ -286,6 +289,8 @@ def _set_fields(visit: Visit, definition: Definition) -> set[str]:
     plain = replace(_NEW, action=type(action)(**required))
     usual = job_fields.texts_of(msgspec.to_builtins(show(JobIn, plain)))
     usual |= {"format": "everbell", "mode": "auto"}  # every kind sends these choices
+    if definition.owner.startswith("crontab:"):  # the import sets these for every line
+        usual = {name: text for name, text in usual.items() if name not in _SET_BY_IMPORT}
     return {it for it, text in usual.items() if visit.text(it) not in {"", text}} | {*visit.errors}
 
 

@@ -11,6 +11,7 @@ from starlette.responses import Response, StreamingResponse
 
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import US, Job
+from everbell.domain.jobs.script_hints import silence_hint
 from everbell.domain.run import FINAL, UNFINISHED, Attempt, Run
 from everbell.ports.store import RunFilter
 from everbell.usecases import holds, views
@@ -91,6 +92,9 @@ async def show_run(visit: Visit) -> Response:
         hold=hold if hold and (run.attempt == 1 or hold.pause_retries) else None,
         why=visit.times.within(why),
         last_line=await output_lines.last_line(services, actor, run),
+        silence=silence_hint(job.definition.action, run.state)
+        if run.version == job.version
+        else "",
         comparison=await explain_run.comparison(services, actor, run),
         is_final=run.state in FINAL,
         is_followed=run.state not in FINAL and before is None and not visit.text("attempt"),

@@ -216,6 +216,18 @@ def job_logs(key: str, project: str | None, *, follow: bool) -> None:
     _print_logs(None, key, project, None, follow=follow)
 
 
+def _explain_silence(api: Api, run: dict[str, Any]) -> None:
+    from everbell.client.errors import NotFound
+    from everbell.domain.jobs.script_hints import silence_hint
+
+    try:
+        job = api.call("jobs_get", run["job_id"])["data"]
+    except NotFound:  # deleted meanwhile
+        return
+    if hint := silence_hint(job["action"], run["state"]):
+        note(hint)
+
+
 def _print_logs(
     run_id: str | None,
     job_key: str | None,
@@ -232,6 +244,8 @@ def _print_logs(
     if not output:
         found = api.call("runs_get", chosen)["data"]
         say(f"run {chosen} has no output; it is " + _state(found["state"], found["why"]))
+        if found["started_at"]:
+            _explain_silence(api, found)
     elif sys.stdout.isatty():
         click.echo(for_terminal(output.decode(errors="replace")), nl=False)
     else:

@@ -26,6 +26,10 @@ _BEFORE = re.compile(
     r"[A-Za-z_]\w*=\S*\s+"
     r"|(?:exec|nohup|time|nice(?:\s+-n\s*-?\d+|\s+-\d+)?|ionice(?:\s+-[cn]\s*\d)*)\s+"
 )
+_WRAPPER = re.compile(
+    r"(?:\S*/)?(?:(?:flock|timeout)(?:\s+(?:-[wEk]|--wait|--timeout)\s+\S+|\s+-\S+)*+\s+\S+"
+    r"(?:\s+-c)?\s+|(?<=/)(?=(?:io)?nice\s))"
+)
 _REDIRECT = re.compile(r"\d?>>?&?\s*[^\s)]*|<\s*\S+|[(){}]")
 _OTHER = re.compile(r"[^A-Za-z0-9_.]+")
 _CHANGES_PATH = re.compile(r"\bPATH=|(?:^|[;&|({])\s*(?:\.|source)\s")
@@ -50,13 +54,20 @@ def slug(command: str) -> str:
     what = next((part for part in parts if not _GUARD.match(part)), parts[0] if parts else "")
     while found := _BEFORE.match(what):
         what = what[found.end() :]
-    words = _REDIRECT.sub(" ", what).split()
-    if words:
-        words[0] = words[0].rstrip("/").rpartition("/")[2]
-    name = _OTHER.sub("-", " ".join(words)).strip("-.")
+    if len(_joined(what)) > MAX_SLUG:  # a wrapper must not crowd out the program
+        while found := _BEFORE.match(what) or _WRAPPER.match(what):
+            what = what[found.end() :]
+    name = _joined(what)
     if len(name) > MAX_SLUG:
         name = f"{name[:MAX_SLUG].rpartition('-')[0] or name[:MAX_SLUG]}-{digest(command)}"
     return name or f"command-{digest(command)}"
+
+
+def _joined(command: str) -> str:
+    words = _REDIRECT.sub(" ", command).split()
+    if words:
+        words[0] = words[0].rstrip("/").rpartition("/")[2]
+    return _OTHER.sub("-", " ".join(words)).strip("-.")
 
 
 def programs(command: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Explains a failed run: the cause in its error output, and what changed since a success."""
+"""Explains a failed run: the cause in its output, and what changed since a success."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 from everbell.core.attempts.output import readable
 from everbell.core.lookup import node_names
-from everbell.domain.attempts.cause import cause_line
+from everbell.domain.attempts.cause import cause_in, cause_line
 from everbell.domain.health.health import last_success
 from everbell.domain.job import US
+from everbell.domain.jobs.script_hints import program_of
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import Run
 from everbell.domain.times import duration_text
@@ -28,7 +29,7 @@ _PROCESS = re.compile(r":\d+$")
 
 
 async def last_line(store: Store, run: Run | None) -> str:
-    """Return the cause in a failed run's error output; "" = none, or its error has it.
+    """Return the cause in a failed run's output; "" = none, or its error has it.
 
     If a check has skipped the run, return its last line, from either stream. Secrets were hidden
     before the output was stored. Raises StoreError.
@@ -39,10 +40,19 @@ async def last_line(store: Store, run: Run | None) -> str:
     if not is_checked and (run.state != "failed" or run.started_us is None):
         return ""
     chunks = await store.read_output(run.key, run.attempt, -SEARCHED_BYTES, SEARCHED_BYTES)
-    data = b"".join(it.data for it in chunks if is_checked or it.stream == "err")
-    text = data.decode("utf-8", "replace")
-    lines = [it for it in readable(text).split("\n") if not it.lstrip().startswith(_OWN_NOTE)]
-    line = " ".join(cause_line(lines).split())
+
+    def lines(*streams: str) -> list[str]:
+        data = b"".join(chunk.data for chunk in chunks if chunk.stream in streams)
+        text = readable(data.decode("utf-8", "replace"))
+        return [line for line in text.split("\n") if not line.lstrip().startswith(_OWN_NOTE)]
+
+    cause = cause_line(lines("out", "err") if is_checked else lines("err"))
+    if not is_checked and (printed := cause_in(lines("err"), lines("out"))) != cause:
+        # The output of other actions is a response or a message, and their error is the cause.
+        jobs = await store.get_jobs([run.key.job_id])
+        if any(program_of(job.definition.action) for job in jobs):
+            cause = printed
+    line = " ".join(cause.split())
     if line[:LINE_LENGTH] in " ".join(run.error.split()):
         return ""
     return line if len(line) <= LINE_LENGTH else f"{line[: LINE_LENGTH - 1]}…"

@@ -1,4 +1,4 @@
-"""Chooses the line of a failed program's error output that says what went wrong."""
+"""Chooses the line of a failed program's output that says what went wrong."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ _ERROR = re.compile(
     re.IGNORECASE,
 )
 _HARMLESS = re.compile(
-    r"\b(warn(ing)?|hint|(0|no|without) (errors?|failed|failures))\b", re.IGNORECASE
+    r"\b(warn|[a-z]{0,30}warning|hint|(0|no|without) (errors?|failed|failures))\b", re.IGNORECASE
 )
+_VAGUE = re.compile(r"\b(full(?= \w)|not (modified|changed|needed)|timeout[=:])", re.IGNORECASE)
 _SUMMARY = re.compile(
     r"previous errors?|errors? above|exiting now|returned status \d|\(code \d+\) at |\] Error \d+$"
     r"|failed to push some refs|could not read from remote|--help\b"
@@ -24,6 +25,21 @@ _SUMMARY = re.compile(
 )
 """What tools print after the error: that they gave up, or where their help is."""
 _TRACEBACK = "Traceback (most recent call last)"
+
+
+def _names_error(line: str) -> bool:
+    text = line[:_SEARCHED_LENGTH]
+    return bool(_ERROR.search(text)) and not text[0].isspace() and not _HARMLESS.search(text)
+
+
+def cause_in(errors: Sequence[str], output: Sequence[str]) -> str:
+    """Return the cause in the error output, unless only the standard output names an error."""
+    cause = cause_line(errors)
+    if _names_error(cause) or any(line.startswith(_TRACEBACK) for line in errors):
+        return cause
+    printed = cause_line(output)
+    # Ordinary progress has words such as "full backup" and "not modified".
+    return printed if _names_error(_VAGUE.sub("-", printed[:_SEARCHED_LENGTH])) else cause
 
 
 def cause_line(lines: Sequence[str]) -> str:
@@ -40,7 +56,7 @@ def cause_line(lines: Sequence[str]) -> str:
             break
         if _SUMMARY.search(text):
             continue
-        if _ERROR.search(text) and not text[0].isspace() and not _HARMLESS.search(text):
+        if _names_error(text):
             return line
         found = found or line
     return found or "".join(end[-1:])

@@ -20,11 +20,11 @@ def secrets_in_shell_text(argv: Sequence[str]) -> list[str]:
 
     The shell may come after other programs, such as ``env`` or ``sudo``.
     """
-    names = (name for text in _shell_texts(argv) for name in REFERENCE_IN_TEXT.findall(text))
+    names = (name for text in shell_texts(argv) for name in REFERENCE_IN_TEXT.findall(text))
     return list(dict.fromkeys(names))
 
 
-def _shell_texts(argv: Sequence[str]) -> Iterator[str]:
+def shell_texts(argv: Sequence[str]) -> Iterator[str]:
     """Yield the texts for shells, in one pass over the arguments."""
     is_in_options = has_text = is_value = calls_shell = False
     for at, word in enumerate(argv):

@@ -208,6 +208,8 @@ def _not_started(spawn: Spawn, step: str, number: int, program: str = "") -> Out
     reason = os.strerror(number).lower() if number else step
     if number == errno.ENOEXEC:
         reason = NOT_A_PROGRAM
+    elif number == errno.ENOENT and step != "enter":
+        reason += "; if the file exists, check its #! line, and that it has no Windows line ends"
     error = f"{program or spawn.argv[0]} can't be started: {reason}"
     if step == "enter":
         why = f" as {spawn.user.name}" if spawn.user else f": {reason}"

@@ -6,7 +6,7 @@ Every interface shows these, and no list of its own.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
 from msgspec.structs import replace
@@ -17,10 +17,13 @@ from everbell.core.pipelines.repair import blocked_by, repair_for
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Definition, Job, compile_schedule, needed_names
 from everbell.domain.jobs.job_rules import actions_of
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.script_hints import hides_failures
 from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.pipelines.needs_warnings import warnings_of
 from everbell.domain.run import RunKey
 from everbell.domain.schedule.days_off import cut_off_warning, excluded_warning, too_far_warning
+from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.secrets.shell_text import secrets_in_shell_text
 from everbell.ports.store import NewJob, RunFilter, Store
 from everbell.ports.work import WorkFilter
@@ -60,12 +63,40 @@ async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list
     return found + await missing_followers(store, _with_outside_followers(jobs))
 
 
+def of_new(definitions: Iterable[Definition]) -> list[str]:
+    """Return advice that is given only once, when jobs are created."""
+    advice = []
+    for definition in definitions:
+        name, action = f"job `{definition.name:.80}`", definition.action
+        is_imported = definition.owner.startswith(("crontab:", "systemd:"))
+        if not is_imported and definition.expect is None and hides_failures(action):
+            advice.append(
+                f"{name} has a pipe, which succeeds even if its first program fails; run it with"
+                " `bash -o pipefail -c '...'`, or begin a bash script with `set -o pipefail`"
+            )
+        if kind_of(action).runs_elsewhere and _counts_from_creation(definition):
+            advice.append(
+                f"{name} expects pings at fixed times that count from now, not from its last ping;"
+                " give it the cron schedule of the watched job, or a start at one of its runs"
+            )
+    return advice[:WARNINGS_MAX]
+
+
+def _counts_from_creation(definition: Definition) -> bool:
+    try:
+        schedule = compile_schedule(definition, "-", 0) if definition.start_us is None else None
+    except ScheduleError:
+        return False
+    return schedule is not None and isinstance(schedule.core()[0], EverySchedule)
+
+
 async def of_plan(services: Services, actor: Actor, planned: Planned) -> list[str]:
     """Return the warnings about the jobs of a file, and about what it does to other jobs."""
     stored = [step.job for step in planned.steps if step.job is not None]
     removed = [step.job for step in planned.steps if step.job and step.what == "remove"]
     return [
         *await of_jobs(services, actor, [*_changed_jobs(planned), *planned.kept]),
+        *of_new(step.draft.definition for step in planned.steps if step.draft and not step.job),
         *(note for step in planned.steps for note in step.notes),
         *await removal_notes(services.store, removed, stored),
         *await twin_notes(services.store, () if planned.is_part else planned.steps),

@@ -1,0 +1,72 @@
+import pytest
+
+from everbell.compat.crontab.names import slug
+from everbell.domain.attempts.cause import cause_in
+from everbell.domain.job import CommandAction, HttpAction, ScriptAction
+from everbell.domain.jobs.script_hints import hides_failures, silence_hint
+
+
+def shell(text, **fields):
+    return CommandAction(argv=("sh", "-c", text), **fields)
+
+
+@pytest.mark.parametrize(
+    ("text", "hides"),
+    [
+        ("pg_dump shop | gzip > shop.gz", True),
+        ("# it's nightly\necho start; pg_dump shop|gzip", True),
+        ("echo 'select 1' | psql | gzip", True),
+        ("echo 'select 1' | psql", False),
+        ("set -euo pipefail; a | b", False),
+        ("a || b # c | d", False),
+        ("grep -E 'a|b' \"c|d\" e\\|f", False),
+        ("case $1 in a|b) x;; c|d) y;; esac", False),
+    ],
+)
+def test_pipes(text, hides):
+    assert hides_failures(shell(text)) == hides_failures(ScriptAction(text=text)) == hides
+    assert not hides_failures(CommandAction(argv=("bash", "-o", "pipefail", "-c", text)))
+    assert not hides_failures(CommandAction(argv=("echo", text)))
+    assert not hides_failures(ScriptAction(text=f"#!/usr/bin/env python3\n{text}"))
+
+
+@pytest.mark.parametrize(
+    ("action", "is_buffered"),
+    [
+        (CommandAction(argv=("/srv/venv/bin/python3.11", "-m", "sync")), True),
+        (shell("cd /srv && ./sync.py 2>&1"), True),
+        (ScriptAction(text="#!/usr/bin/env python3\nprint(2 > 1)"), True),
+        (shell("python3 -u sync.py"), False),
+        (shell("./sync.py", env={"PYTHONUNBUFFERED": "1"}), False),
+        (shell("sleep 9"), False),
+        (HttpAction(url="http://example.com/a.py"), False),
+    ],
+)
+def test_a_stopped_python_script_may_have_lost_its_buffer(action, is_buffered):
+    assert ("PYTHONUNBUFFERED=1" in silence_hint(action, "timed_out")) == is_buffered
+    assert not silence_hint(action, "succeeded")
+
+
+@pytest.mark.parametrize(
+    ("errors", "output", "cause"),
+    [
+        (
+            "tar: Removing leading `/'",
+            "ERROR: NAS is not mounted\nbye",
+            "ERROR: NAS is not mounted",
+        ),
+        ("a.py:1: DeprecationWarning: not kept\n  f()", "login failed", "login failed"),
+        ("cp: Permission denied", "backup failed", "cp: Permission denied"),
+        ("Traceback (most recent call last):\nQuit: 3", "1 failed", "Quit: 3"),
+        ("", "starting the full backup", ""),
+        ("oops", "0 errors", "oops"),
+    ],
+)
+def test_the_cause_may_be_on_standard_output(errors, output, cause):
+    assert cause_in(errors.split("\n"), output.split("\n")) == cause
+
+
+@pytest.mark.parametrize("lock", ["flock -n", "/usr/bin/flock -w 60", "timeout 1h flock"])
+def test_a_wrapper_does_not_name_an_imported_job(lock):
+    line = f"{lock} /var/lock/nightly.lock /usr/bin/nice -n 19 ionice -c3 /usr/local/bin/backup.sh"
+    assert slug(line) == "backup.sh"
