@@ -35,6 +35,7 @@ settings.load_profile("own")
 signal.signal(signal.SIGINT, signal.default_int_handler)
 # No test calls a public server, and each process would parse the certificates of all authorities.
 os.environ["SSL_CERT_FILE"] = os.devnull
+os.environ.pop("SUDO_USER", None)  # it would appear in the audit log
 # Commands in an empty directory must not find the service of the machine that runs the tests.
 service.HOME = service.AGENT_HOME = Path("/nonexistent/everbell")
 

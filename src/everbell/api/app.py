@@ -187,12 +187,13 @@ async def _perform(
     """Return the response. ``about``: the request's id, and what it holds until then."""
     (request_id, held), services, actor = about, context.services, LOCAL
     _check_head(request, services.settings.api.max_headers)
+    is_local = request.scope.get(LOCAL_FLAG) is True
     if endpoint.scope is not None:
         actor = await identify(services, request)
-        if actor is not LOCAL:
+        if not is_local:
             context.limits.take(str(actor.credential_id), services.clock.monotonic())
         actor.require(endpoint.scope)
-    address = "" if actor is LOCAL else address_of(request)
+    address = "" if is_local or actor is LOCAL else address_of(request)
     actor = replace(actor, address=address, request_id=request_id)
     endpoint.check_query(request)
     warnings: list[str] = []

@@ -240,7 +240,10 @@ def in_process(opened: AbstractAsyncContextManager[App], timeout: float | None =
     from everbell.client.in_process import LocalTransport
 
     logging.getLogger("everbell").handlers = [TraceHandler()]
-    return LocalTransport(opened, timeout)
+    # Anyone who can open the database can set this variable, so the name stays marked as local.
+    person = os.environ.get("SUDO_USER", "")[:64]
+    user = f"local ({person})" if person and person.isprintable() else ""
+    return LocalTransport(opened, timeout, user)
 
 
 class TraceHandler(logging.Handler):

@@ -152,7 +152,7 @@ _OPTIONAL = (
 )  # fmt: skip
 """Columns that are left out, in this order, if a table is too wide. ``-o wide`` shows all."""
 
-_PREFERRED_WIDTHS = {**dict.fromkeys(_TEXTS, 25), **dict.fromkeys(_NAMES, 12)}
+_PREFERRED_WIDTHS = {**dict.fromkeys(_TEXTS, 25), **dict.fromkeys(_NAMES, 12), "NAME": 25}
 """Columns are left out until texts and names keep these widths, then these are cut."""
 _NARROWEST = 8
 
@@ -205,7 +205,9 @@ def fit_columns(table: list[list[str]], room: int) -> tuple[list[list[str]], lis
             kept.remove(column)
     shown = [i for i in kept if table[0][i] in _PREFERRED_WIDTHS]
     while excess({}) > 0 and any(widths[i] > _NARROWEST for i in shown):
-        widths[max(shown, key=lambda i: widths[i])] -= 1
+        # People type a name into their next command, so it keeps twice as much room.
+        wide = (i for i in shown if widths[i] > _NARROWEST)
+        widths[max(wide, key=lambda i: widths[i] / (2 if table[0][i] == "NAME" else 1))] -= 1
     return [[line[i] for i in kept] for line in table], [widths[i] for i in kept]
 
 

@@ -100,5 +100,7 @@ async def described(visit: Visit, entries: Sequence[AuditEntry]) -> list[Describ
         before, has_target, after = sentence.partition("{}")
         name = names.get((kind, key), unnamed.format(key)) if has_target else ""
         link = visit.url(f"{it.kind}s", it.target) if (kind, key) in existing else ""
+        if link and what == "job.change":  # the history says what has changed
+            link = visit.url("jobs", it.target, "history")
         found.append(Described(it, before, name, after, link))
     return found
