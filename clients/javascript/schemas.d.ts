@@ -132,7 +132,7 @@ export interface SessionOut {
 export interface PersonIn {
   /** Printable, no surrounding spaces, and not like an id */
   name: string
-  role: "admin" | "developer" | "operator" | "viewer"
+  role: "admin" | "developer" | "operator" | "runner" | "viewer"
   project?: number | string | null
 }
 
@@ -150,7 +150,7 @@ export interface PersonOut {
 
 /** The new role of a person. */
 export interface PersonPatch {
-  role: "admin" | "developer" | "operator" | "viewer"
+  role: "admin" | "developer" | "operator" | "runner" | "viewer"
 }
 
 /** A job. The field names of other schedulers are accepted too. */
@@ -1149,7 +1149,7 @@ export interface InsteadIn {
   reason?: string
 }
 
-/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `lingering`: work that still runs, although its run has timed out or its job was deleted. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. */
+/** What is going on, with up to 200 runs and 50 jobs in each list. `overdue`: jobs that should have started five minutes ago, and aren't held or parked. `timezone`: that of jobs that are created without one. `attention`: why enabled jobs need attention, for up to 100; `failing` lists these jobs, and `stalled` those with overdue work. `future_runs`: how many runs are requested for a later time; they aren't `waiting`. `lingering`: work that still runs, although its run has timed out or its job was deleted. `totals`: the whole length of each list that can be cut, by its name. `has_uncounted`: only 1,000 jobs were checked for overdue work, so more may be stalled and failing. `server_problems`: those of the node that answers, and offline machines that jobs need. */
 export interface StatusOut {
   nodes: Array<NodeOut>
   holds: Array<HoldOut>
@@ -1167,6 +1167,15 @@ export interface StatusOut {
   failed_work?: FailedCountOut
   totals?: Record<string, number>
   has_uncounted?: boolean
+  server_problems?: Array<ServerProblemOut>
+}
+
+/** A problem of a node or an agent. `code`: `cannot_write`, `low_disk` or `offline`. `node` is empty for a credential of one project. */
+export interface ServerProblemOut {
+  code: string
+  node: string
+  title: string
+  detail: string
 }
 
 /** The result of a check: its subject, what was found, and how to fix it. */

@@ -69,7 +69,8 @@ class World:
     """Until ``recover``, the paths `fails` and `hangs` do that, and so does the function.
 
     ``arrived`` and ``done`` have the ids of runs, by path; the function's path is `thread`.
-    ``requests`` has the time of each request, by port.
+    ``requests`` has the time of each request, by port. ``about_node`` has the path and the data
+    of each message that the node sent about itself.
     """
 
     def __init__(self, settings):
@@ -82,6 +83,7 @@ class World:
         self.database = Database(self.store)
         self.arrived, self.done, self.requests = (defaultdict(list) for _ in range(3))
         self._recovered, self._threads_may_end = asyncio.Event(), threading.Event()
+        self.about_node = []
         functions = Functions()
         functions.add("test", describe(THREAD.function, self._work))
         executors = build_executors(settings, self.clock, "1", functions, store=self.database)
@@ -115,6 +117,8 @@ class World:
         self.arrived[path] += ids
         if path != "alert":
             self.requests[request.url.port].append(self.clock.monotonic())
+        if isinstance(body, dict) and "node" in (data := body["job"]["data"] or {}):
+            self.about_node.append((path, data))
         if path == "fails" and not self._recovered.is_set():
             return web.Response(status=503)
         if path == "hangs":

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from everbell import __version__
@@ -15,6 +16,7 @@ from everbell.api.app import create_app
 from everbell.api.routes_metrics import metrics_route
 from everbell.bootstrap.containers import check_container_settings
 from everbell.bootstrap.identity import identity_provider
+from everbell.bootstrap.own_problems import own_problems
 from everbell.config.addresses import is_shared
 from everbell.config.fields import schema_source
 from everbell.config.schema import Settings
@@ -38,6 +40,7 @@ from everbell.ports.load import LoadMeter
 from everbell.ports.store import JobFilter, Page, SharedStore
 from everbell.ports.wakeups import HasWakeups, ReportsWrites
 from everbell.telemetry.clock import SystemClock, SystemEntropy, thread_cpu_s
+from everbell.telemetry.disk import DatabaseDisk
 from everbell.telemetry.instruments import Instruments, open_instruments
 from everbell.telemetry.load import SystemLoad
 from everbell.telemetry.metrics import MAX_JOBS, JobReading, Metrics, Reading
@@ -93,11 +96,12 @@ def assemble(
     *,
     pid: int | None = None,
     machine: Machine | None = None,
+    disk: Path | None = None,
 ) -> tuple[NodeEngine, Starlette, Services]:
     """Return a node that is not started yet, its API, and the services that both use.
 
     ``pid``: the process to signal in order to stop the node, if that isn't this one.
-    ``machine``: None = the real one.
+    ``machine``: None = the real one. ``disk``: the directory of a local database.
     """
     check_container_settings(settings)
     clock = SystemClock() if machine is None else machine.clock
@@ -139,6 +143,9 @@ def assemble(
         background=partial(offload, "background"),
         identity=identity_provider(settings, clock),
         agent_desk=AgentDesk(engine.dispatcher, store),
+        own_problems=partial(
+            own_problems, engine, identity.name, DatabaseDisk(disk, identity.name)
+        ),
     )
     return engine, _create_api(engine, services, instruments, offload), services
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 import uvloop
 
+from everbell.bootstrap.own_problems import OwnAlerts
 from everbell.bus import bus_listener, serve_bus
 from everbell.config.loader import Loaded, without_password
 from everbell.config.schema import Settings
@@ -29,6 +30,7 @@ from everbell.domain.errors import ConfigError, StoreError
 from everbell.domain.machines.machines import EXPOSED_HINT, exposed_secrets
 from everbell.engine.node import NodeEngine
 from everbell.executors.launcher.linux import keep_capabilities
+from everbell.executors.notify.executor import NotifyExecutor
 from everbell.executors.process import users
 from everbell.executors.process.environment import remove_leftovers
 from everbell.ports.store import Store
@@ -92,7 +94,9 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
         contextlib.AsyncExitStack() as until_stopped,
     ):
         await _refuse_shared_user(loaded.settings, outside[0])
-        engine, app, services = assemble(loaded.settings, secrets, outside, "", program)
+        engine, app, services = assemble(
+            loaded.settings, secrets, outside, "", program, disk=loaded.database_directory
+        )
         await program.prepare(services)
         await engine.start()
         until_stopped.enter_context(lease_kept(engine, loaded))
@@ -200,7 +204,13 @@ async def _serve_on(
         if problem := await missing_key(outside[0], secrets.keys_of_values):
             log.error("%s; %s", problem, MISSING_KEY_HINT)
         engine, app, services = assemble(
-            settings, secrets, outside, address, program, pid=member and member.supervisor_pid
+            settings,
+            secrets,
+            outside,
+            address,
+            program,
+            pid=member and member.supervisor_pid,
+            disk=loaded.database_directory,
         )
         if program is not None:
             await program.prepare(services)
@@ -333,6 +343,8 @@ def start_watches(
     ]
     if program is not None and program.watch is not None:
         watches.append(loop.create_task(program.watch(engine, services)))
+    if is_first and isinstance(notify := engine.dependencies.executors["notify"], NotifyExecutor):
+        watches.append(loop.create_task(OwnAlerts(engine, services, notify).watch()))
     settings = services.settings
     if is_first and settings.containers.labels:
         store = partial(

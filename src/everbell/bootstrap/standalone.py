@@ -21,6 +21,7 @@ from everbell.domain.job import Action
 from everbell.ports.executor import Executor
 from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock, SystemEntropy
+from everbell.telemetry.disk import DatabaseDisk
 from everbell.usecases.context import Services
 
 if TYPE_CHECKING:
@@ -115,6 +116,7 @@ def _services(store: Store, loaded: Loaded, secrets: Secrets, program: Program |
         secret_key=secrets.key,
         encryption_keys=secrets.keys_of_values,
         checks={kind: partial(check, kind) for kind in _KINDS},
+        own_problems=DatabaseDisk(loaded.database_directory).problems,
     )
 
 

@@ -20,6 +20,7 @@ from everbell.cli.output import (
     print_answer,
     print_json,
     print_record,
+    print_wrapped,
 )
 from everbell.cli.runs.failed import summary_lines
 from everbell.client.errors import NotFound
@@ -71,6 +72,7 @@ SECTIONS = (
     "failing",
     "parked",
     "attention",
+    "server_problems",
 )
 
 
@@ -171,7 +173,7 @@ def status() -> None:
     if state().form == "json":
         print_json({"data": data})
         return
-    lingering = data.pop("lingering")
+    lingering, problems = data.pop("lingering"), data.pop("server_problems")
     totals, has_uncounted = data.pop("totals"), data.pop("has_uncounted")
 
     def show(
@@ -186,7 +188,7 @@ def status() -> None:
     nodes, holds, running, waiting, long, stalled, failing, parked, attention, future, undone = (
         data.values()
     )
-    _show_nodes([one for one in nodes if "agent" not in one["roles"]])
+    _show_nodes([one for one in nodes if "agent" not in one["roles"]], problems)
     _show_agents([one for one in nodes if "agent" in one["roles"]])
     show(
         "running",
@@ -281,14 +283,18 @@ def _read_older_status(api: Api) -> dict[str, Any]:
     }
 
 
-def _show_nodes(nodes: list[dict[str, Any]]) -> None:
+def _show_nodes(nodes: list[dict[str, Any]], problems: list[dict[str, Any]]) -> None:
     from everbell.domain.records import FINISHING_ROLE, LIVING
 
+    lines = [": ".join(filter(None, (problem["title"], problem["detail"]))) for problem in problems]
+    _show_section("problems", lines[:SHOWN], len(lines))
+    # The node that answers is alive, although it can't renew its lease.
+    blocked = {problem["node"] for problem in problems if problem["code"] == "cannot_write"}
     living = [one for one in nodes if one["state"] in LIVING]
     up = [one for one in living if FINISHING_ROLE not in one["roles"]]
     # A node that was restarted is listed twice; one that was shut down is not missing.
     dead = {one["name"] for one in nodes if one["state"] == "dead"} - {one["name"] for one in up}
-    hint = "" if up else "; start one with: everbell start"
+    hint = "" if up or blocked else "; start one with: everbell start"
     click.echo(f"nodes    {len(up)} of {len(up) + len(dead)} up{hint}")
     for one in up:
         load = f"{one['running']}/{one['workers']} running, {one['queued']} queued"
@@ -301,7 +307,9 @@ def _show_nodes(nodes: list[dict[str, Any]]) -> None:
         if one not in up:
             runs = f"{one['running']} running, pid {one['pid']}"
             click.echo(f"  {one['name']}  {plain(one['reason']) or FINISHING_ROLE}: {runs}")
-    for name in sorted(dead):
+    for name in sorted(dead & blocked):
+        click.echo(f"  {name}  running, but it starts no jobs until it can write")
+    for name in sorted(dead - blocked):
         click.echo(f"  {name}  dead; if it won't return: everbell node remove {quote(name)}")
 
 
@@ -327,7 +335,7 @@ def _show_section(
     if lines or always:
         click.echo(f"{heading:<7}  {len(lines) if number is None else number}")
     for line in lines:
-        click.echo(f"  {plain(line)}".rstrip())
+        print_wrapped(line.rstrip(), 2)
 
 
 def stall_text(stall: dict[str, Any]) -> str:

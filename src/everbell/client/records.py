@@ -1189,7 +1189,8 @@ class Status(Record, frozen=True, kw_only=True):
     ``waiting``. ``lingering``: work that still runs, although its run has timed out or its job
     was deleted. ``totals``: the whole length of each list that can be cut, by its name.
     ``has_uncounted``: only 1,000 jobs were checked for overdue work, so more may be stalled and
-    failing.
+    failing. ``server_problems``: those of the node that answers, and offline machines that jobs
+    need.
     """
 
     nodes: tuple[Node, ...] = ()
@@ -1208,6 +1209,19 @@ class Status(Record, frozen=True, kw_only=True):
     failed_work: FailedCount | None = None
     totals: dict[str, int] = {}
     has_uncounted: bool = False
+    server_problems: tuple[ServerProblem, ...] = ()
+
+
+class ServerProblem(Record, frozen=True, kw_only=True):
+    """A problem of a node or an agent. ``code``: ``cannot_write``, ``low_disk`` or ``offline``.
+
+    ``node`` is empty for a credential of one project.
+    """
+
+    code: str = ""
+    node: str = ""
+    title: str = ""
+    detail: str = ""
 
 
 class Diagnosis(Record, frozen=True, kw_only=True):

@@ -85,6 +85,11 @@ class Loaded(Record, frozen=True):
         scheme, _, file = url.partition(":///")
         return api_socket(home / file) if scheme == "sqlite" else None
 
+    @property
+    def database_directory(self) -> Path | None:
+        """The directory with the files of the database; None = they are on another server."""
+        return self.socket.parent if self.socket else None
+
 
 def load_settings(
     path: Path | None,

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import ParamSpec, TypeVar
 
-from everbell.domain.errors import StoreConflict, StoreUnavailable, StoreUnknownOutcome
+from everbell.domain.errors import StoreConflict, StoreError, StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.run import Run
 from everbell.ports.clock import Clock
 
@@ -93,6 +93,8 @@ class Service:
         self.clock = clock
         self.wakeup = Wakeup(clock)
         self.healthy = True
+        # While steps fail for the database: since when (monotonic, s), and the latest error.
+        self.outage: tuple[float, StoreError] | None = None
         self._must_pause = False
         self.is_paused = False
         self._task: asyncio.Task[None] | None = None
@@ -145,8 +147,10 @@ class Service:
                 self.is_paused = is_last and self._must_pause and delay > 0
                 delay = IDLE_S if self.is_paused else delay
                 pause, failures, self.healthy = 0.05, 0, True
+                self.outage = None
             except (StoreUnavailable, StoreConflict, StoreUnknownOutcome) as error:
                 self.healthy = False
+                self.outage = (self.outage[0] if self.outage else self.clock.monotonic(), error)
                 failures += 1
                 if failures <= LOGGED or failures % 30 == 0:
                     text = "%s: database unavailable, retrying in %.2f s: %s"

@@ -17,6 +17,18 @@ from everbell.shapes.reading import Key
 from everbell.shapes.records import HoldOut, LongRunOut, NodeOut, Reason, RunOut, StallOut, Zone
 
 
+class ServerProblemOut(Out, frozen=True, kw_only=True):
+    """A problem of a node or an agent. ``code``: ``cannot_write``, ``low_disk`` or ``offline``.
+
+    ``node`` is empty for a credential of one project.
+    """
+
+    code: str
+    node: str
+    title: str
+    detail: str
+
+
 class StatusOut(Out, frozen=True, kw_only=True):
     """What is going on, with up to 200 runs and 50 jobs in each list.
 
@@ -27,6 +39,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     ``lingering``: work that still runs, although its run has timed out or its job was deleted.
     ``totals``: the whole length of each list that can be cut, by its name. ``has_uncounted``: only
     1,000 jobs were checked for overdue work, so more may be stalled and failing.
+    ``server_problems``: those of the node that answers, and offline machines that jobs need.
     """
 
     nodes: tuple[NodeOut, ...]
@@ -45,6 +58,7 @@ class StatusOut(Out, frozen=True, kw_only=True):
     failed_work: FailedCountOut = msgspec.field(default_factory=FailedCountOut)
     totals: dict[str, int] = msgspec.field(default_factory=dict)
     has_uncounted: bool = False
+    server_problems: tuple[ServerProblemOut, ...] = ()
 
 
 class DiagnosisOut(Out, frozen=True, kw_only=True):

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from everbell.config.schema import Settings
 from everbell.domain.errors import ConflictError, ForbiddenError, NotFoundError
+from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import Action, Definition, Job, Record, Rights
 from everbell.domain.projects.project_use import DAY_S, ProjectUse
 from everbell.domain.records import SCOPES, Scope
@@ -57,6 +58,7 @@ class Services:
     store. ``on_ping`` is called after a ping was stored. ``offload`` runs long computations;
     ``background`` returns one for a step of work that outlasts its request, see ``recent``.
     ``warn`` receives each warning about a change: an interface shows it, or else it is logged.
+    ``own_problems`` returns what is wrong with this process or its disk, without the database.
     """
 
     store: Store
@@ -78,6 +80,7 @@ class Services:
     identity: IdentityProvider | None = None
     agent_desk: AgentDesk | None = None
     warn: Callable[[str], None] = logging.getLogger(__name__).warning
+    own_problems: Callable[[], list[ServerProblem]] = list
 
     @property
     def keys_of_values(self) -> tuple[bytes, ...]:

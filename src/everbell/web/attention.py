@@ -62,6 +62,8 @@ async def described(visit: Visit, problem: Problem) -> Needy:
         cause = next_start(job, ()).text + reason
     elif problem.is_stall:
         cause = f"Stalled: {visit.times.within(problem.cause)}"
+        if any(own.code == "cannot_write" for own in visit.services.own_problems()):
+            cause = "Stalled: the server can't write to the database"
     elif problem.code == "failed":
         times = f" {problem.failures} times" if problem.failures > 1 else ""
         cause = f"Failed{times}{reason}"
@@ -71,7 +73,8 @@ async def described(visit: Visit, problem: Problem) -> Needy:
     line = (
         await output_lines.last_line(visit.services, visit.actor, run) if run and has_failed else ""
     )
-    return Needy(job, cause, link, _button(visit, problem, link), line, problem.since_us)
+    since_us = None if problem.code == "hanging" else problem.since_us  # its cause says since when
+    return Needy(job, cause, link, _button(visit, problem, link), line, since_us)
 
 
 def _button(visit: Visit, problem: Problem, link: str) -> Button:

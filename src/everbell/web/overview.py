@@ -15,7 +15,7 @@ from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
 from everbell.ports.store import JobFilter, Page
 from everbell.usecases import audit, holds
-from everbell.usecases.health import job_health, overview
+from everbell.usecases.health import job_health, overview, server
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger import timeline, totals
 from everbell.usecases.ledger.timeline import Stretch
@@ -73,7 +73,8 @@ async def show_overview(visit: Visit) -> Response:
     if not total:
         return await page(visit, "empty.html", axis=axis)
     undone = await failed_work.recent_count(services, actor)
-    visit.is_pending = None in sums or needy is None or undone is None
+    sizes = await overview.group_sizes(services, actor, JobFilter(), ("all", "disabled"))
+    visit.is_pending = None in sums or sizes is None or needy is None or undone is None
     lost = sums.check.unaccounted if sums.check else Counter[int]()
     unsent = await failing_alerts(visit) if alerts else []
     known = {it.job.id: it for it in needy.problems} if needy else {}
@@ -93,7 +94,8 @@ async def show_overview(visit: Visit) -> Response:
     room = NEXT - len(problems) if total <= BY_PROJECT else 0
     room += total == NEXT + 1  # the row for one more job has room for that job
     others = [it[2] for it in sorted(starts.values(), key=lambda it: it[:2])[:room]]
-    shown = [*(it.job for it in problems), *others]
+    # In a long list, the jobs that need attention share the last row: they are named above it.
+    shown = [*(it.job for it in problems if total <= NEXT + 1), *others]
     rows = await asyncio.gather(
         *(job_row(visit, axis, job, held, future.get(job.id)) for job in shown)
     )
@@ -111,9 +113,11 @@ async def show_overview(visit: Visit) -> Response:
         problems=problems,
         is_cut=bool(needy and needy.is_cut),
         failing=max(failing, len(problems)),
-        is_examined=needy is not None and undone is not None,
+        is_examined=None not in (needy, undone, sizes),
+        sizes=sizes,
+        server_problems=await server.problems(services, actor),
         undone=undone.text if undone else "",
-        coming=list(zip(others, rows[len(problems) :], strict=True)),
+        coming=list(zip(shown, rows, strict=True)),
         rest=await _rest(visit, axis, sums, rows, total),
         is_by_project=total > BY_PROJECT,
         running=running,

@@ -33,6 +33,7 @@ from everbell.executors.notify.message import (
     with_links,
 )
 from everbell.executors.notify.reader import AlertReader
+from everbell.executors.output import BoundedSink
 from everbell.ports.clock import Clock
 from everbell.ports.executor import AttemptRequest, OutputSink, ProgramMail, SendMail
 from everbell.ports.store import Store
@@ -59,7 +60,7 @@ class _Sending(NamedTuple):
     """A message, with the attempt that sends it."""
 
     work: AttemptRequest
-    reader: AlertReader
+    reader: AlertReader | None
     message: Message
     cancel: asyncio.Event
     sink: OutputSink
@@ -142,6 +143,16 @@ class NotifyExecutor:
         except StoreError as error:
             return Outcome(state="failed", error=f"database unavailable: {error}")
 
+    async def send_now(self, work: AttemptRequest, message: Message) -> Outcome:
+        """Send a node's message about itself to the only address, without the database."""
+        sending = _Sending(work, None, message, asyncio.Event(), BoundedSink(1024))
+        try:
+            self.check(work.action)
+            [(_, send)] = self._steps(sending, set())
+            return await send()
+        except (ValidationError, RefusedError) as error:
+            return Outcome(state="failed", error=error.message, retryable=False)
+
     def _finished(self, message: Message) -> Message:
         """Return a message with the program's commands, and with links."""
         commands = [(name, self._prefix + line) for name, line in message.commands]
@@ -216,11 +227,17 @@ class NotifyExecutor:
                 continue
             address = chat.address_of(target)
             step: _Step = partial(_refuse, number)
-            if address.startswith("pagerduty:") and sending.reader.events:
+            if address.startswith("pagerduty:") and sending.reader and sending.reader.events:
                 step = partial(self._page, sending, address, _digest(target), sent)
             elif address:
                 text = message.for_chat(chat.most_characters(address))
                 note = chat.ChatMessage(address, message.title, text, message.level)
+                if address.startswith("pagerduty:") and (node := message.node):
+                    key = f"everbell-{work.project_uuid}-{node.name}-{node.problem}"
+                    incident = chat.Incident(
+                        key, message.level, f"{message.title}\n{text}", node.name
+                    )
+                    note = chat.ChatMessage(address, "", "", incidents=(incident,))
                 step = partial(chat.send, note, cancel)
             elif target.startswith(_WEB):
                 step = partial(self._request, work, message, target, cancel, sending.sink)
@@ -230,6 +247,7 @@ class NotifyExecutor:
     async def _page(self, sending: _Sending, address: str, name: str, sent: set[str]) -> Outcome:
         """Open or resolve an incident for each job of a message."""
         assert self._store is not None
+        assert sending.reader is not None
         work, events = sending.work, incidents.last_events(sending.reader.events)
         for at in range(0, len(events), INCIDENTS):
             if f"{name} {at}" in sent:
@@ -313,7 +331,13 @@ class NotifyExecutor:
         sink: OutputSink,
     ) -> Outcome:
         """Send a signed request, as the action ``http`` does."""
-        data = {"title": message.title, "text": message.text(), "events": message.events}
+        data: dict[str, Any] = {
+            "title": message.title,
+            "text": message.text(),
+            "events": message.events,
+        }
+        if message.node is not None:
+            data["node"] = message.node._asdict()
         request = replace(work, action=HttpAction(url=url), data=data, parent=None, is_alert=True)
         if chat.TEAMS.match(url):
             # Other workflows have the same URLs, and read the usual fields.

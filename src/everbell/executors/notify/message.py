@@ -15,6 +15,7 @@ from everbell.core.health.failures import Comparison, with_line
 from everbell.core.pipelines.repair import Repair
 from everbell.domain.agents.takeover import MAY_STILL_RUN
 from everbell.domain.alerts.alerts import AlertEvent
+from everbell.domain.health.server import ServerCode, ServerProblem
 from everbell.domain.job import US, Definition
 from everbell.domain.ledger.why import summarize
 from everbell.domain.run import Run, RunKey
@@ -109,10 +110,19 @@ class Report(NamedTuple):
         return "repeated" if self.was_taken_over and self.event.on == "late" else _kind(self.event)
 
 
+class NodeNews(NamedTuple):
+    """A problem of a node has begun or ended."""
+
+    name: str
+    problem: ServerCode
+    is_over: bool
+
+
 class Message(NamedTuple):
     """A message: facts with their names, output, and commands with what they do.
 
     ``mailed`` replaces the output in mail; ``is_whole``: it is all of the stored output.
+    ``node``: for programs, the problem of a node; such a message has no events.
     """
 
     title: str
@@ -123,10 +133,14 @@ class Message(NamedTuple):
     link: str = ""
     mailed: str = ""
     is_whole: bool = False
+    node: NodeNews | None = None
 
     @property
     def level(self) -> Level:
         """The level of the most serious event."""
+        if self.node is not None:
+            level: Level = "warning" if self.node.problem == "low_disk" else "failure"
+            return "success" if self.node.is_over else level
         levels = {level_of(event["event"]) for event in self.events}
         return next((one for one in get_args(Level) if one in levels), "info")
 
@@ -188,6 +202,19 @@ class Message(NamedTuple):
                 "</div></body></html>",
             )
         )
+
+
+def about_node(problem: ServerProblem, *, is_over: bool) -> Message:
+    """Return the message that a node sends about itself."""
+    news, is_disk = NodeNews(problem.node, problem.code, is_over), problem.code == "low_disk"
+    title, facts = problem.title, [("Why", problem.detail)] if problem.detail else []
+    if is_over:
+        good = "has enough disk space" if is_disk else "can write to the database"
+        title, facts = f"{problem.node} {good} again", []
+    elif not is_disk:
+        facts.append(("Effect", "this node starts no jobs, and sends no other messages"))
+    command = "everbell status" if is_over else "everbell doctor"
+    return Message(f"Everbell node {title}", facts, commands=[("More", command)], node=news)
 
 
 def with_links(message: Message, pages: str) -> Message:

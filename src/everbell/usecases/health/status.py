@@ -13,12 +13,12 @@ from everbell.domain.run import Run, State
 from everbell.domain.runs.keys import is_later
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
 from everbell.shapes.job import JobOut
-from everbell.shapes.overview import StatusOut
+from everbell.shapes.overview import ServerProblemOut, StatusOut
 from everbell.shapes.records import RunOut
 from everbell.usecases import holds, views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.health import job_health
+from everbell.usecases.health import job_health, server
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.ledger.explain_run import why_run
 from everbell.usecases.runs import failed_work, future_runs, lingering
@@ -75,6 +75,12 @@ async def status(services: Services, actor: Actor) -> StatusOut:
         parked=await jobs("parked", JobFilter(project_ids=ids, parked=True)),
         overdue=tuple(await views.jobs(services, actor, late[:JOBS])),
         totals=totals,
+        server_problems=tuple(
+            ServerProblemOut(
+                code=problem.code, node=problem.node, title=problem.title, detail=problem.detail
+            )
+            for problem in await server.problems(services, actor)
+        ),
         has_uncounted=attention.is_cut or len(late) >= SEARCHED,
     )
 

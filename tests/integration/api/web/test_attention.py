@@ -7,20 +7,21 @@ import pytest
 from everbell.compat.systemd.conditions import ANALYZE, check_of
 from everbell.core.alerts.alerts import enqueue, messages
 from everbell.domain.alerts.alerts import AlertEvent
+from everbell.domain.health.server import ServerProblem
 from everbell.ports.store import OutputChunk
-from support.contracts.making import decision, end
+from support.contracts.making import decision, end, node
 
 MINUTE = 60_000_000
 FAILED = {"state": "failed", "error": "exit code 1", "failures": "count"}
 
 
-async def ran(world, job_id=1, errors=b"", **result):
+async def ran(world, job_id=1, errors=b"", stream="err", **result):
     job = await world.store.get_job(job_id)
     at = job.next_slot_us
     world.clock.us = max(world.clock.us + MINUTE, at + MINUTE)
     [it] = await world.store.decide("n", [decision(job, next_us=at + 5 * MINUTE)], at)
     [run] = it.runs
-    await world.store.append_output([OutputChunk(run.key, 1, 0, "err", at, errors or b"\n")])
+    await world.store.append_output([OutputChunk(run.key, 1, 0, stream, at, errors or b"\n")])
     await world.store.finish([end(run, started_us=at, finished_us=at + 9000, **result)], at)
     return run
 
@@ -175,3 +176,51 @@ async def test_the_messages_of_an_alert_name_their_jobs(world, admin):
     assert "invoices, report" in text
     assert text.count("backup") == 1
     assert runs[0].id not in text
+
+
+async def test_the_headline_counts_disabled_jobs(world, admin):
+    for name in "abc":
+        await world.job(name=name)
+    for job_id, expected in enumerate(
+        (
+            "2 jobs are fine, 1 is disabled",
+            "1 job is fine, 2 are disabled",
+            "All jobs are disabled",
+        ),
+        1,
+    ):
+        await world.local.patch(f"/jobs/{job_id}", {"enabled": False})
+        assert headline(await admin.open()) == expected
+
+
+async def test_the_headline_names_an_offline_machine_while_jobs_need_it(world, admin, with_key):
+    for name, minutes in (("main", 9), ("nas7", -9), ("spare", -9)):
+        fields = {"labels": (f"host={name}", "os=any"), "roles": ("worker",)}
+        await world.store.heartbeat(node(name, lease=world.clock.us + minutes * MINUTE, **fields))
+    await world.job(name="anywhere", run_on="os=any")
+    assert headline(await admin.open()) == "Your job is fine"
+    await world.job(name="backup", run_on="host=nas7")
+    assert headline(await admin.open()) == "nas7 is offline"
+    assert "1 job needs it" in admin.page.text
+    tenant = await with_key(scopes=["read"], project="default")
+    assert headline(await tenant.open()) == "A machine is offline"
+
+
+async def test_a_node_that_cannot_write_comes_before_failed_jobs(world, admin, with_key):
+    await world.job(name="backup")
+    await ran(world, **FAILED)
+    problem = ServerProblem("cannot_write", "db1", "/srv is full")
+    object.__setattr__(world.services, "own_problems", lambda: [problem])
+    assert headline(await admin.open()) == "db1 can&#39;t write to the database"
+    assert "/srv is full" in admin.page.text
+    assert 'id="job-1"' in admin.page.html
+    tenant = await with_key(scopes=["read"], project="default")
+    assert not re.search("db1 |/srv", (await tenant.open()).text)
+
+
+async def test_a_script_that_reports_with_echo_or_to_a_file(world, admin):
+    await world.job(action={"kind": "command", "argv": ["sh", "-c", "backup >> /var/x.log 2>&1"]})
+    await ran(world, errors=b"ERROR: no NAS\n", stream="out", **FAILED)
+    assert "<samp>ERROR: no NAS</samp>" in (await admin.open()).html
+    run = await ran(world, **FAILED)
+    assert "redirects output to /var/x.log" in (await admin.open(f"runs/{run.id}")).text

@@ -1,0 +1,176 @@
+"""Finds the problems of this node, and reports them to alerts without the database.
+
+Other messages are stored runs, so a node that can't write can't send them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import NamedTuple
+
+from everbell.core.alerts.alerts import read_alerts
+from everbell.core.secrets.secrets import SecretReader
+from everbell.domain.alerts.alerts import has_event, quiet_at
+from everbell.domain.errors import NotFoundError, RefusedError, StoreError
+from everbell.domain.health.server import ServerCode, ServerProblem
+from everbell.domain.job import Job, NotifyAction
+from everbell.domain.records import Project
+from everbell.domain.run import Run, RunKey
+from everbell.domain.secrets.signing import signing_secrets
+from everbell.engine.node import NodeEngine
+from everbell.executors.notify.executor import NotifyExecutor
+from everbell.executors.notify.message import about_node
+from everbell.ports.executor import AttemptRequest
+from everbell.telemetry.disk import DatabaseDisk
+from everbell.usecases.context import Services
+from everbell.usecases.projects.projects import DEFAULT_PROJECT
+
+log = logging.getLogger(__name__)
+
+CHECK_S = 15.0
+OUTAGE_S = 60.0
+"""A shorter outage, such as a restart of the database, isn't reported."""
+READ_S, RETRY_S, TIMEOUT_S = 60.0, 60.0, 30.0
+ADDRESSES_MAX, SENDING_MAX = 1000, 8
+
+
+def own_problems(engine: NodeEngine, name: str, disk: DatabaseDisk) -> list[ServerProblem]:
+    """Return what is wrong with a node now, the worst problem first."""
+    lasted_s, detail = engine.heartbeat.lease_age_s(), "the database doesn't answer"
+    # A heartbeat needs no new space, so it may succeed while runs can't be stored.
+    for writer in (engine.finisher, engine.run_loop, engine.heartbeat):
+        if writer.outage is not None:
+            since_s, error = writer.outage
+            lasted_s = max(lasted_s, engine.clock.monotonic() - since_s)
+            detail = "; ".join(filter(None, (error.message, error.hint)))
+    if lasted_s <= engine.settings.node.lease:
+        return disk.problems()
+    return [ServerProblem("cannot_write", name, detail, lasted_s), *disk.problems()]
+
+
+class _Recipient(NamedTuple):
+    """The alert through which an address gets messages."""
+
+    alert: Job
+    project: Project
+    quiet: str
+
+
+class OwnAlerts:
+    """Sends each address one message when a problem begins, and one when it has ended."""
+
+    def __init__(self, engine: NodeEngine, services: Services, notify: NotifyExecutor) -> None:
+        self._engine = engine
+        self._services = services
+        self._clock = engine.clock
+        self._notify = notify
+        self._secrets = SecretReader(engine.dependencies.store, services.keys_of_values)
+        self._recipients: dict[str, _Recipient] = {}
+        self._problems: dict[ServerCode, ServerProblem] = {}
+        self._turns = asyncio.Semaphore(SENDING_MAX)
+        self._last_message_us = 0
+        # A node gets a new id when it rejoins, but a recovery must have the name of its problem.
+        self._public_name = engine.node_id
+
+    async def watch(self) -> None:
+        """Check the node until cancelled."""
+        reports: dict[tuple[str, ServerCode], asyncio.Task[None]] = {}
+        suspected: set[ServerCode] = set()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_recipients())  # apart, because a read may hang
+            while True:
+                await self._clock.sleep(CHECK_S)
+                current = self._services.own_problems()
+                # Two checks must agree: a process that was paused hasn't tried to write yet.
+                self._problems = {
+                    problem.code: problem
+                    for problem in current
+                    if problem.code in suspected
+                    and (problem.code != "cannot_write" or problem.lasted_s >= OUTAGE_S)
+                }
+                suspected = {problem.code for problem in current}
+                reports = {key: task for key, task in reports.items() if not task.done()}
+                for code in self._problems:
+                    for address in self._recipients:
+                        if (address, code) not in reports:
+                            reports[address, code] = tasks.create_task(self._report(address, code))
+
+    async def _keep_recipients(self) -> None:
+        while True:
+            with contextlib.suppress(StoreError, NotFoundError):  # keep those that are known
+                self._recipients = await self._read_recipients()
+            await self._clock.sleep(READ_S)
+
+    async def _read_recipients(self) -> dict[str, _Recipient]:
+        """Return the addresses, with secrets filled in, that want to know when jobs stop."""
+        candidates = []
+        for alert in await read_alerts(self._engine.dependencies.store, None):
+            project = await self._engine.catalog.project(alert.project_id)
+            if project and (has_event(alert, "failure") or has_event(alert, "missed")):
+                assert isinstance(alert.definition.action, NotifyAction)
+                candidates.append(_Recipient(alert, project, alert.definition.action.quiet))
+        candidates.sort(key=lambda to: (to.project.name != DEFAULT_PROJECT, bool(to.quiet)))
+        recipients: dict[str, _Recipient] = {}
+        for recipient in candidates[:ADDRESSES_MAX]:
+            with contextlib.suppress(RefusedError):  # the alert's own runs report a missing secret
+                filled = await self._secrets.fill(recipient.alert.definition, recipient.project)
+                assert isinstance(filled.definition.action, NotifyAction)
+                for address in filled.definition.action.to[: ADDRESSES_MAX - len(recipients)]:
+                    recipients.setdefault(address, recipient)
+        return recipients
+
+    async def _report(self, address: str, code: ServerCode) -> None:
+        """Follow one problem to its end. An address that never heard of it gets no recovery."""
+        message_us = self._new_message_us()
+        while problem := self._problems.get(code):
+            if await self._send(address, problem, message_us, is_over=False):
+                break
+            await self._clock.sleep(RETRY_S)
+        else:
+            return
+        message_us = 0
+        while True:
+            await self._clock.sleep(RETRY_S if message_us else CHECK_S)
+            if code not in self._problems:
+                message_us = message_us or self._new_message_us()
+                if await self._send(address, problem, message_us, is_over=True):
+                    return
+
+    def _new_message_us(self) -> int:
+        """Return the time that identifies a message: receivers drop an id that they have seen."""
+        self._last_message_us = max(self._last_message_us + 1, self._clock.now_us())
+        return self._last_message_us
+
+    async def _send(
+        self, address: str, problem: ServerProblem, message_us: int, *, is_over: bool
+    ) -> bool:
+        """Send a message; return False if it is to be tried again."""
+        if address not in self._recipients:
+            return True
+        alert, project, quiet = self._recipients[address]
+        now_us = self._clock.now_us()
+        if quiet_at(quiet, alert.definition.timezone, now_us):
+            return False
+        salts = self._engine.catalog.salts.get(project.id)
+        secret, old_secret = signing_secrets(self._services.secret_key, project.uuid, salts, now_us)
+        work = AttemptRequest(
+            run=Run(RunKey(message_us, alert.id), project.id, alert.version, "running", "chain"),
+            job_uuid=alert.uuid,
+            job_name=alert.name,
+            project_uuid=project.uuid,
+            project_name=project.name,
+            action=NotifyAction(to=(address,)),
+            data=None,
+            timeout_s=TIMEOUT_S,
+            webhook_secret=secret,
+            old_webhook_secret=old_secret,
+        )
+        if project.name != DEFAULT_PROJECT:  # its people may not know the server's files and hosts
+            problem = ServerProblem(problem.code, self._public_name)
+        async with self._turns:
+            outcome = await self._notify.send_now(work, about_node(problem, is_over=is_over))
+        if outcome.state != "succeeded":  # the error may contain a secret address
+            log.warning("alert %s could not send a message about: %s", alert.name, problem.title)
+        return outcome.state == "succeeded" or not outcome.retryable

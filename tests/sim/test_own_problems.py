@@ -1,0 +1,117 @@
+"""A node reports its own problems without the database: once, and once more at their end."""
+
+import asyncio
+import contextlib
+import dataclasses
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from everbell.bootstrap.own_problems import OwnAlerts, own_problems
+from everbell.domain.errors import StoreUnavailable
+from everbell.domain.job import NotifyAction
+from everbell.telemetry.disk import DatabaseDisk
+from everbell.usecases.context import LOCAL
+from everbell.usecases.projects import projects
+from support.receivers import HEALTHY, call, play
+
+
+async def alert(world, name, path, project=None, **fields):
+    await world.job(name, NotifyAction(to=(call(HEALTHY, path).url,), **fields), project)
+
+
+@contextlib.asynccontextmanager
+async def watched(world, directory=None):
+    problems = partial(own_problems, world.node, "db1", DatabaseDisk(directory, "db1"))
+    services = dataclasses.replace(world.services, own_problems=problems)
+    alerts = OwnAlerts(world.node, services, world.node.dependencies.executors["notify"])
+    task = asyncio.create_task(alerts.watch())
+    await world.clock.sleep(1)
+    yield
+    assert not task.done()
+    task.cancel()
+
+
+def heard(world, path):
+    return [data["title"] for to, data in world.about_node if to == path]
+
+
+DOWN = "Everbell node db1 can't write to the database"
+BACK = "Everbell node db1 can write to the database again"
+
+
+def test_each_address_hears_of_a_long_outage_and_of_its_end_once():
+    async def story(world):
+        await alert(world, "ops", "alert")
+        await alert(world, "same-address", "alert")
+        await alert(world, "slow", "hangs")
+        await alert(world, "broken", "fails")
+        await alert(world, "only-output", "output", on=("output",))
+        await alert(world, "asleep", "asleep", quiet="07:00-10:00")
+        await alert(
+            world, "tenant", "tenant", (await projects.create(world.services, LOCAL, "shop")).id
+        )
+        async with watched(world):
+            for is_down, seconds, expected in (
+                (True, 45, []),
+                (False, 30, []),
+                (True, 80, [DOWN]),
+                (True, 130, [DOWN]),
+                (False, 45, [DOWN, BACK]),
+                (True, 80, [DOWN, BACK, DOWN]),
+            ):
+                world.database.is_down = is_down
+                await world.clock.sleep(seconds)
+                assert heard(world, "alert") == expected
+            world.recover()
+            await world.clock.sleep(130)
+            assert len(world.done["fails"]) == 1
+            world.database.is_down = False
+        assert len(set(world.arrived["alert"])) == 3
+        assert heard(world, "output") == heard(world, "asleep") == []
+        last = {path: str(data) for path, data in world.about_node}
+        assert "the database is down" in last["alert"]
+        assert "the database is down" not in last["tenant"]
+        assert "db1" not in last["tenant"]
+
+    play(story)
+
+
+@pytest.mark.parametrize(
+    ("write", "hangs"), [("decide", False), ("finish", False), ("heartbeat", True)]
+)
+def test_one_kind_of_write_that_fails_or_hangs_is_enough(write, hangs):
+    async def story(world):
+        async def broken(*_, **__):
+            await world.clock.sleep(100 * hangs)
+            raise StoreUnavailable(write)
+
+        await alert(world, "ops", "alert")
+        await world.job("tick", call(HEALTHY, "tick"), schedule="@every 10s")
+        async with watched(world):
+            setattr(world.database, write, broken)
+            await world.clock.sleep(95)
+            delattr(world.database, write)
+            await world.clock.sleep(60)
+        assert heard(world, "alert") == [DOWN, BACK]
+
+    play(story)
+
+
+def test_a_disk_near_the_limit_is_reported_once(monkeypatch, tmp_path):
+    usage = SimpleNamespace(total=100e9, free=0)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: usage)
+
+    async def story(world):
+        await alert(world, "ops", "alert")
+        async with watched(world, tmp_path):
+            for free, count in ((1.1e9, 0), (0.9e9, 1), (1.1e9, 1), (0.9e9, 1), (2e9, 2)):
+                usage.free = free
+                await world.clock.sleep(45)
+                assert len(world.about_node) == count
+        (_, low), (_, enough) = world.about_node
+        assert f"900 MB are free on the disk of {tmp_path}" in low["text"]
+        assert enough["node"] == {"name": "db1", "problem": "low_disk", "is_over": True}
+
+    play(story)

@@ -1,0 +1,53 @@
+"""What commands say about traps: pipes, pings, time zones and a disk that fills up."""
+
+from types import SimpleNamespace
+
+import pytest
+
+
+@pytest.mark.parametrize(
+    ("trap", "safe", "advice"),
+    [
+        ("-- sh -c a|b", "-- bash -o pipefail -c a|b", "bash -o pipefail"),
+        ("--external --every 3m", "--external --cron @hourly", "not from its last ping"),
+    ],
+)
+def test_only_a_new_job_with_a_trap_gets_advice(ready, trap, safe, advice):
+    assert ready("job", "create", "trap", *trap.split()) == 0
+    assert advice in ready.err
+    for words in (f"job create safe {safe}", "job edit trap --description x"):
+        assert ready(*words.split()) == 0
+        assert advice not in ready.err
+
+
+def test_commands_say_in_which_zone_they_read_a_time(ready, monkeypatch):
+    ready("job", "create", "a", "--", "true")
+    monkeypatch.setenv("TZ", "Europe/Berlin")
+    assert ready("job", "run", "a", "--at", "friday 18:00") == 0
+    assert "`friday 18:00` was read in UTC, not in this machine's Europe/Berlin" in ready.err
+    assert ready("hold", "job", "a", "--until", "friday 18:00") == 0
+    assert "`friday 18:00` was read in Europe/Berlin" in ready.err
+    assert ready("job", "run", "a", "--at", "2h") == 0
+    assert "was read in" not in ready.err
+    assert ready("schedule", "next", "friday 18:00") == 2
+    assert "write friday at 18:00" in ready.err
+
+
+def test_status_names_a_full_disk_even_without_a_node(ready, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=9e9, free=3e6))
+    assert ready("status") == 0
+    assert "running out of disk space: 3 MB are free" in ready.out
+
+
+def test_a_change_through_sudo_names_the_person(ready, monkeypatch):
+    monkeypatch.setenv("SUDO_USER", "ann")
+    assert ready("hold", "all") == 0
+    assert "local (ann)" in ready.out
+
+
+def test_a_list_at_80_columns_keeps_a_long_name(ready, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    name = "nightly-backup-of-the-shop"
+    ready("job", "create", name, "--cron", "0,10,20,30,40,50 1-5 * jan-dec mon-fri", "--", "true")
+    ready("job", "list")
+    assert name in ready.out
