@@ -22,7 +22,8 @@ NEEDS = {
         deliveries.last deliveries.recent limits.open_runs secrets.users holds.pausing
         job_warnings.of_resolved runs.works_of failed_work.summary failed_work.count
         failed_work.recent_count failed_work.list_all
-        job_details.show status.overdue status.status server.problems agents.list_all nodes.replication
+        job_details.show status.overdue status.status server.problems
+        agents.list_all nodes.replication
         runs.input_of long_runs.usual_durations slot_graph.run_needs slot_graph.run_graph
         slot_graph.run_downstream stalls.of_job referrers.of_job stalls.visible long_runs.visible
         nodes.ids_of alerts.new_alert job_health.attention job_health.problems_of
