@@ -1,12 +1,14 @@
-"""``everbell demo``: a temporary node with sample jobs and a month of made-up history."""
+"""``everbell demo``: temporary nodes with sample jobs and a month of made-up history."""
 
 from __future__ import annotations
 
 import os
 import shutil
 import socket
+import subprocess
 import sys
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
@@ -21,6 +23,7 @@ from everbell.domain.errors import ConfigError
 from everbell.domain.machines.machines import MAX_PORT
 
 DEMO_PORT = Server().port
+MAX_NODES = 9
 _CONFIG = """[server]
 port = {port}
 name = "sample data"
@@ -38,7 +41,14 @@ shutdown_grace = 3.0
     help=f"Port (default: {DEMO_PORT}, or a free one).",
 )
 @click.option("--keep", is_flag=True, help="Keep the directory at the end.")
-def demo(port: int | None, *, keep: bool) -> int:
+@click.option(
+    "--nodes",
+    metavar="N",
+    type=click.IntRange(1, MAX_NODES),
+    default=1,
+    help="Start a cluster of N nodes, to watch them share the jobs.",
+)
+def demo(port: int | None, nodes: int, *, keep: bool) -> int:
     """Run a temporary node with a dozen sample jobs until Ctrl-C."""
     at = state()
     if at.server or at.config:
@@ -46,7 +56,7 @@ def demo(port: int | None, *, keep: bool) -> int:
         raise UsageError("`demo` creates its own directory and node", hint=hint)
     home = Path(tempfile.mkdtemp(prefix="everbell-demo-"))
     try:
-        return _run(home, _choose(port))
+        return _run(home, _choose(port), nodes)
     finally:
         if keep:
             say(f"kept {home}: EVERBELL_CONFIG={home}/everbell.toml everbell start")
@@ -68,7 +78,7 @@ def _choose(port: int | None) -> int:
     raise ConfigError(f"port {port} is in use", hint="choose another one with --port")
 
 
-def _run(home: Path, port: int) -> int:
+def _run(home: Path, port: int, nodes: int) -> int:
     import asyncio
 
     from everbell.bootstrap.running import run_node
@@ -76,21 +86,60 @@ def _run(home: Path, port: int) -> int:
 
     (home / "everbell.toml").write_text(_CONFIG.format(port=port), encoding="utf-8")
     # The environment is ignored: a variable for another node must not lead to its database.
-    loaded = load_settings(home / "everbell.toml", {})
+    loaded = load_settings(
+        home / "everbell.toml", {"EVERBELL_NODE_NAME": "node-1"} if nodes > 1 else {}
+    )
     create_secrets(home, generate_secrets())
     create_admin(loaded, require_secrets(home), create=True)
     secrets = require_secrets(home)
-    count, link = asyncio.run(_fill(loaded, secrets))
+    count, link = asyncio.run(_fill(loaded, secrets, nodes))
     set_up(loaded.settings.log, home)
-    return run_node(loaded, secrets, lambda address: _show_demo(home, address, count, link))
+    with ExitStack() as stack:
+        others = [stack.enter_context(_start(home, number)) for number in range(2, nodes + 1)]
+        for process in others:
+            stack.callback(process.terminate)
+
+        def ready(address: str) -> None:
+            _show_demo(home, address, count, link)
+            if others:
+                _show_cluster(address, others[0].pid)
+
+        return run_node(loaded, secrets, ready)
 
 
-async def _fill(loaded: Loaded, secrets: Secrets) -> tuple[int, str]:
+def _start(home: Path, number: int) -> subprocess.Popen[bytes]:
+    """Start another node on the same database, with its log in the demo's directory."""
+    settings = ("EVERBELL_", "SCHEDULER0_", "PG", "REDIS")  # they are meant for another node
+    env = {name: value for name, value in os.environ.items() if not name.startswith(settings)}
+    words = ["start", "--config", "everbell.toml", "--port", "0", f"--set=node.name=node-{number}"]
+    with (home / f"node-{number}.log").open("wb") as log:
+        return subprocess.Popen(
+            [sys.executable, "-m", "everbell", *words],
+            cwd=home,
+            env=env,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+        )
+
+
+def _show_cluster(address: str, pid: int) -> None:
+    say(f"{address}/ui/nodes shows how the jobs are spread. Then let a node fail:")
+    for command, effect in (
+        (f"kill -9 {pid}", "kills node-2; the dashboard is on node-1"),
+        ("everbell node list", "the other nodes have taken over its jobs"),
+        ("everbell verify", "no slot is missing"),
+        ("everbell start --port 0", "adds a node, which gets its share"),
+    ):
+        say(f"  {command:<46}# {effect}")
+
+
+async def _fill(loaded: Loaded, secrets: Secrets, nodes: int) -> tuple[int, str]:
     """Store the sample jobs; return their number, and a link that signs in."""
     from msgspec.structs import replace
 
     from everbell.bootstrap.standalone import open_services
-    from everbell.cli.server.demo_jobs import PROJECT, samples
+    from everbell.cli.server.demo_jobs import PROJECT, frequent_samples, samples
     from everbell.usecases.context import LOCAL
     from everbell.usecases.projects import projects
     from everbell.usecases.rights import sessions
@@ -99,7 +148,7 @@ async def _fill(loaded: Loaded, secrets: Secrets) -> tuple[int, str]:
     address, actor = loaded.settings.server.url, replace(LOCAL, name="demo")
     async with open_services(loaded, secrets) as services:
         await projects.create(services, actor, PROJECT, "sample jobs")
-        await add(services, actor, jobs := samples(address))
+        await add(services, actor, jobs := samples(address) + frequent_samples(nodes))
         return len(jobs), sessions.link_url(address, await sessions.create_link(services, actor))
 
 

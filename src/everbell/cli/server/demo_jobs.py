@@ -46,6 +46,17 @@ def samples(address: str) -> list[Sample]:
     ]  # fmt: skip
 
 
+def frequent_samples(nodes: int) -> list[Sample]:
+    """Return jobs without a history that keep a cluster busy, so that a takeover can be seen."""
+    about, script = "runs often, on any node", "sleep 1; echo stock checked"
+    return [
+        _sample(
+            f"check-stock-{number + 1}", f"{number % 5}/5 * * * * *", about, 1, "", script
+        )._replace(age_h=0)
+        for number in range(4 * nodes if nodes > 1 else 0)
+    ]
+
+
 def _sample(
     name: str,
     schedule: str | None,
