@@ -6,6 +6,7 @@ import json
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -103,6 +104,16 @@ def test_stop_ends_a_stubborn_run_within_a_second_and_the_job_continues(node: Bu
     after = node.call("GET", f"/api/v1/jobs/{job['id']}")[1]["data"]
     assert after["enabled"]
     assert after["next_run"]
+
+
+def test_stop_can_start_an_enabled_job_again_at_once(tmp_path):
+    with closing(BusNode(tmp_path, "stop_restarts = true\n")) as node:
+        node.start()
+        job = node.job("hourly", STUBBORN, "@every 1h")
+        stopped_in(node, job)
+        until(lambda: node.runs("&state=running"), 10, "it runs again")
+        assert [node.ask(keiji(command, job)) for command in ("disable", "stop")] == ["OK", "OK"]
+        assert [run["state"] for run in node.runs()] == ["cancelled"] * 2
 
 
 def test_stop_ends_a_stubborn_run_on_another_node(

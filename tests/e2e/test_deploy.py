@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from support.nodes import NodeProcess, until
+from support.program import run as run_program
 
 pytestmark = pytest.mark.timeout(240)
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
@@ -99,6 +100,7 @@ def test_the_init_script_starts_reports_and_stops_a_node(service) -> None:
         until(lambda: is_ready(node), 40, "the node is ready")
         assert "is running (pid" in call("status").stdout
         assert "is running" in call("start").stdout
+        assert call("reload").returncode == 0
         action = {"kind": "command", "argv": ["sleep", "200"]}
         node.make("/jobs", {"name": "long", "action": action, "delivery": "at_most_once"})
         node.make("/jobs/long/runs", {})
@@ -113,6 +115,14 @@ def test_the_init_script_starts_reports_and_stops_a_node(service) -> None:
     assert node.log().count("shutting down") == 2
     assert "its node shut down" in node.cli("why", "long"), "`stop` also stops the old node"
     assert call("dance").returncode == 2
+
+
+def test_start_sets_up_the_directory_of_the_configuration_in_the_environment(tmp_path):
+    (config := tmp_path / "etc" / "config.yml").parent.mkdir()
+    config.write_text("LogLevel: INFO\n")
+    env = {**os.environ, "EVERBELL_CONFIG": "etc/config.yml"}
+    run_program(["start", "--init", "--database-only"], tmp_path, env)  # it ends after the set-up
+    assert list(tmp_path.rglob(".everbell")) == [config.with_name(".everbell")]
 
 
 def test_the_init_script_says_why_a_node_does_not_start(service) -> None:
@@ -210,6 +220,7 @@ def test_a_process_id_reused_by_another_program_is_not_taken_for_the_node(stand_
     [
         ({"PROGRAM": "/not/there"}, 5, "/not/there is not installed"),
         ({"DIRECTORY": "/not/there"}, 6, "directory /not/there does not exist"),
+        ({"OPTIONS": "--config=/usr/a.conf"}, 6, "no secrets in /usr"),
         ({"DIRECTORY": "/usr"}, 6, "no secrets in /usr"),
         ({"RUN_AS": "no-such-user"}, 6, "user no-such-user does not exist"),
     ],

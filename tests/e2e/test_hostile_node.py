@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
-import signal
+import os
 import socket
 import sys
 import time
@@ -141,10 +141,14 @@ def test_a_node_whose_database_is_taken_away_stops_and_says_why(new_node: Make) 
 
 def test_a_closed_terminal_ends_the_node_in_good_order(new_node: Make) -> None:
     node = scheduler0_node(new_node)
+    assert node.stop() == 0
+    window, terminal = os.openpty()
+    node.start(limit=f"exec < {os.ttyname(terminal)}")  # a session's first terminal controls it
+    os.close(terminal)
     run = run_now(node, command(node, "long", "sleep", "60"))
     until(lambda: get(node, f"/runs/{run}")["state"] == "running", 5, "it runs")
     assert node.process is not None
-    node.process.send_signal(signal.SIGHUP)
+    os.close(window)
     assert node.process.wait(60) == 0
     assert "left" in node.cli("node", "list")
     assert "running" not in node.cli("run", "list", "--state", "running", "-o", "jsonl")

@@ -12,17 +12,15 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from everbell.config.secrets import load_secrets
 from support import real_cron, untidy_machine
-from support.booted_machine import CHECKOUT, Machine, booted
+from support.booted_machine import CHECKOUT, PROGRAM, PYTHON, SUPPORT, Machine, booted
 from support.effort import EFFORT
 from support.nodes import NodeProcess, until
 from support.restarts import Gate, output_of
@@ -30,14 +28,8 @@ from support.restarts import Gate, output_of
 pytestmark = [pytest.mark.timeout(480), pytest.mark.xdist_group("systemd")]
 HOME = "/var/lib/everbell"
 WHO = "id -u; grep Seccomp: /proc/self/status"
-PROGRAM = "/opt/everbell/bin/everbell"
 FORKED = "/opt/everbell/bin/forked"
 """The same program for root, but forked from a process that has already imported it."""
-SUPPORT = "/opt/checkout/tests/support"
-PYTHON = (
-    f"export PYTHONPATH=/opt/checkout/src:{SUPPORT}/offline PYTHONDONTWRITEBYTECODE=1"
-    " SSL_CERT_FILE=/dev/null; exec /opt/everbell/bin/python"
-)
 UIDS = 1_900_000_000
 
 
@@ -51,11 +43,7 @@ def machine() -> Iterator[Machine]:
 @pytest.fixture(scope="module")
 def node(machine: Machine) -> NodeProcess:
     """The installed service, started."""
-    machine.file(PROGRAM, f'#!/bin/sh\n{PYTHON} -m everbell "$@"\n', 0o755)
-    venv = machine.root / "opt/everbell"
-    (venv / "bin/python").symlink_to(Path(sys.executable).resolve())
-    (venv / "lib").symlink_to("/opt/venv/lib")
-    shutil.copy(Path(sys.prefix) / "pyvenv.cfg", venv)
+    machine.install()
     name = f"everbell-machine-{os.getpid()}"
     machine.file(FORKED, f'#!/bin/sh\n{PYTHON} -IS {SUPPORT}/fork_client.py {name} "$@"\n', 0o755)
     machine.serve(f"{PYTHON} -P {SUPPORT}/fork_server.py {name}")

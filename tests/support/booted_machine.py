@@ -13,6 +13,12 @@ import pytest
 from support.nodes import until
 
 CHECKOUT = Path(__file__).resolve().parents[2]
+PROGRAM = "/opt/everbell/bin/everbell"
+SUPPORT = "/opt/checkout/tests/support"
+PYTHON = (
+    f"export PYTHONPATH=/opt/checkout/src:{SUPPORT}/offline PYTHONDONTWRITEBYTECODE=1"
+    " SSL_CERT_FILE=/dev/null; exec /opt/everbell/bin/python"
+)
 
 
 class Machine:
@@ -33,13 +39,16 @@ class Machine:
         for parent in (Path(sys.base_prefix), *Path(sys.base_prefix).parents):
             inside = self.root / parent.relative_to("/")
             inside.chmod(inside.stat().st_mode | 0o055)
+        self._power_on()
+
+    def _power_on(self):
         words = [
             "systemd-nspawn", f"--directory={self.root}", f"--bind-ro={CHECKOUT}:/opt/checkout",
             f"--bind-ro={sys.prefix}:/opt/venv",
             "--system-call-filter=adjtimex clock_adjtime",  # as on a real machine
             "--register=no", "--keep-unit", "--console=pipe", "--boot",
         ]  # fmt: skip
-        with (place / "console").open("wb") as console:
+        with (self.place / "console").open("wb") as console:
             self.process = subprocess.Popen(
                 words, stdin=subprocess.DEVNULL, stdout=console, stderr=console
             )
@@ -49,6 +58,21 @@ class Machine:
         self.leader = until(self._leader, 20, "systemd started")
         until(lambda: self.run("systemctl", "is-system-running", check=False).strip()
               in {"running", "degraded"}, 60, "the container has booted")  # fmt: skip
+
+    def reboot(self):
+        """Shut the container down in good order, and boot it again."""
+        self.process.terminate()
+        self.process.wait(240)
+        self._power_on()
+        self.boot()
+
+    def install(self):
+        """Put this checkout's Everbell where the guides install it."""
+        self.file(PROGRAM, f'#!/bin/sh\n{PYTHON} -m everbell "$@"\n', 0o755)
+        venv = self.root / "opt/everbell"
+        (venv / "bin/python").symlink_to(Path(sys.executable).resolve())
+        (venv / "lib").symlink_to("/opt/venv/lib")
+        shutil.copy(Path(sys.prefix) / "pyvenv.cfg", venv)
 
     def _leader(self) -> str:
         assert self.process.poll() is None, (self.place / "console").read_text()

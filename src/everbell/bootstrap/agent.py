@@ -175,7 +175,7 @@ def run_agent(
 
 async def _run(machine: _Machine, file: AgentFile, settings: Settings) -> None:
     stop, clock, supervisor = asyncio.Event(), SystemClock(), Supervisor(os.environ)
-    catch_signals(stop, log_file=bool(settings.log.file))
+    catch_signals(stop)
     commands = CommandExecutor(settings.execution)
     executors: dict[str, Executor] = {
         "command": commands,

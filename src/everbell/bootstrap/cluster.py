@@ -99,7 +99,7 @@ async def _wait_for_stopping_nodes(
 async def serve_database(loaded: Loaded, secrets: Secrets, ready: Callable[[], None]) -> None:
     """Run only this node's rqlite until a signal stops it; call ``ready`` when it has a leader."""
     stop = asyncio.Event()
-    catch_signals(stop, log_file=bool(loaded.settings.log.file))
+    catch_signals(stop)
     async with cluster_server(loaded, secrets, stop) as has_leader:
         if has_leader:
             ready()

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from everbell.bootstrap.finishing import finishing_pids
 from everbell.config.schema import Settings
 from everbell.telemetry.clock import SystemClock
-from everbell.telemetry.signals import stops_on_hangup
+from everbell.telemetry.signals import has_terminal
 from everbell.telemetry.systemd import ASIDE, Parent, Supervisor
 
 log = logging.getLogger(__name__)
@@ -76,7 +76,7 @@ class _Group:
         self._pairs = [socket.socketpair(type=socket.SOCK_DGRAM) for _ in self._children]
         self._lifeline = os.pipe()
         self._signalled = socket.socketpair()
-        self._hangup_stops = stops_on_hangup(log_file=bool(settings.log.file))
+        self._hangup_stops = has_terminal()
         self._handlers = {number: signal.getsignal(number) for number in _SIGNALS}
         self._is_stopping = self._is_ready = False
         self._code = 0

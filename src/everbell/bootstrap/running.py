@@ -173,7 +173,7 @@ def run_node(
 async def _serve(loaded: Loaded, secrets: Secrets, start: _Start) -> int:
     stop, restart = signals = _Signals(asyncio.Event(), asyncio.Event())
     # From here on, a signal shuts the node down cleanly.
-    catch_signals(stop, log_file=bool(loaded.settings.log.file))
+    catch_signals(stop)
     catch_restart(restart.set if start.can_step_aside else stop.set)
     certificate = certificate_of(loaded.settings.server, loaded.directory)
     async with cluster_server(loaded, secrets, stop) as has_leader:

@@ -228,6 +228,9 @@ class Commands:
             job = await jobs.find(self._services, actor, job_id)
             until_us = None if command == "delete" else self._services.clock.now_us()
             stopped = await stop_runs(self._services, actor, job, until_us)
+            job = await jobs.find(self._services, actor, job_id)  # it may be disabled by now
+            if stopped and job.enabled and self._services.settings.bus.stop_restarts:
+                await call(f"POST /jobs/{job_id}/runs")
         if command == "delete":
             await call(f"DELETE /jobs/{job_id}")
         log.info("bus: %s job %r (runs stopped: %d)", command, name, len(stopped))

@@ -186,6 +186,9 @@ def _check_database_tls(into: Collector, database: Database) -> None:
         into.problem("database.tls.ca", message, "remove `database.tls`, or change `database.url`")
     elif 0 < len(missing) < len(needed):
         hint = f"set {', '.join(f'`{name}`' for name in needed)} of `database.tls`, or none of them"
+        if "ca" in needed:
+            hint += "; to check only the server, add"
+            hint += " ?sslmode=verify-full&sslrootcert=FILE to `database.url`"
         _incomplete_tls(into, missing, hint)
 
 

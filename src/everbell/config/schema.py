@@ -399,6 +399,8 @@ class Bus(Record, frozen=True):
     """Address to listen on. If other machines can reach it, `server.tls` is needed and used."""
     port: Port = 8005
     """Port to listen on; 0 chooses a free port."""
+    stop_restarts: bool = False
+    """Whether an enabled job starts again at once after `stop` has ended its run, as in keiji."""
 
 
 class Smtp(Record, frozen=True):

@@ -35,7 +35,14 @@ def installed_config(directory: Path, env: Mapping[str, str]) -> Path | None:
     if not os.access(HOME, os.R_OK | os.X_OK):
         hint = "use sudo; or name a node with --config, EVERBELL_CONFIG or --server"
         raise ConfigError(f"only root and the user {USER} can use the node in {HOME}", hint=hint)
-    return HOME / CONFIG if (HOME / CONFIG).is_file() else None
+    return path if (path := config_in(HOME)).is_file() else None
+
+
+def config_in(home: Path) -> Path:
+    """Return the configuration file of a service, which may have another scheduler's name."""
+    from everbell.config.files import find_file
+
+    return find_file(home) or home / CONFIG
 
 
 def is_sandboxed(directory: str) -> bool:

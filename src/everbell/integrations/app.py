@@ -395,7 +395,7 @@ class Everbell:
 
         stop, supervisor = asyncio.Event(), Supervisor(os.environ)
         loop = asyncio.get_running_loop()
-        catch_signals(stop, log_file=False)
+        catch_signals(stop)
         async with contextlib.AsyncExitStack() as until_stopped, self.running():
             node = self.node
             assert node is not None

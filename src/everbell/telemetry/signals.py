@@ -13,8 +13,8 @@ from everbell.telemetry.logs import reopen_files
 log = logging.getLogger(__name__)
 
 
-def catch_signals(stop: asyncio.Event, *, log_file: bool) -> None:
-    """Set ``stop`` on SIGTERM and SIGINT. SIGHUP reopens the log file, or sets ``stop``, too.
+def catch_signals(stop: asyncio.Event) -> None:
+    """Set ``stop`` on SIGTERM and SIGINT. So does SIGHUP on a terminal; otherwise it reopens logs.
 
     A second SIGINT (Ctrl-C) ends the process at once; another node recovers its runs.
     """
@@ -31,7 +31,7 @@ def catch_signals(stop: asyncio.Event, *, log_file: bool) -> None:
     loop.add_signal_handler(signal.SIGINT, interrupt)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_DFL:
         return  # under nohup
-    on_hangup = stop.set if stops_on_hangup(log_file=log_file) else reopen_files
+    on_hangup = stop.set if has_terminal() else reopen_files
     loop.add_signal_handler(signal.SIGHUP, on_hangup)
 
 
@@ -40,12 +40,7 @@ def catch_restart(on_restart: Callable[[], None]) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, on_restart)
 
 
-def stops_on_hangup(*, log_file: bool) -> bool:
-    """Return whether SIGHUP means that the terminal was closed, not that the log was rotated."""
-    return not log_file or _has_terminal()
-
-
-def _has_terminal() -> bool:
+def has_terminal() -> bool:
     """Return whether a terminal controls this process, so that SIGHUP means that it was closed."""
     try:
         os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))

@@ -310,6 +310,7 @@ def keiji(database: str | None, project: str | None, tz: str | None, *, dry_run:
     importing.show_jobs(answer, bodies)
     if answer["data"]["applied"] and answer["data"]["added"]:
         say("next: stop keiji's scheduler, or they run twice; `bus.enabled` replaces its bus")
+        say("with `bus.stop_restarts`, a stopped task starts again at once, as in keiji")
 
 
 @import_.command("scheduler0")

@@ -27,7 +27,6 @@ from everbell.config.secrets import write_private
 from everbell.config.service import (
     AGENT_HOME,
     AGENT_USER,
-    CONFIG,
     HOME,
     RESTART_LINES,
     SANDBOX,
@@ -36,6 +35,7 @@ from everbell.config.service import (
     TMP_UNIT,
     UNIT,
     USER,
+    config_in,
     restart_stops_jobs,
 )
 from everbell.domain.agents.agents import Token
@@ -52,6 +52,8 @@ EARLIER_UNITS = {
     "95965879a970357916236f4451245b48": False,
 }
 """The ``_digest`` of each unit of an earlier release, and whether it has the sandbox."""
+_COMMENT_OF_1_2 = "; without log.file, the node would stop"
+"""All that the unit of 1.1 and 1.2 has beyond this version's."""
 NAMED = 10
 """How many running jobs a warning lists."""
 _RESTARTS = (
@@ -170,9 +172,10 @@ def install(
     if not SYSTEMD.is_dir():
         note(f"systemd isn't running, so start it yourself, as {kind.user} in {kind.home}")
     if agent:
-        say(f"settings: {kind.home / CONFIG} · log: journalctl -u {kind.unit.stem}")
+        say(f"settings: {config_in(kind.home)} · log: journalctl -u {kind.unit.stem}")
         return
-    say(f"settings: {HOME / CONFIG} · log: journalctl -u everbell · commands: sudo everbell status")
+    config = config_in(HOME)
+    say(f"settings: {config} · log: journalctl -u everbell · commands: sudo everbell status")
     say("this link signs in to the dashboard once; `sudo everbell open` prints another one")
     click.echo(_as_service(kind, program, "open").strip())
 
@@ -203,6 +206,7 @@ def _missing(kind: Kind, program: Path, set_up: list[Step], *, sandbox: bool | N
     unrestricted = restricted.partition(SANDBOX)[0] + "".join(restricted.partition("[Install]")[1:])
     found = kind.unit.read_text(errors="replace") if kind.unit.exists() else None
     had_sandbox = EARLIER_UNITS.get(_digest((found or "").replace(quoted, SHIPPED_PROGRAM)))
+    found = found and found.replace(_COMMENT_OF_1_2, "")
     is_earlier = had_sandbox is not None
     sandbox = had_sandbox if sandbox is None else sandbox
     unit = unrestricted if sandbox is False else restricted
@@ -289,7 +293,7 @@ def _warn_of_stop(program: Path) -> None:
 
 
 def _init_steps(program: Path) -> list[Step]:
-    if (HOME / CONFIG).exists() and (HOME / SECRETS).exists():
+    if config_in(HOME).exists() and (HOME / SECRETS).exists():
         return []
     text = "write configuration, secrets and database there"
     return [Step(text, partial(_as_service, NODE, program, "init"))]

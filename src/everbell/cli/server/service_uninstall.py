@@ -35,7 +35,7 @@ from everbell.cli.server import service
 from everbell.cli.server.service import AGENT, NODE, Kind, Step, run_program
 from everbell.client.errors import ClientError
 from everbell.config.agent_file import local_agent
-from everbell.config.service import CONFIG, TMP_UNIT
+from everbell.config.service import TMP_UNIT, config_in
 from everbell.domain.errors import ConflictError, EverbellError
 from everbell.domain.machines.machines import AT_BOOT, matches
 from everbell.domain.records import LIVING
@@ -143,7 +143,7 @@ def _look(kind: Kind, *, changes: bool) -> tuple[Api | None, Jobs | None, list[M
             hint = "omit --server and EVERBELL_SERVER; for an agent, add --agent"
             raise UsageError("`service uninstall` works on this machine's node", hint=hint)
         at = State()
-        at.config = str(kind.home / CONFIG)
+        at.config = str(config_in(kind.home))
     elif not (at.server or os.environ.get("EVERBELL_SERVER")):
         return None, None, []
     try:
@@ -262,7 +262,7 @@ def _stop_steps(kind: Kind, *, is_readable: bool) -> Iterator[Step]:
 
 def _stop_others(kind: Kind) -> None:
     """Stop nodes that systemd doesn't reach, such as one that was started by hand."""
-    words = (str(service.own_program()), "--config", str(kind.home / CONFIG), "stop")
+    words = (str(service.own_program()), "--config", str(config_in(kind.home)), "stop")
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     if done.returncode not in {EXIT_OK, EXIT_NOT_FOUND}:
         message = f"a node is still running in {kind.home}: {' '.join(done.stderr.split())}"

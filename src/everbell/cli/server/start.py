@@ -95,6 +95,7 @@ def start(
     if prepare:
         from everbell.cli.server.config import set_up as set_up_directory
 
+        at.config = at.config or os.environ.get("EVERBELL_CONFIG")  # the one that it starts with
         set_up_directory(at, Path(at.config).expanduser().parent if at.config else Path())
     loaded = at.load(own=True)
     if processes > 1:

@@ -31,12 +31,15 @@ SETTINGS = {
     "Host": Setting(("server.host",)),
     "Port": Setting(("server.port",)),
     "MaxMemory": Setting(("node.max_memory",)),
-    "MaxCPU": Setting(note="has no effect: node.max_cpu stops a node on a busy machine"),
+    "MaxCPU": Setting(note="has no effect: set node.max_cpu to stop taking runs on a busy machine"),
     "NodeId": Setting(("node.name",), read=lambda number: f"node-{number}"),
     "JobExecutionTimeout": Setting(("execution.http_timeout", "execution.process_timeout")),
     "JobExecutionRetryDelay": Setting(("execution.retry_delay",)),
     "JobExecutionRetryMax": Setting(("execution.retry_max",)),
-    "MaxWorkers": Setting(("engine.max_workers",)),
+    "MaxWorkers": Setting(
+        ("engine.max_workers",),
+        note="doesn't limit callbacks: for that, set callbacks.max_connections to the same number",
+    ),
     "MaxQueue": Setting(("engine.max_queue",)),
     "HTTPExecutorPayloadMaxSizeMb": Setting(("callbacks.payload_max_mb",)),
     "Bootstrap": Setting(note="has no effect: the nodes form the cluster together"),
@@ -48,7 +51,9 @@ SETTINGS = {
     "RaftSnapshotThreshold": Setting(("cluster.snapshot_threshold",)),
     "PeerConnectRetryMax": _RETRY,
     "PeerConnectRetryDelay": _RETRY,
-    "PeerAuthRequestTimeoutMs": Setting(note="has no effect: see cluster.connect_timeout"),
+    "PeerAuthRequestTimeoutMs": Setting(
+        note="has no effect: nodes sign in while they connect, within cluster.connect_timeout"
+    ),
     "ExecutionLogFetchFanIn": _LOGS,
     "ExecutionLogFetchIntervalSeconds": _LOGS,
     "Replicas": Setting(("cluster.members",), read=_members),
