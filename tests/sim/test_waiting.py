@@ -1,17 +1,20 @@
 """What waits says so, what still runs still counts, and a short stall loses nothing."""
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
 from everbell.domain.health.health import problems
 from everbell.domain.job import US, Misfire, NotifyAction, Retry
 from everbell.engine import claims
+from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why, why_run
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import runs
+from support.effort import EFFORT
 from support.receivers import HEALTHY, SICK, THREAD, call, play
 
 
@@ -144,3 +147,27 @@ def test_runs_keep_their_order_and_the_rate_and_projects_take_turns():
         assert world.done == requested
 
     play(story, {"callbacks.rate": 20, "callbacks.burst": 1})
+
+
+@pytest.mark.parametrize(
+    "limit", ["callbacks.max_connections", "callbacks.breaker_failures"][:EFFORT]
+)
+def test_a_backlog_whose_attempts_keep_failing_needs_attention_before_any_run_fails(limit):
+    async def story(world):
+        retry = Retry(max=9, delay_s=1, multiplier=1, jitter=0)
+        fields = {"overlap": "allow", "timeout_s": 40, "retry": retry}
+        job = await world.job("remind", call(SICK, "ok"), **fields)
+        await world.request(job)  # now it has a usual duration
+        await world.clock.sleep(2)
+        hanging = Draft(definition=replace(job.definition, action=call(SICK, "hangs")))
+        await jobs.change(world.services, LOCAL, job.id, lambda _: hanging)
+        await world.request(job, 1)
+        await world.clock.sleep(41.5)
+        await world.request(job, 40)
+        await world.clock.sleep(660)
+        for _ in range(4):
+            await world.clock.sleep(17)
+            [problem] = (await status(world.services, LOCAL)).attention
+            assert (problem.code, limit in problem.cause) == ("waiting", True)
+
+    play(story, {limit: 1})

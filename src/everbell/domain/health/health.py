@@ -344,8 +344,6 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
         if len(running) >= PILE:
             more = f", and {len(running) - 1} more since then"
             yield _blocked(job, _start_us(running[PILE - 1]), first, more)
-    if is_usual(running, facts.results, now_us) or (facts.has_busy_limit and not running):
-        return
     # A waiting run moves up only when one ends that had started.
     ended = [*facts.results, *(run for run in facts.passed if run.key not in replaced)]
     moved_us = max((_end_us(run) for run in ended if run.started_us), default=0)
@@ -354,6 +352,11 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
         for run in facts.unfinished
         if run.started_us is None and (job.enabled or not is_later(run.key))
     }
+    if facts.obstacle and waiting:
+        # Attempts that fail and queue up again keep a full limit busy, and never give a result.
+        running = [run for run in running if _start_us(run) < min(waiting) + OVERDUE_US]
+    if is_usual(running, facts.results, now_us) or (facts.has_busy_limit and not running):
+        return
     if _expects_slots(job) and dropped:
         first = dropped[0]
         waiting[max(_end_us(first) if first.started_us else first.key.slot_us, done_us)] = first
