@@ -34,6 +34,9 @@ def test_failed_work_is_shown_and_only_changed_after_a_confirmation(ready, monke
         assert cli("failed", "retry", words) == 0
         assert said in cli.out
         assert "1 left out: the job is disabled or parked; add --include stopped" in cli.err
+    assert cli("job", "delete", "remind", "off") == 2
+    assert "has 4 waiting runs" in cli.err
+    assert "has 1 failed run," in cli.err
 
 
 def test_tags_can_be_added_and_removed_without_losing_others(ready):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import json
+from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from shlex import join, quote
@@ -27,7 +29,7 @@ from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
 from everbell.cli.runs.future_runs import count_future, jobs_with_future, list_future
 from everbell.cli.values import DURATION, count_option, read_data, read_json, read_pairs, time_in
-from everbell.client.errors import ApiError, NotFound
+from everbell.client.errors import ApiError, BadRequest, Invalid, NotFound
 from everbell.core.importing import local_zone
 from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.times import duration_text
@@ -336,9 +338,21 @@ def _warn_of_deleting(api: Api, found: dict[str, Any], deleted: set[int]) -> Non
     if future := count_future(api, {"job": found["id"]}):
         whose = "" if len(deleted) == 1 else f" of {this}"
         say(f"warning: this cancels {count(future, 'future run')}{whose}")
+    for loss in _undone_work(api, found["id"]):
+        say(f"warning: {this} has {loss}, which will never be done")
     running = api.call("runs_list", query={"job": found["id"], "state": "running", "limit": 3})
     for run in running["data"]:
         say(f"warning: {this} is running; to stop it: everbell run cancel {run['id']}")
+
+
+def _undone_work(api: Api, job_id: int) -> Iterator[str]:
+    """Yield in words the runs of a job that wait, and those on the list of failed work."""
+    with suppress(BadRequest, Invalid, NotFound):  # an older server
+        query = {"job": job_id, "state": "queued", "future": False, "limit": 200}
+        if (queued := api.call("runs_list", query=query))["data"]:
+            yield "over " * bool(queued["page"]["next"]) + count(len(queued["data"]), "waiting run")
+        if failed := api.call("failed_count", query={"job": job_id})["data"]["failed"]:
+            yield count(failed, "failed run")
 
 
 @job.command("run")
