@@ -92,6 +92,7 @@ def test_every_page_is_linked_accessible_and_fits_a_phone(visit, demo, tmp_path)
     page, seen, findings = visit(), set(NOT_VISITED), {}
     jobs = [f"jobs/{it}" for it in ("1", "elsewhere", "elsewhere/history", "hooked", "nightly")]
     first = ("", *jobs, f"runs/{waiting}", f"runs/{gave_up}", "none", "sign-in")
+    first += ("finished/delete",)  # only linked while there are finished jobs
     first += tuple(f"selected/{it}?job=1,2" for it in ("delete", "tag", "release"))
     queue = [demo.url + path for path in first]
     try:

@@ -122,7 +122,7 @@ def test_a_job_is_run_and_its_output_appears(visit):
     page.get_by_text("Queued: send_orders").wait_for()
     page.locator("summary").filter(has_text="sent 3 orders").first.click()
     assert page.locator("pre").first.inner_text() == "sent 3 orders\n"
-    assert "Succeeded" in page.locator("#everbell-facts").inner_text()
+    page.locator("#everbell-facts").filter(has_text="Succeeded").wait_for()
 
 
 def test_all_jobs_are_held_and_released_without_javascript(visit):

@@ -53,7 +53,7 @@ LOOKS = (
     "run logs --job a", "run watch --job a --timeout 0.1", "schedule check @daily",
     "schedule explain @daily", "schedule next @daily", "secret get A", "secret list",
     "sign-in check --user ann", "sign-in list", "simulate --down 1h", "status", "stop", "verify",
-    "version", "why a",
+    "report", "version", "why a",
     "apply -f jobs.toml --plan", "backfill a --from 1d --dry-run",
     "import crontab crontab --dry-run", "import crontab crontab --watch --dry-run",
     "import keiji db.db --dry-run", "import machine --dry-run",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import apsw
 import pytest
@@ -80,6 +81,7 @@ def test_a_writer_still_waits_for_others_after_it_emptied_the_log(
     transaction, other = Transaction(db, path, write=True), apsw.Connection(path)
     assert transaction.empty_log()
     other.execute("BEGIN IMMEDIATE")
-    monkeypatch.setattr(apsw, "sleep", lambda _ms: other.close())
+    waiting = Mock(**{"Event.return_value.wait": lambda _s: other.close()})
+    monkeypatch.setattr("everbell.stores.sqlite.waiting.threading", waiting)
     assert transaction.run(partial(_add, "a")).name == "a"
     db.close()

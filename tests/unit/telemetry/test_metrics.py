@@ -29,10 +29,11 @@ STORED, STALE = Finished(outcome="stored"), Finished(outcome="stale")
 
 
 def reading():
-    place = DestinationState(destination="http://a:80", breaker="open", failures=5, waiting=2)
+    place = DestinationState(destination="http://a:80", breaker="open", failures=5)
     return Reading(
         live=3,
         waiting=4,
+        rate_limited=2,
         timed=5,
         ending=6,
         workers=10,
