@@ -61,8 +61,8 @@ DETAILS: list[Column] = [
 ONLY_FOR_PEOPLE: list[Column] = [
     ("CPU MS", "cpu_ms"),
     ("MEMORY", "memory_bytes"),
-    ("STANDS IN FOR", "first_run"),
-    ("RESULT OF WORK", "deciding_run"),
+    ("WORK ID", "first_run"),
+    ("WORK", "deciding_run"),
 ]
 """In CSV, these would move the columns that ``csv_columns`` appends."""
 _run_id = click.argument("run_id", metavar="[ID]", required=False)
