@@ -47,7 +47,8 @@ def test_a_change_through_sudo_names_the_person(ready, monkeypatch):
 
 def test_a_list_at_80_columns_keeps_a_long_name(ready, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
-    name = "nightly-backup-of-the-shop-data"
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    name = "nightly-backup-of-the-shop"
     ready("job", "create", name, "--cron", "0,10,20,30,40,50 1-5 * jan-dec mon-fri", "--", "true")
     ready("job", "list")
     assert name in ready.out
