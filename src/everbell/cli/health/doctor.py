@@ -38,6 +38,7 @@ from everbell.domain.errors import EverbellError, UserError
 from everbell.domain.job import CommandAction, ScriptAction
 from everbell.domain.secrets.secrets import key_check
 from everbell.telemetry.clock import SystemClock
+from everbell.telemetry.disk import DatabaseDisk
 from everbell.usecases.health.doctor import (
     BAD,
     OK,
@@ -213,7 +214,7 @@ def _missing(loaded: Loaded, where: str) -> Finding:
 
 def _inside(loaded: Loaded, found: Checkup, now_us: int) -> Iterable[Finding]:
     yield from _key(loaded, found.secret_check)
-    yield from check_nodes(found.nodes, now_us)
+    yield from check_nodes(found.nodes, now_us, DatabaseDisk(loaded.database_directory).problems())
     alive = tuple(one for one in found.nodes if is_alive(one, now_us))
     yield from port(loaded.settings, alive)
     yield from descriptors(loaded.settings, alive)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from everbell.cli.importing.moving import drift, record
 from everbell.cli.importing.moving.drift import Drift
@@ -32,6 +33,7 @@ def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Fin
             drifts += drift.misread_lines(original) if with_advice else ()
         except (UserError, OSError) as error:
             findings.append(Finding(BAD, "move", f"can't check {original.name}: {error}"))
+    back = {change.original.name: change.original for change in drifts if change.change == "back"}
     drifts = [change for change in drifts if not change.is_settled({})]
     watchers = [(original, original.watcher) for original in done if with_advice]
     stored = drift.read_jobs(
@@ -41,8 +43,12 @@ def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Fin
     for change in drifts:
         if not change.is_settled(stored):
             groups.setdefault((change.original.name, change.change, change.why), []).append(change)
-    for group in groups.values():
-        text, hint = _describe(group[0], [change.name(stored) for change in group])
+    # A person has chosen to keep these originals, so another move must leave them alone.
+    kept = (back[name] for name in sorted(back.keys() - {name for name, *_ in groups}))
+    options = "".join(f" --exclude {shlex.quote(old.path or Path(old.timer).name)}" for old in kept)
+    # The last line becomes the cause in `status`, and work that runs twice is the worst.
+    for group in sorted(groups.values(), key=lambda group: group[0].change == "back"):
+        text, hint = _describe(group[0], [change.name(stored) for change in group], options)
         if group[0].change in {"back", "gone"} and group[0].job.uuid not in stored:
             hint += f"; this machine can't see a disabled job, so then also run `{_ACCEPT} JOB`"
         findings.append(Finding(WARN, "move", text, plain(hint)))
@@ -50,18 +56,18 @@ def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Fin
     return findings or [Finding(OK, "move", "no moved crontab line or timer needs attention")]
 
 
-def _describe(change: Drift, names: Sequence[str]) -> tuple[str, str]:
+def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, str]:
     original, jobs = change.original, some(names)
     job = shlex.quote(names[0]) if len(names) == 1 else "JOB"
     disable = f"`everbell job disable {job}`"
     match change.change:
         case "back":
             text = f"{original.name} is switched on again, so jobs may run twice: {jobs}"
-            return text, f"`{original.command}` switches it off; to keep it, run {disable}"
+            return text, f"`{original.command}{options}` switches it off; to keep it, run {disable}"
         case "blocked":
             text = f"{original.name} is enabled again, but can't start since its move to {jobs}"
             undo = f"to go back, run {disable} and remove {original.timer}.d/{MOVED_DROP_IN}"
-            return text, f"`{original.command}` applies its changes to the job; {undo}"
+            return text, f"`{original.command}{options}` applies its changes to the job; {undo}"
         case "gone":
             what = f"moved lines of {original.path} are" if original.path else f"{original.name} is"
             keep = f"to keep the jobs, run `{_ACCEPT} {shlex.quote(original.name)}`"

@@ -46,7 +46,7 @@ shutdown_grace = 3.0
     metavar="N",
     type=click.IntRange(1, MAX_NODES),
     default=1,
-    help="Start a cluster of N nodes, to watch them share the jobs.",
+    help="Start a cluster of N nodes; the others take any free port.",
 )
 def demo(port: int | None, nodes: int, *, keep: bool) -> int:
     """Run a temporary node with a dozen sample jobs until Ctrl-C."""

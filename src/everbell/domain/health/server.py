@@ -30,3 +30,11 @@ class ServerProblem(Record, frozen=True):
         """The problem as a headline."""
         unnamed = "A machine" if self.code == "offline" else "The server"
         return f"{self.node or unnamed} {_TROUBLES[self.code]}"
+
+    @property
+    def advice(self) -> str:
+        """What to do if no node seems to be up meanwhile. It names no machine or file."""
+        return (
+            f"the server {_TROUBLES[self.code]}. Fix that first, and a node that is still running"
+            " continues; `everbell status` has the details"
+        )

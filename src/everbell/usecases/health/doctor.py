@@ -11,6 +11,7 @@ from typing import NamedTuple
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import latest_sessions
 from everbell.domain.health.long_run import long_run_text
+from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import US
 from everbell.domain.jobs.holidays import day_of, running_out
 from everbell.domain.jobs.kinds import kind_of
@@ -52,7 +53,8 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
         store, now_us, services.settings.sign_in.access, services.settings.engine.history_days
     )
     nodes = await store.list_nodes()  # before the time, or a new heartbeat would seem to be ahead
-    found = [*check_nodes(nodes, services.clock.now_us()), *await _stopped(store), *work]
+    of_nodes = check_nodes(nodes, services.clock.now_us(), services.own_problems())
+    found = [*of_nodes, *await _stopped(store), *work]
     if all(it.what != "jobs" for it in found):
         found.append(Finding(OK, "jobs", "none is failing, overdue, parked or on hold"))
     if problem := await missing_key(store, services.keys_of_values):
@@ -106,8 +108,13 @@ def is_alive(node: Node, now_us: int) -> bool:
     return node.state not in {"dead", "left"} and node.lease_until_us >= now_us
 
 
-def check_nodes(nodes: Sequence[Node], now_us: int) -> Iterable[Finding]:
-    """Check that nodes are up, take runs, and agree on the time."""
+def check_nodes(
+    nodes: Sequence[Node], now_us: int, problems: Sequence[ServerProblem] = ()
+) -> Iterable[Finding]:
+    """Check that nodes are up, take runs, and agree on the time.
+
+    ``problems`` are those of this machine. They can keep a running node from renewing its lease.
+    """
     agents, nodes = latest_sessions(nodes), [it for it in nodes if not it.is_agent]
     if off := sorted(name for name, it in agents.items() if not is_alive(it, now_us)):
         text = f"{len(off)} of {len(agents)} offline: {_some(off, len(off))}"
@@ -118,6 +125,9 @@ def check_nodes(nodes: Sequence[Node], now_us: int) -> Iterable[Finding]:
     names = ", ".join(f"{one.name} ({one.state})" for one in up)
     if up:
         yield Finding(OK, "nodes", f"{len(up)} up: {names}")
+    elif problems and any(node.state != "left" for node in nodes):
+        yield Finding(WARN, "nodes", "no node reports, so nothing runs", problems[0].advice)
+        return
     else:
         yield Finding(WARN, "nodes", "no node is up, so nothing runs", "`everbell start`")
     for one in up:

@@ -444,7 +444,8 @@ class _Explainer:
             return await repair_hint(self._store, self._job, run)
         if state in {"undecided", "queued"} and not is_blocked:
             is_down = no_node_text(await self._store.list_nodes(), self._now_us) == NO_NODE
-            return "to start a node: everbell start" if is_down else ""
+            advice = (problem.advice for problem in self._services.own_problems())
+            return next(advice, "to start a node: everbell start") if is_down else ""
         if run is None:
             return f"see its output: everbell logs {name}" if self._job.parked else ""
         if state in {"failed", "timed_out", "lost"}:

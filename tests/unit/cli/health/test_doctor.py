@@ -11,6 +11,7 @@ from pathlib import Path
 import apsw
 import psutil
 import pytest
+from msgspec.structs import replace
 
 from everbell.cli.health import doctor_checks
 from everbell.config.schema import Callbacks, Engine, Server, Settings
@@ -19,6 +20,7 @@ from everbell.stores.sqlite import SqliteStore
 from everbell.telemetry.clock import SystemClock
 from support.certificates import make_certificates
 from support.contracts import making
+from support.interfaces import Interfaces
 
 pytestmark = pytest.mark.slow
 
@@ -376,3 +378,17 @@ def test_a_real_command_is_started(ready, monkeypatch):
     monkeypatch.setattr(connection, "PROGRAM", broken + connection.PROGRAM)
     [found] = [it for it in findings(ready, 1) if it[1] == "launcher"]
     assert (found[0], "IndexError: pop from empty list" in found[2]) == ("bad", True)
+
+
+def test_a_node_that_a_full_disk_has_silenced_is_not_called_crashed(ready, monkeypatch):
+    assert ready("job", "create", "tick", "--", "true") == ready("job", "run", "tick") == 0
+    with Interfaces(ready, ()) as ways:
+        ways.run(
+            ways.services.store.heartbeat(replace(making.node(), lease_until_us=1, heartbeat_us=0))
+        )
+    usage = type("Usage", (), {"free": 0, "total": 10**9})
+    monkeypatch.setattr(doctor_checks.shutil, "disk_usage", lambda _: usage)
+    for words in (["doctor"], ["why", "tick"]):
+        ready(*words)
+        assert "disk space. Fix that first" in ready.out + ready.err
+        assert "crashed" not in ready.out

@@ -4,6 +4,7 @@ import contextlib
 import os
 import random
 import re
+import shlex
 from collections import Counter
 
 import pytest
@@ -163,3 +164,11 @@ def test_the_uninstall_unblocks_timers_and_promises_no_line_that_is_gone(life):
     assert not list(life.machine.root.rglob("*.timer.d"))
     assert "gamma" not in re.search(r"will run again: .*", life.said)[0]
     assert "gamma" in re.search(r"only a similar line .*", life.said)[0]
+
+
+def test_the_advice_for_one_original_leaves_another_that_a_person_has_kept(life, ready):
+    for what, task in (("returns", "gamma"), ("disable", "gamma"), ("returns", "alpha")):
+        life.change(what, task)
+    assert ready("doctor", "--moved") == 1
+    life.machine(*shlex.split(re.search(r"`everbell ([^`]+)` switches", ready.err)[1]), "--yes")
+    assert life.outside() == {"gamma": 1}

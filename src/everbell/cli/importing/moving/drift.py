@@ -113,7 +113,8 @@ def accept(names: Sequence[str]) -> None:
         ]
         if not named:
             message = f"there is nothing to accept for {name!r:.200}"
-            raise UsageError(message, hint="`everbell doctor` lists what has changed")
+            hint = "name a job, or a file that is gone; `everbell doctor` lists what has changed"
+            raise UsageError(message, hint=hint)
         for drift in named:
             accepted.setdefault(drift.job, set(drift.job.accepted)).add(drift.change)
 

@@ -93,6 +93,7 @@ class Earlier:
         body["enabled"] = stored["enabled"]
         if not stored["enabled"]:
             say(f"warning: `{plain(name)}` stays disabled, so after a move it runs nowhere")
+            say("  hint: enable the job, or keep its original running with --exclude")
         is_same = before.line == line if line else before.work == work_of(body)
         if not is_same or before.work == work_of(stored):
             return MovedJob(name=name, line=line, keeps_state=True)
