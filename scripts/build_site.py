@@ -62,7 +62,7 @@ def stage(source: Path, into: Path) -> None:
         r"(?m)^(```+\w+) (\S+\.\w+)$", r'\1 title="\2"', LINK.sub(follow, source.read_text())
     )
     text = text.replace("<details>", "<details markdown>")  # or its content stays raw
-    target.write_text(re.sub(r"(?m)^(```+\w+) \w+$", r"\1", text))
+    target.write_text(re.sub(r"(?m)^(```+\w+)( \w+)+$", r"\1", text))
 
 
 def menu(index: str) -> str:
