@@ -237,6 +237,8 @@ class JobAdmin(JobPages):
         client, job = request.everbell, context["original"]
         record = job.record
         job.explained = context["adminform"].form.explain()
+        # The page stops updating when no run is active, so nothing on it may be older than these.
+        runs = list(with_output(client, latest_runs(client, record)))
         (listed,) = (one for one in read_jobs(client) if one.pk == job.pk)
         can_run = self.has_run_permission(request)
         context |= {
@@ -249,7 +251,7 @@ class JobAdmin(JobPages):
                 "Last skipped": self.last_skipped(listed),
             },
             "before": listed.before,
-            "runs": list(with_output(client, latest_runs(client, record))),
+            "runs": runs,
             "is_failing": is_failing(job),
             "is_retired": is_retired(job),
             "can_run": can_run and not needs_arguments(record),
