@@ -144,6 +144,7 @@ def differs(shown: list[str], printed: list[str], *, varies: bool = False) -> st
         return ""
     wanted = [masked(line) for line in shown]
     lines = [line for line in printed if line.strip() and not WAITS.match(line)]
+    lines = [line for line in lines if "` was read in " not in line]  # by this machine's zone
     got = "\n".join(masked(line) for line in lines)
     pattern = ""
     for line in wanted:

@@ -124,8 +124,8 @@ def _read(text: str, zone: str, *, past: bool, usual: str = "") -> str:
         return parse_time(text, now_us, ZoneInfo(name), past=past)
 
     at_us = read_in(zone)
-    # A terminal always gets the note, because the jobs may have any zone.
-    others = (here, "UTC", "Etc/GMT-1") if sys.stderr.isatty() else (here, usual or here)
+    # If the job's zone isn't known, a terminal always gets the note.
+    others = (usual, "Etc/GMT-1") if usual and sys.stderr.isatty() else (usual or here,)
     if any(read_in(other) != at_us for other in others):
         whose = "this machine's time zone" if zone == here else f"not in this machine's {here}"
         note(f"`{text}` was read in {zone}, {whose}")
