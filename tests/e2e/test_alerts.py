@@ -82,7 +82,7 @@ def test_mail_says_what_failed_and_is_sent_once_though_the_server_was_down(
     server.start()
     [mail] = server.wait(1)
     assert (mail["subject"], mail["from"], mail["to"]) == (
-        "backup failed",
+        "backup failed: exit code 1: disk full",
         "Everbell <cron@example.com>",
         "ops@example.com",
     )
@@ -149,7 +149,7 @@ def test_only_addresses_that_have_not_received_a_message_get_it_again(
     node.cli("job", "run", "backup")
     until(lambda: len(hook.bodies) == 2, 30, "the request is repeated")
     data = json.loads(hook.bodies[1])["job"]["data"]
-    assert data["title"] == "backup failed"
+    assert data["title"] == "backup failed: exit code 3: disk full"
     [event] = data["events"]
     assert (event["event"], event["code"], event["output"]) == ("failure", 3, "disk full")
     assert len(server.wait(1)) == 1

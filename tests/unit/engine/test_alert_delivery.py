@@ -190,7 +190,7 @@ def test_messages_and_summaries_name_the_machine_the_description_and_the_command
             await passes(1)
         await passes(15)
         [node] = await small.store.list_nodes()
-        assert to.titles(A) == ["a failed", "2 jobs failed"]
+        assert to.titles(A) == ["a failed: disk full", "2 jobs failed"]
         for (_, _, text), name in zip(to.received, "ac", strict=True):
             for part in (node.host, f"See the runbook of {name}.", " work\n", "disk full"):
                 assert part in text
@@ -271,13 +271,14 @@ def test_a_workflow_of_teams_gets_a_card_beside_the_usual_fields():
         prints(small, "<at>boss</at> disk full", FAILED)
         await small.start(await small.job("a"))
         await passes(5)
-        assert to.titles(TEAMS) == ["a failed"]
+        assert to.titles(TEAMS) == ["a failed: <at>boss</at> disk full"]
         body = json.loads(to.bodies[0])
-        assert (body["type"], body["job"]["data"]["title"]) == ("message", "a failed")
+        assert (body["type"], body["job"]["data"]["title"]) == ("message", *to.titles(TEAMS))
         [attachment] = body["attachments"]
         assert attachment["contentType"] == "application/vnd.microsoft.card.adaptive"
         texts = [block["text"] for block in attachment["content"]["body"]]
-        assert texts[0] == "a failed"
+        assert texts[0].startswith("a failed: ")
+        assert "<at>" not in texts[0]
         assert any("disk full" in text and "<at>" not in text for text in texts)
 
     story(tell)
