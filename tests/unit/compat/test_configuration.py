@@ -70,7 +70,8 @@ def test_the_configuration_of_scheduler0(tmp_path):
     assert (s.engine.max_workers, s.engine.max_queue, s.callbacks.payload_max_mb) == (1, 1, 2)
     assert "config.yml:7: `Bootstrap` has no effect: the nodes form the cluster" in loaded.notes[1]
     assert "`MaxCPU` has no effect" in loaded.notes[0]
-    assert len(loaded.notes) == 8
+    assert sum("callbacks.max_connections" in note for note in loaded.notes) == 1
+    assert len(loaded.notes) == 9
     assert loaded.origins["server.port"] == "config.yml:4"
     assert s.database.url.startswith("sqlite:"), "one node alone needs no cluster"
 
