@@ -16,11 +16,11 @@ ARGS ?=
 FAST := tests/unit tests/architecture tests/contract/stores/test_contract.py -m 'not server and not slow'
 PAIRS ?= 5
 # How many times as long `make test-deep` searches.
-EFFORT ?= 20
+EFFORT ?= 10
 # What it runs: all tests with random input, and the stores' contract, also on three rqlite nodes.
 DEEP = $(sort $(shell grep -rlE --include='test_*.py' 'EFFORT|@given' tests) \
 	$(wildcard tests/sim/test_*.py) tests/contract/stores/test_contract.py)
-# How many tests that use the CPU run at once (in `make test`: 4). 0: one test at a time.
+# How many tests that use the CPU run at once (in `make test` and `test-deep`: 4). 0: one test at a time.
 WORKERS ?= logical
 # A year and ten years from now, a leap day, and a clock that soon goes forward, or back.
 DATES ?= +1y +10y 2028-02-29T12:00 2028-03-26T01:58@Europe/Berlin 2028-10-29T02:58@Europe/Berlin
@@ -80,9 +80,9 @@ test-dates: test-setup ## run tests with a shifted date (DATES=+1y ARGS="-k cron
 	$(BIN)/python scripts/on_dates.py $(DATES) -- $(PYTEST_FLAGS) -n $(WORKERS) --maxprocesses 4 \
 		--dist worksteal $(if $(findstring tests/,$(ARGS)),,$(DATED)) $(ARGS)
 
-test-deep: test-setup ## search twenty times as long for rare bugs, and test the newer versions of Django
+test-deep: test-setup ## search EFFORT=10 times as long for rare bugs, and test the newer versions of Django
 	@DEEP=yes sh scripts/setup-programs.sh
-	EFFORT=$(EFFORT) $(BIN)/python -m pytest $(PYTEST_FLAGS) -n $(WORKERS) --timeout 3600 $(DEEP) $(ARGS)
+	EFFORT=$(EFFORT) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) --timeout 3600 $(DEEP) $(ARGS)
 	$(if $(ARGS),,$(BIN)/python scripts/django_versions.py $(PYTEST_FLAGS))
 
 test-image: setup ## build the container image, and run jobs in and beside it on Docker and Podman

@@ -1,4 +1,4 @@
-"""How long tests search with random input. ``make test-deep`` searches twenty times as long."""
+"""How long tests search with random input. ``make test-deep`` raises the effort."""
 
 import os
 
