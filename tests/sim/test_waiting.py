@@ -171,3 +171,20 @@ def test_a_backlog_whose_attempts_keep_failing_needs_attention_before_any_run_fa
             assert (problem.code, limit in problem.cause) == ("waiting", True)
 
     play(story, {limit: 1})
+
+
+@pytest.mark.parametrize("schedule", ["@at 2027-01-15T08:00:10Z", "10 0 8 * * *"])
+def test_a_frequent_job_keeps_its_slots_when_many_jobs_are_due_with_it(schedule):
+    async def story(world):
+        async def decide_slowly(*arguments):
+            await world.clock.sleep(0.2)
+            return await world.store.decide(*arguments)
+
+        world.database.decide = decide_slowly
+        for number in range(60):
+            await world.job(f"remind{number}", call(SICK, "remind"), schedule=schedule)
+        await world.job("healthy", call(HEALTHY, "healthy"), schedule="* * * * * *")
+        await world.clock.sleep(30.9)
+        assert (len(world.done["remind"]), len(world.done["healthy"])) == (60, 30)
+
+    play(story, {"engine.batch_size": 2})

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import heapq
+import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from everbell.domain.cluster.placement import SHARDS, shard_of, weight
@@ -133,6 +135,13 @@ class Loads:
                 pairs = zip(job.used or used, used, strict=True)
                 job.used = tuple(mean + SMOOTHING * (new - mean) for mean, new in pairs)
             self._weigh(job_id, job)
+
+    def more_frequent(self, than_job_id: int, limit: int) -> list[int]:
+        """Return the jobs that are due over twice as often as a job, the most frequent first."""
+        jobs = self._jobs
+        longest_s = jobs[than_job_id].period / 2 if than_job_id in jobs else math.inf
+        frequent = [job_id for job_id, job in jobs.items() if job.period < longest_s]
+        return heapq.nsmallest(limit, frequent, key=lambda job_id: jobs[job_id].period)
 
     def own(
         self, taken: Collection[int], stored: Mapping[int, float], uses: Uses = NO_USES

@@ -264,11 +264,13 @@ class RunLoop(Service):
         now_s, is_full = self.clock.monotonic(), len(due) >= size
         if not is_full or now_s < self._others_at_s:
             return due
-        # Very many due jobs fill the batch: put those of other projects, and of later slots, first.
+        # Very many due jobs fill the batch: other projects, frequent jobs and later slots go first.
         self._others_at_s = now_s + self._planning.look_ahead_us / US / 2
         counts = Counter(job.project_id for job in due)
         many = [it for it, count in counts.items() if count * FAIR_SHARE_DIVISOR > len(due)]
         others = await read(share, without=many) if self.catalog.has_several_projects else []
+        if frequent := self.loads.more_frequent(due[-1].id, size):
+            others += await read(share, among=frequent)
         if self._burst_slot_us < (now_us := self.clock.now_us()):
             others += await read(share, after_us=max(self._burst_slot_us, now_us - 2 * US))
         return list({job.id: job for job in (*others, *due)}.values())

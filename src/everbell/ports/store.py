@@ -389,10 +389,11 @@ class RunStore(Protocol):
         share: Share | None = None,
         *,
         without: Collection[int] = (),
+        among: Collection[int] | None = None,
         after_us: int | None = None,
         labels: Collection[str] | None = None,
     ) -> list[DueJob]:
-        """Return jobs to decide, with a cursor after ``after_us``, and ``without`` projects."""
+        """Return jobs to decide: ``without`` projects, ``among`` ids, due after ``after_us``."""
         ...
 
     async def next_due_us(

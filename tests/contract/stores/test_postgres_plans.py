@@ -82,6 +82,7 @@ async def _hot_path(store: PostgresStore) -> None:
     for odd in (False, True):
         due = await store.due(NOW + 999 * SEC, 100)
         due += await store.due(NOW + 999 * SEC, 50, share)
+        assert await store.due(NOW + 999 * SEC, 50, among=[due[0].id])
         jobs = await store.get_jobs(sorted({job.id for job in due}))
         given = [
             decision(

@@ -20,6 +20,8 @@ class WaitingContract:
         await add_job(store, "burst")
         later = await add_job(store, "later", cursor=NOW + 1)
         assert [job.id for job in await store.due(NOW + 1, 1, after_us=NOW)] == [later.id]
+        assert [job.id for job in await store.due(NOW + 1, 1, among=[later.id])] == [later.id]
+        assert await store.due(NOW, 1, among=[later.id]) == []
 
     async def test_a_full_line_hides_no_other(self, store):
         down = await add_job(store, "down", action=DOWN, overlap="allow")

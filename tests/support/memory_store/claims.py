@@ -33,6 +33,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         share: Share | None = None,
         *,
         without: Collection[int] = (),
+        among: Collection[int] | None = None,
         after_us: int | None = None,
         labels: Collection[str] | None = None,
     ) -> list[DueJob]:
@@ -57,6 +58,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             and job.next_slot_us + waits_us(job) <= until_us
             and data.may_plan(job)
             and job.project_id not in without
+            and (among is None or job.id in among)
             and (after_us is None or job.next_slot_us > after_us)
             and _runs_on(job, labels)
         ]

@@ -28,7 +28,7 @@ _DUE = (
     "SELECT id, version, project_id, next_slot_us,"
     f" {_COUNT.format(ACTIVE)} + {waiting.OF_JOB.format('j.id')} AS active,"
     f" {_COUNT.format(_WAITING)} AS queued,"
-    " (SELECT max(until_us) FROM releases) AS released FROM jobs j"
+    " (SELECT max(until_us) FROM releases) AS released FROM {} j"
     f" WHERE {OPEN} AND next_slot_us IS NOT NULL AND next_slot_us <= $1{{}}"
     " ORDER BY next_slot_us, id LIMIT $2"
 )
@@ -43,6 +43,8 @@ _OWN = f"(run_on <> '' OR get_bit({{}}, (id % {SHARDS})::int) = 1)"
 MATCHES_LABELS = "(run_on = '' OR {0}::text[] IS NULL OR run_on = ANY ({0}::text[]))"
 _SHARED = f" AND (next_slot_us <= $4 OR {_OWN.format('$5::bytea')})"
 _OTHERS = " AND project_id <> ALL ({}::bigint[])"
+# The LIMIT makes PostgreSQL look up each id, instead of scanning all due jobs.
+_AMONG = "unnest({}::bigint[]) a (job), LATERAL (SELECT * FROM jobs WHERE id = a.job LIMIT 1)"
 TAKEABLE = (
     f"{rows.MAY_START} AND quarantined = '' AND ({rows.IGNORES_STOP} OR (enabled AND parked = ''))"
 )
@@ -82,6 +84,7 @@ async def due(
     share: Share | None = None,
     *,
     without: Collection[int] = (),
+    among: Collection[int] | None = None,
     after_us: int | None = None,
     labels: Collection[str] | None = None,
 ) -> list[DueJob]:
@@ -94,10 +97,14 @@ async def due(
     if without:
         values.append(list(without))
         which += _OTHERS.format(f"${len(values)}")
+    source = "jobs"
+    if among is not None:
+        values.append(list(among))
+        source = _AMONG.format(f"${len(values)}")
     if after_us is not None:
         values.append(after_us)
         which += f" AND next_slot_us > ${len(values)}"
-    found = await sql.rows(_DUE.format(which), *values)
+    found = await sql.rows(_DUE.format(source, which), *values)
     jobs = [_due_job(row) for row in found]
     if not jobs or (found[0][6] or 0) <= jobs[0].next_slot_us:
         return jobs

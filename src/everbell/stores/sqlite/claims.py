@@ -43,6 +43,7 @@ _OWN = f"(run_on <> '' OR substr({{}}, id % {SHARDS} + 1, 1) = x'01')"
 MATCHES_LABELS = " AND (run_on = '' OR run_on IN (SELECT value FROM json_each({})))"
 _SHARED = f" AND (next_slot_us <= ?3 OR {_OWN.format('?4')})"
 _OTHERS = " AND project_id NOT IN (SELECT value FROM json_each(?5))"
+_AMONG = " AND id IN (SELECT value FROM json_each(?7))"
 _NEXT = f"SELECT next_slot_us FROM jobs WHERE {_PLANNABLE}{{}} ORDER BY next_slot_us LIMIT 1"
 _NEXT_OWN = (
     f"SELECT next_slot_us FROM jobs WHERE {_PLANNABLE}{{}} AND next_slot_us < ?2"
@@ -89,19 +90,21 @@ def due(
     share: Share | None = None,
     *,
     without: Collection[int] = (),
+    among: Collection[int] | None = None,
     after_us: int | None = None,
     labels: Collection[str] | None = None,
 ) -> list[DueJob]:
     """See RunStore.due."""
     which = (_SHARED if share is not None else "") + (_OTHERS if without else "")
+    which += "" if among is None else _AMONG
     values: tuple[Any, ...] = (until_us, limit)
     if which or labels is not None:
         behind_us, mask = (0, b"") if share is None else (share.behind_us, _mask(share))
         without_ids, mine = rows.json_list(without), rows.json_list(labels or ())
-        values += (until_us - behind_us, mask, without_ids, mine)
+        values += (until_us - behind_us, mask, without_ids, mine, rows.json_list(among or ()))
     which += MATCHES_LABELS.format("?6") if labels is not None else ""
     which += "" if after_us is None else f" AND next_slot_us > {after_us:d}"
-    count = 6 if labels is not None else 5 if without else 4
+    count = 7 if among is not None else 6 if labels is not None else 5 if without else 4
     found: list[Any] = sql.execute(_DUE.format(which), values[:count]).fetchall()
     jobs = [
         DueJob(
