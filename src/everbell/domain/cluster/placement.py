@@ -22,6 +22,7 @@ The formula:
 - Otherwise, shards move only if the load per capacity of two nodes differs by more than
   ``UNEVEN`` and moving clearly improves it. Then single shards are moved until the most loaded
   of equal nodes has at most the load of the least loaded one plus its own lightest loaded shard.
+  If the loads are still uneven, these two nodes exchange a heavy shard for a lighter one.
   One job that is heavier than a fair share can't be divided.
 - If jobs use a noticeable amount of CPU or memory, ``resources.moves`` replaces that rule.
 - Shards without load are assigned by number, so that new jobs are spread too.
@@ -31,6 +32,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import product
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -283,9 +285,8 @@ class _Balancer:
         elif self.ratio(self.loads) > UNEVEN:
             before, kept = self._imbalance(), list(self.owner)
             for _ in range(4 * SHARDS):
-                if self.ratio(self.loads) <= EVEN or not self._move_loaded(
-                    self._least_loaded(self.loads)
-                ):
+                to = self._least_loaded(self.loads)
+                if self.ratio(self.loads) <= EVEN or not (self._move_loaded(to) or self._swap(to)):
                     break
             if before - self._imbalance() < MIN_GAIN:
                 for shard, index in enumerate(kept):
@@ -332,6 +333,32 @@ class _Balancer:
                 self.give(min(fitting)[1], to)
                 return True
         return False
+
+    def _swap(self, to: int) -> bool:
+        """Exchange a shard of the most loaded node for a lighter one, if the loads are uneven."""
+        if self.ratio(self.loads) <= UNEVEN:
+            return False
+        donor, weights = self._by_amount(self.loads)[0], self.weights
+
+        def peak(moved_load: float) -> float:
+            return max(
+                (self.loads[donor] - moved_load) / self.nodes[donor].capacity,
+                (self.loads[to] + moved_load) / self.nodes[to].capacity,
+            )
+
+        def loaded(index: int) -> list[int]:
+            return [
+                shard for shard in range(SHARDS) if weights[shard] and self.owner[shard] == index
+            ]
+
+        pairs = product(loaded(donor), loaded(to))
+        swaps = ((peak(weights[heavy] - weights[light]), heavy, light) for heavy, light in pairs)
+        lowest_peak, heavy, light = min(swaps, default=(math.inf, 0, 0))
+        if lowest_peak >= peak(0) * (1 - 1e-9):
+            return False
+        self.give(heavy, to)
+        self.give(light, donor)
+        return True
 
     def _move_idle(self, to: int) -> bool:
         """Move a shard without load from the node with the most; return False if there is none."""

@@ -33,6 +33,7 @@ from support.effort import EFFORT
 pytestmark = pytest.mark.slow
 
 NOW = 1_700_000_000 * US
+NEEDS_A_SWAP = 345
 THREE = [NodeCapacity(id=f"n{i}", name=f"name{i}", capacity=10.0) for i in range(3)]
 
 PERIODS = (1, 2, 5, 10, 15, 30, 60, 60, 300, 600, 900, 3600, 3600, 86_400)
@@ -157,7 +158,7 @@ def test_one_node_owns_all() -> None:
     assert set(place(THREE[:1], mixed(1), ())) == {"n0"}
 
 
-@pytest.mark.parametrize("seed", range(40 * EFFORT))
+@pytest.mark.parametrize("seed", sorted({*range(40 * EFFORT), NEEDS_A_SWAP}))
 def test_hundred_mixed_jobs_on_three_nodes_are_even_as_far_as_jobs_can_be_divided(
     seed: int,
 ) -> None:
