@@ -54,8 +54,10 @@ def ours(expression, base, zone):
 
 
 def compare(expressions, base, zone):
-    for text, times in zip(expressions, theirs(expressions, base, zone), strict=True):
-        found = ours(text, base, zone)
+    """Only systemd gets what stands in brackets."""
+    spelled_out = [re.sub(r"[][]", "", text) for text in expressions]
+    for text, times in zip(expressions, theirs(spelled_out, base, zone), strict=True):
+        found = ours(re.sub(r"\[.*?]", "", text), base, zone)
         # systemd stops at 2199, and exclusions after 40 years without a run.
         assert [it for it in found if it < "2060"] == [it for it in times if it < "2060"], text
 
@@ -80,7 +82,8 @@ def test_random_expressions_agree_with_systemd():
         last = chance.randint(first + 1, high)
         step = chance.randint(1, last - first)
         forms = (f"{first},{last}", f"{first}..{last}", f"{first}..{last}/{step}")
-        return chance.choice(["*", "*", f"{first}", f"{first}/{step}", *forms])
+        # A step without an end makes systemd 252 omit times, such as 00:12 of `*:12/33`.
+        return chance.choice(["*", "*", f"{first}", f"{first}[..{high}]/{step}", *forms])
 
     def expression():
         weekdays = chance.choice(["", "", "Mon ", "Sun ", "Tue..Sat ", "Mon,Thu..Sun "])
