@@ -452,7 +452,7 @@ class Everbell:
         loaded = self.load()
         url, secrets = loaded.settings.database.url, await self.read_secrets(loaded)
         if url == "memory:":
-            message = "this process is no node, so it can't reach a database in memory"
+            message = "this process runs no node, so it can't reach a database in memory"
             raise ConflictError(message, hint="use a file, or PostgreSQL")
         # A server's master may call before any worker has started.
         is_first = not is_child_of_run() and without_password(url) not in secrets.databases

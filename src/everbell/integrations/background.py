@@ -39,7 +39,7 @@ _inherited: list[Any] = []
 """Objects of the parent process, kept forever: finalizing them would affect its database."""
 
 State = Literal["idle", "pending", "running", "delegated", "declined"]
-"""``delegated``: forked children start nodes instead. ``declined``: this process is no node."""
+"""``delegated``: forked children start nodes instead. ``declined``: this process runs no node."""
 
 
 class Background:

@@ -29,7 +29,7 @@ class Attached(NamedTuple):
 
 
 class Link:
-    """Uses the node of this process. A process that is no node opens the database for each call.
+    """Uses the node of this process. A process without a node opens the database for each call.
 
     ``wait_for_node`` blocks while a node is starting. It raises ConflictError if this process has
     no node, and must not do without one.

@@ -21,7 +21,7 @@ _ACCEPT = "everbell import machine --accept"
 def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Finding]:
     """Check that each move has ended, and that its originals are as it left them.
 
-    ``with_advice``: also report what is no reason for an alert.
+    ``with_advice``: also report findings that don't cause an alert.
     """
     findings, drifts = [], list[Drift]()
     if (interrupted := record.unfinished(moved)) and (with_advice or not record.is_locked()):

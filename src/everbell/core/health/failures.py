@@ -60,7 +60,7 @@ async def last_line(store: Store, run: Run | None) -> str:
 
 def with_line(text: str, line: str) -> str:
     """Return a text about a failure, followed by the line with its cause if there is one."""
-    return f"{text}: {line}" if line else text
+    return f"{text}: {line}" if text and line else text or line
 
 
 class Comparison(NamedTuple):

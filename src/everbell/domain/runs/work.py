@@ -1,7 +1,7 @@
 """Work: what a slot or a request asks for. Pure.
 
-The first run names the work. Retries, backfills and the run of ``run-instead`` stand in for that
-run, and ``deciding_run`` says what they have achieved together.
+The first run names the work. Retries, backfills and the run of ``run-instead`` attempt the same
+work, and ``deciding_run`` says what they have achieved together.
 """
 
 from __future__ import annotations

@@ -362,7 +362,7 @@ def several_events(
 
 
 def _error(run: Run, last_line: str) -> str:
-    return with_line(f"{' '.join(readable(run.error).split()):.100}", last_line).removeprefix(": ")
+    return with_line(f"{' '.join(readable(run.error).split()):.100}", last_line)
 
 
 def _result(run: Run, definition: Definition) -> str:

@@ -12,7 +12,7 @@ from everbell.domain.job import Job, PythonAction
 log = logging.getLogger(__name__)
 
 IMPORT_S = 0.5
-"""How long other jobs wait for an import. After that, the answer is no until the import ends."""
+"""How long other jobs wait for an import. A function counts as missing while it takes longer."""
 
 
 class Availability:
