@@ -104,7 +104,8 @@ def test_jobs_run_from_the_first_request_to_a_clean_shutdown(name, database, hom
 def _check_next_version(server, home, *, keeps_code):
     assert ("1 x bell" if keeps_code else "1 times bell") in server.request("/restock/bell")
     if not keeps_code:
-        until(lambda: "1 times child" in (home / "child").read_text(), 30, "a child starts a run")
+        answers = {"1 times child\n", "1 x child\n"}  # during the reload, an old worker may answer
+        until(lambda: (home / "child").read_text() in answers, 30, "a child starts a run")
         until(lambda: (home / "ticks").read_text().count("\n") >= 3, 30, "the new job runs")
         ticks = (home / "ticks").read_text().split()
         assert len(ticks) == len(set(ticks))

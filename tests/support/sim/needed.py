@@ -33,6 +33,7 @@ def needs_come_first(history: History) -> Iterator[Violation]:
     """Before a check or an action starts, the latest slot of each needed job has succeeded.
 
     If that slot was missed under the policy ``latest``, one that ran in its place may have.
+    The run of ``run-instead``, or its retry, counts for the slot that it replaces.
     The simulation never edits ``needs``. Deleted jobs are left out, because their slots are gone.
     """
     ids = {job.name: job.id for job in history.jobs}
@@ -42,15 +43,22 @@ def needs_come_first(history: History) -> Iterator[Violation]:
     for row in sorted(history.rows, key=lambda row: row.key):
         if not row.key.trigger_id:
             planned[row.key.job_id].append(row)
+    replaced = {
+        (row.key.job_id, row.key.slot_us): (row.key.job_id, int(row.key.trigger_id[1:]))
+        for row in history.rows
+        if row.key.trigger_id.startswith("i")
+    }
     succeeded: set[tuple[int, int]] = set()
     for event in history.events:
-        if not isinstance(event, Start | Checked | End) or not is_for_a_slot(event.key):
+        if isinstance(event, End) and event.outcome == "succeeded":
+            slot = (event.key.job_id, event.key.slot_us)
+            if is_for_a_slot(event.key):
+                succeeded.add(slot)
+            elif slot in replaced and event.key.trigger_id[0] in "ir":
+                succeeded.add(replaced[slot])
+        if not isinstance(event, Start | Checked) or not is_for_a_slot(event.key):
             continue
         job_id, slot_us = event.key.job_id, event.key.slot_us
-        if isinstance(event, End):
-            if event.outcome == "succeeded":
-                succeeded.add((job_id, slot_us))
-            continue
         for name in (it for it in needs.get(job_id, ()) if it in ids):
             rows = planned[ids[name]]
             count = bisect_right(rows, slot_us, key=lambda row: row.key.slot_us)
