@@ -16,7 +16,7 @@ ARGS ?=
 FAST := tests/unit tests/architecture tests/contract/stores/test_contract.py -m 'not server and not slow'
 PAIRS ?= 5
 # How many times as long `make test-deep` searches.
-EFFORT ?= 10
+EFFORT ?= 20
 # What it runs: all tests with random input, and the stores' contract, also on three rqlite nodes.
 DEEP = $(sort $(shell grep -rlE --include='test_*.py' 'EFFORT|@given' tests) \
 	$(wildcard tests/sim/test_*.py) tests/contract/stores/test_contract.py)
@@ -80,7 +80,7 @@ test-dates: test-setup ## run tests with a shifted date (DATES=+1y ARGS="-k cron
 	$(BIN)/python scripts/on_dates.py $(DATES) -- $(PYTEST_FLAGS) -n $(WORKERS) --maxprocesses 4 \
 		--dist worksteal $(if $(findstring tests/,$(ARGS)),,$(DATED)) $(ARGS)
 
-test-deep: test-setup ## search EFFORT=10 times as long for rare bugs, and test the newer versions of Django
+test-deep: test-setup ## search twenty times as long for rare bugs, and test the newer versions of Django
 	@DEEP=yes sh scripts/setup-programs.sh
 	EFFORT=$(EFFORT) $(BIN)/python scripts/run_tests.py $(PYTEST_FLAGS) --timeout 3600 $(DEEP) $(ARGS)
 	$(if $(ARGS),,$(BIN)/python scripts/django_versions.py $(PYTEST_FLAGS))
