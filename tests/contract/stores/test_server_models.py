@@ -20,7 +20,7 @@ from support.rqlite_cluster import RqliteCluster
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(300 * EFFORT)
 @pytest.mark.parametrize("engine", ["postgres_server", "rqlite_cluster", "rqlite_three"])
 def test_random_verbs(request: pytest.FixtureRequest, engine: str) -> None:
     opened = _postgres if engine == "postgres_server" else _rqlite

@@ -125,8 +125,8 @@ class LedgerContract:
     async def test_the_same_retry_again_is_stored_again(self, store: Store) -> None:
         run = await claimed(store, await add_job(store))
         retry = end(run, state="failed", next_due_us=NOW + SEC)
-        first = await store.finish([retry], NOW)
-        assert await store.finish([retry], NOW) == first
+        first, second = await store.finish([retry, retry], NOW)
+        assert await store.finish([retry], NOW) == [first] == [second]
         assert len(await store.attempts(run.key)) == 1
 
     async def test_the_next_attempt_of_a_run_has_a_new_token(self, store: Store) -> None:

@@ -8,7 +8,7 @@ from everbell.stores.sqlite import SqliteStore
 from support.contracts.model import Model
 from support.effort import EFFORT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300 * EFFORT)]
 
 
 class SqliteModel(Model):

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from everbell.domain.ledger.decision import Decision, claimed
 from everbell.domain.records import Node
-from everbell.domain.run import Run
+from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Decided, Finish, Finished, HeartbeatReply, Marked
 from everbell.stores import rows
 from everbell.stores.rqlite.client import Client, Result, statement
@@ -320,18 +320,20 @@ _END = (
 
 
 def independent(finishes: Sequence[Finish]) -> Iterator[list[Finish]]:
-    """Split ends into batches in which the failures of each job change only once.
+    """Split ends into batches in which each run, and the failures of each job, change only once.
 
-    Otherwise the number of failures in a row would depend on the order in the batch.
+    Otherwise a token, or the number of failures in a row, would depend on the order in the batch.
     """
     batch: list[Finish] = []
     counts: dict[int, bool] = {}
+    keys: set[RunKey] = set()
     for it in finishes:
         job_id, is_failure = it.run.key.job_id, it.failures == "count"
-        if job_id in counts and (is_failure or counts[job_id]):
+        if it.run.key in keys or (job_id in counts and (is_failure or counts[job_id])):
             yield batch
-            batch, counts = [], {}
+            batch, counts, keys = [], {}, set()
         batch.append(it)
+        keys.add(it.run.key)
         counts[job_id] = is_failure or counts.get(job_id, False)
     if batch:
         yield batch
