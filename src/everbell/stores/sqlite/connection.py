@@ -258,19 +258,19 @@ def _check_header(db: apsw.Connection, path: str) -> None:
 def migrate(db: apsw.Connection, upto: int | None = None) -> None:
     """Apply missing migrations, each in its own transaction.
 
+    A new database gets all of them in one, so that no other process takes it for an old one.
     Several processes may do this at once, so the version is read again within the transaction.
     """
-    for number, sql in migrations():
-        if upto is not None and number > upto:
-            break
-        if db.pragma("user_version") >= number:
-            continue
+    version = db.pragma("user_version")
+    missing = [(n, sql) for n, sql in migrations() if n > version and (upto is None or n <= upto)]
+    for steps in [[step] for step in missing] if version else [missing]:
         db.execute("BEGIN IMMEDIATE")
         try:
-            if db.pragma("user_version") < number:
-                db.execute(sql)
-                db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-                db.execute(f"PRAGMA user_version = {number}")
+            for number, sql in steps:
+                if db.pragma("user_version") < number:
+                    db.execute(sql)
+                    db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+                    db.execute(f"PRAGMA user_version = {number}")
             db.execute("COMMIT")
         except BaseException:
             if db.in_transaction:

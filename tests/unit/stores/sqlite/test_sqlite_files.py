@@ -333,3 +333,12 @@ async def test_a_hold_of_everything_that_an_earlier_version_made_can_be_released
     await store.release(held.id, "skip", NOW + 1)
     assert [it.id for it in await store.due(NOW, 9)] == [job.id]
     await store.close()
+
+
+def test_a_new_database_never_looks_outdated_to_another_process(tmp_path):
+    creator, other = (apsw.Connection(str(tmp_path / "new.db")) for _ in range(2))
+    creator.pragma("journal_mode", "wal")
+    versions = []
+    creator.set_wal_hook(lambda *_: versions.append(other.pragma("user_version")) or 0)
+    migrate(creator)
+    assert versions == [migrations()[-1][0]]
