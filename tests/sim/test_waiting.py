@@ -14,6 +14,7 @@ from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.explain_run import why, why_run
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import runs
+from support.contracts.making import new_run
 from support.effort import EFFORT
 from support.receivers import HEALTHY, SICK, THREAD, call, play
 
@@ -188,3 +189,23 @@ def test_a_frequent_job_keeps_its_slots_when_many_jobs_are_due_with_it(schedule)
         assert (len(world.done["remind"]), len(world.done["healthy"])) == (60, 30)
 
     play(story, {"engine.batch_size": 2})
+
+
+@pytest.mark.parametrize("due_ms", range(10, 100, 20))
+def test_a_run_that_becomes_due_while_the_node_reads_starts_without_a_pause(due_ms):
+    async def story(world):
+        async def take_slowly(*arguments, **named):
+            await world.clock.sleep(0.02)
+            return await world.store.take_queued(*arguments, **named)
+
+        job = await world.job("remind", call(HEALTHY, "remind"))
+        await world.clock.sleep(3.3)
+        world.database.take_queued = take_slowly
+        due_us = world.clock.now_us() + due_ms * 1000
+        await world.store.enqueue(new_run(job, due=due_us), world.clock.now_us())
+        await world.request(await world.job("wakes", call(SICK, "hangs")))
+        await world.clock.sleep(1)
+        [run] = await world.ledger(job)
+        assert 0 <= run.started_us - due_us < 100_000
+
+    play(story)

@@ -150,7 +150,7 @@ class RunLoop(Service):
         self._has_overdue = False
         self._plan_singly: set[int] = set()
         self._others_at_s = 0.0
-        self._read_until_us = 0
+        self._read_until_us = self._begun_us = 0
         self._burst_slot_us = NEVER_US
 
     @property
@@ -184,6 +184,7 @@ class RunLoop(Service):
             raise
 
     async def _pass(self) -> float:
+        self._begun_us = self.clock.now_us()
         may_claim, node_id = self._may_claim(), self.node_id
         if not (may_claim or (self.is_worker and self._events.may_claim_alerts())):
             return self._poll_s
@@ -541,8 +542,10 @@ class RunLoop(Service):
         self._is_idle = next_us is None or next_us > now_us + ahead_us + int(self._poll_s * US)
         if next_us is None:
             return self._poll_s
-        if next_us > now_us:
+        if next_us > self._begun_us:
             self._queued.expected_us = next_us
+        if any(self._begun_us < due_us <= now_us for due_us in (next_us, wait_us or 0)):
+            return 0.0  # it became due during this pass, so it may not be blocked
         times = {"ahead_us": ahead_us, "read_us": self._read_until_us}
         seconds = pause_s(now_us, next_us, **times, wait_us=wait_us, progress=progress)
         return min(seconds, self._poll_s)
