@@ -24,14 +24,15 @@ _PLANNABLE = (
     f"enabled = 1 AND parked = '' AND quarantined = '' AND {rows.NO_HOLD}"
     " AND next_slot_us IS NOT NULL"
 )
+# SQLite wants as many values as the highest number, so optional conditions have the lower numbers.
 _DUE = (
     "SELECT id, version, project_id, next_slot_us,"
     f" {_COUNT_ACTIVE} + {waiting.OF_JOB.format('jobs.id')},"
     " (SELECT count(*) FROM runs WHERE runs.job_id = jobs.id AND state = 'queued'"
-    " AND slot_us <= ?1),"
+    " AND slot_us <= ?6),"
     " (SELECT max(until_us) FROM releases)"
-    f" FROM jobs WHERE {_PLANNABLE} AND next_slot_us <= ?1{{}}"
-    " ORDER BY next_slot_us, id LIMIT ?2"
+    f" FROM jobs WHERE {_PLANNABLE} AND next_slot_us <= ?6{{}}"
+    " ORDER BY next_slot_us, id LIMIT ?7"
 )
 _RELEASED = (
     "SELECT jobs.id, from_us, until_us, choice, set_back_us FROM json_each(?1) CROSS JOIN jobs"
@@ -41,9 +42,9 @@ _RELEASED = (
 # Jobs that are bound to machines are decided by the nodes with that label.
 _OWN = f"(run_on <> '' OR substr({{}}, id % {SHARDS} + 1, 1) = x'01')"
 MATCHES_LABELS = " AND (run_on = '' OR run_on IN (SELECT value FROM json_each({})))"
-_SHARED = f" AND (next_slot_us <= ?3 OR {_OWN.format('?4')})"
-_OTHERS = " AND project_id NOT IN (SELECT value FROM json_each(?5))"
-_AMONG = " AND id IN (SELECT value FROM json_each(?7))"
+_SHARED = f" AND (next_slot_us <= ?1 OR {_OWN.format('?2')})"
+_OTHERS = " AND project_id NOT IN (SELECT value FROM json_each(?3))"
+_AMONG = " AND id IN (SELECT value FROM json_each(?4))"
 _NEXT = f"SELECT next_slot_us FROM jobs WHERE {_PLANNABLE}{{}} ORDER BY next_slot_us LIMIT 1"
 _NEXT_OWN = (
     f"SELECT next_slot_us FROM jobs WHERE {_PLANNABLE}{{}} AND next_slot_us < ?2"
@@ -97,15 +98,12 @@ def due(
     """See RunStore.due."""
     which = (_SHARED if share is not None else "") + (_OTHERS if without else "")
     which += "" if among is None else _AMONG
-    values: tuple[Any, ...] = (until_us, limit)
-    if which or labels is not None:
-        behind_us, mask = (0, b"") if share is None else (share.behind_us, _mask(share))
-        without_ids, mine = rows.json_list(without), rows.json_list(labels or ())
-        values += (until_us - behind_us, mask, without_ids, mine, rows.json_list(among or ()))
-    which += MATCHES_LABELS.format("?6") if labels is not None else ""
+    which += "" if labels is None else MATCHES_LABELS.format("?5")
     which += "" if after_us is None else f" AND next_slot_us > {after_us:d}"
-    count = 7 if among is not None else 6 if labels is not None else 5 if without else 4
-    found: list[Any] = sql.execute(_DUE.format(which), values[:count]).fetchall()
+    behind_us, mask = (0, b"") if share is None else (share.behind_us, _mask(share))
+    lists = rows.json_list(without), rows.json_list(among or ()), rows.json_list(labels or ())
+    values = (until_us - behind_us, mask, *lists, until_us, limit)
+    found: list[Any] = sql.execute(_DUE.format(which), values).fetchall()
     jobs = [
         DueJob(
             id=row[0],
