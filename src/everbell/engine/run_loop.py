@@ -544,9 +544,7 @@ class RunLoop(Service):
             return self._poll_s
         if next_us > self._begun_us:
             self._queued.expected_us = next_us
-        if any(self._begun_us < due_us <= now_us for due_us in (next_us, wait_us or 0)):
-            return 0.0  # it became due during this pass, so it may not be blocked
-        times = {"ahead_us": ahead_us, "read_us": self._read_until_us}
+        times = {"ahead_us": ahead_us, "begun_us": self._begun_us, "read_us": self._read_until_us}
         seconds = pause_s(now_us, next_us, **times, wait_us=wait_us, progress=progress)
         return min(seconds, self._poll_s)
 

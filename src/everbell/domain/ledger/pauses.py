@@ -11,13 +11,22 @@ BLOCKED_S = 0.05
 
 
 def pause_s(
-    now_us: int, next_us: int, *, ahead_us: int, read_us: int, wait_us: int | None, progress: bool
+    now_us: int,
+    next_us: int,
+    *,
+    ahead_us: int,
+    read_us: int,
+    wait_us: int | None,
+    progress: bool,
+    begun_us: int | None = None,
 ) -> float:
     """Return the seconds until the next pass, if the next slot or queued run is at ``next_us``.
 
-    The last pass read slots up to ``read_us``, and stored something if it made ``progress``.
-    Blocked slots can be decided at ``wait_us``.
+    The last pass began at ``begun_us``, read slots up to ``read_us``, and stored something if it
+    made ``progress``. Blocked slots can be decided at ``wait_us``.
     """
+    if begun_us and any(begun_us < due_us <= now_us for due_us in (next_us, wait_us or 0)):
+        return 0.0  # it became due during the pass, so it may not be blocked
     # Slots that follow one another closely are claimed together, still well ahead.
     read_us = min(read_us, now_us + ahead_us)
     at_us = max(next_us, read_us + ahead_us // PASSES_PER_LOOK_AHEAD) - ahead_us
