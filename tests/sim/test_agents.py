@@ -13,12 +13,16 @@ from support.effort import EFFORT
 from support.sim.agent_story import story
 from support.sim.scenario import draw, simulate
 
+BUSY_SEEDS = {2, 18, 23}
+"""Agents get work in these. Another seed may draw no job that is due on an agent."""
 
-@pytest.mark.parametrize("seed", [18, 23, *range(2, 2 * EFFORT + 1)])
+
+@pytest.mark.parametrize("seed", sorted({*BUSY_SEEDS, *range(2, 2 * EFFORT + 1)}))
 def test_all_promises_hold_with_agents(seed):
     result = simulate(draw(seed, minutes=2, agents=2))
     assert not result.violations, f"make sim SEED={seed} ARGS='--minutes 2 --agents 2'"
-    assert any(run.node.startswith("a") for run in result.history.rows)
+    if seed in BUSY_SEEDS:
+        assert any(run.node.startswith("a") for run in result.history.rows)
 
 
 @story

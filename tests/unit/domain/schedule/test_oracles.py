@@ -24,6 +24,8 @@ from support.effort import EFFORT
 ZONES = sorted({tz for tz, _ in reference.NIGHTS} | {"Asia/Kolkata", "Asia/Kathmandu"})
 COUNT = 12
 MIDNIGHT_GAPS = {"America/Havana", "Africa/Cairo", "America/Sao_Paulo", "America/St_Johns"}
+CHANGES_WITHIN_AN_HOUR = {"Pacific/Chatham"}
+"""cronsim goes back to the full hour, which lies before the change, and then meets it again."""
 
 
 def starts(rng):
@@ -165,8 +167,8 @@ def test_random_expressions(oracle, walk, count):
         try:
             theirs = walk(expression.text, start, tz)
         except StuckError:
-            assert tz in MIDNIGHT_GAPS, (expression.text, tz, start)
-            seen["cronsim: never ends at a gap at midnight"] += 1
+            assert tz in MIDNIGHT_GAPS | CHANGES_WITHIN_AN_HOUR, (expression.text, tz, start)
+            seen["cronsim: never ends at a clock change"] += 1
             continue
         ours = [one.astimezone(UTC) for one in schedule.slots(start, len(theirs))]
         at = first_difference(ours, theirs)
