@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.run import RunKey
+from support.sim.chained import checked_first
 from support.sim.checkers import check_all
-from support.sim.history import Checked, End, History, LimitSet, Start
+from support.sim.history import Checked, End, Fault, History, LimitSet, Start
 from support.sim.scenario import Options, simulate
 
 OPTIONS = Options(seed=1, nodes=2, jobs=15, minutes=2, start=4, workers=100, faults=("latency",))
@@ -71,6 +72,18 @@ def test_a_start_after_nothing_to_do_is_caught(story):
         )
     )  # fmt: skip
     assert "start of nothing" in kinds(changed)
+
+
+@pytest.mark.parametrize("kind", ["pause", "agent pause"])
+@pytest.mark.parametrize(("pause_us", "is_caught"), [(5, True), (15, False), (25, True)])
+def test_only_a_pause_during_the_check_excuses_the_start(kind, pause_us, is_caught):
+    attempt = {"node": "one", "key": RunKey(0, 1), "attempt": 1, "token": 1}
+    events = [
+        Checked(at_us=10, code=1, **attempt),
+        Start(at_us=20, wall_us=20, **attempt),
+        Fault(at_us=pause_us, node="one", kind=kind),
+    ]
+    assert any(checked_first(History(events=events))) == is_caught
 
 
 def test_a_second_check_a_check_of_a_retry_and_one_of_a_trigger_are_caught(story):

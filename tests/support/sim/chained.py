@@ -82,6 +82,17 @@ def limits_respected(history: History) -> Iterator[Violation]:
                 yield Violation(promise="1", kind="limit", detail=f"{name} {most[name]}: {ids}")
 
 
+def _was_suspended(history: History, check: Checked, start: Start) -> bool:
+    """Return whether a check may have timed out, because its node or agent was suspended."""
+    return any(
+        isinstance(event, Fault)
+        and event.kind in {"pause", "agent pause"}
+        and event.node == check.node
+        and check.at_us <= event.at_us <= start.at_us
+        for event in history.events
+    )
+
+
 def checked_first(history: History) -> Iterator[Violation]:
     """A check only runs before planned first attempts, and once; "nothing to do" starts nothing.
 
@@ -90,9 +101,6 @@ def checked_first(history: History) -> Iterator[Violation]:
     checks: dict[tuple[RunKey, int], Checked] = {}
     started = {
         (event.key, event.attempt): event for event in history.events if isinstance(event, Start)
-    }
-    paused = {
-        event.node for event in history.events if isinstance(event, Fault) and event.kind == "pause"
     }
     for event in history.events:
         if not isinstance(event, Checked):
@@ -103,9 +111,8 @@ def checked_first(history: History) -> Iterator[Violation]:
             yield Violation(promise="1", kind="double check", detail=event.key.id)
         if event.attempt != 1:
             yield Violation(promise="1", kind="check of a retry", detail=event.key.id)
-        # The check may have timed out while its process was suspended.
-        in_time = event.node not in paused
-        if in_time and event.code == 1 and (event.key, event.attempt) in started:
+        start = started.get((event.key, event.attempt))
+        if event.code == 1 and start and not _was_suspended(history, event, start):
             yield Violation(promise="1", kind="start of nothing", detail=event.key.id)
     for row in history.rows:
         check = checks.get((row.key, 1))
