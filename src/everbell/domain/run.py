@@ -137,7 +137,6 @@ class NewRun(Record, frozen=True):
 
     ``input``: see ``domain.run_input``. ``parent``: the id of the run that it follows.
     ``work``: the first run of the work that it does (``domain.runs.work``); None = it is the first.
-    A run that is requested for a later time must not be due before the time in its key.
     """
 
     key: RunKey

@@ -190,7 +190,7 @@ _SORT_KEY: dict[JobOrder, str] = JOB_ORDER | {
     "attention": "CAST(parked = '' AND quarantined = '' AS integer), -failures,"
     " folded_name{binary}, id",
 }
-FIRST_SLOTS = "SELECT job_id, min(slot_us) FROM {} GROUP BY job_id ORDER BY 2, 1 LIMIT {:d}"
+FIRST_SLOTS = "SELECT job_id, min(slot_us) FROM {} GROUP BY job_id ORDER BY 2, 1 LIMIT {}"
 
 
 def after_term(order: JobOrder, key: SortKey, mark: str, binary: str = "") -> tuple[str, list[str]]:

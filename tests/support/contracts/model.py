@@ -270,15 +270,14 @@ class Model(RuleBasedStateMachine):
     @rule(which=few, slot=offsets, name=few, delay=st.integers(0, 2))
     def enqueue(self, which: int, slot: int, name: int, delay: int) -> None:
         job = self.pick(which)
-        is_later = delay == 1
         run = NewRun(
             key=RunKey(
-                self.now + slot, job.id if job else 77, f"{'at-2' if is_later else 'm'}{name}"
+                self.now + slot, job.id if job else 77, f"{'at-2' if delay == 1 else 'm'}{name}"
             ),
             project_id=job.project_id if job else 1,
             version=1,
             trigger="manual" if name % 2 else "chain",
-            due_us=self.now + (max(slot, delay) if is_later else delay),
+            due_us=self.now + delay,
             reason="by hand",
         )
         self.both("enqueue", run, self.now)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from everbell.domain.job import Rights
 from everbell.domain.ledger.decision import SlotDecision
 from everbell.domain.ledger.rewind import AHEAD_US, AheadJob, decided_too_early, rewind
 from everbell.domain.run import RunKey
+from everbell.domain.runs.keys import later_key
 from everbell.ports.store import RunFilter, Store, Verdict
 from support.contracts.making import (
     NOW,
@@ -244,6 +246,20 @@ class RewindContract:
         waiting = await store.list_runs(RunFilter(), 10)
         # The other one waits as intended, because its first attempt failed just now.
         assert {run.key.job_id: run.due_us for run in waiting} == {1: NOW, 2: LATER}
+
+    async def test_a_retry_whose_requested_time_is_ahead_again_is_listed_and_counted(
+        self, store: Store
+    ) -> None:
+        job = await add_job(store)
+        key = later_key(LATER, job.id, Rights.EXEC, "ab")
+        await store.enqueue(replace(new_run(job, due=LATER), key=key), NOW)
+        [run] = await store.take_queued("n1", LATER, 1)
+        await store.recover([Verdict(run=run, state="queued", reason="node_died")], LATER)
+        await store.rewind([], NOW)
+        future = RunFilter(future=True, now_us=NOW)
+        assert [(run.key, run.due_us) for run in await store.list_runs(future, 9)] == [(key, NOW)]
+        assert await store.count_future_runs(future) == 1
+        assert await store.future_starts(future, 9) == {job.id: LATER}
 
     async def test_a_claimed_retry_that_is_handed_back_later_does_not_wait_either(
         self, store: Store

@@ -116,7 +116,7 @@ async def list_runs(
 
 
 async def count_unfinished_runs(sql: Sql, where: RunFilter) -> int:
-    """See UnfinishedStore.count_unfinished_runs."""
+    """See UnfinishedStore.count_unfinished_runs and RunStore.count_future_runs."""
     condition, values = _condition(where)
     return int(await sql.value(f"SELECT count(*) FROM runs WHERE {condition} LIMIT $1", 1, *values))
 
@@ -124,15 +124,8 @@ async def count_unfinished_runs(sql: Sql, where: RunFilter) -> int:
 async def future_starts(sql: Sql, where: RunFilter, limit: int) -> dict[int, int]:
     """See UnfinishedStore.future_starts."""
     condition, values = _condition(where)
-    query = rows.FIRST_SLOTS.format(f"runs WHERE due_us > $1 AND {condition}", limit)
-    return dict(await sql.rows(query, where.now_us, *values))
-
-
-async def count_future_runs(sql: Sql, where: RunFilter) -> int:
-    """See RunStore.count_future_runs."""
-    condition, values = _condition(where)
-    query = f"SELECT count(*) FROM runs WHERE due_us > $1 AND {condition}"
-    return int(await sql.value(query, where.now_us, *values))
+    query = rows.FIRST_SLOTS.format(f"runs WHERE {condition}", "$1")
+    return dict(await sql.rows(query, limit, *values))
 
 
 async def last_runs(

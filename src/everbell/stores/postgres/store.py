@@ -207,7 +207,7 @@ class PostgresStore(Connected):
     list_runs = reads(history.list_runs)
     sum_runs = reads(history.sum_runs)
     count_runs = reads(history.count_runs)
-    count_future_runs = reads(history.count_future_runs)
+    count_future_runs = reads(history.count_unfinished_runs)
     count_unfinished_runs = reads(history.count_unfinished_runs)
     future_starts = reads(history.future_starts)
     last_runs = reads(history.last_runs)

@@ -125,8 +125,8 @@ def count_unfinished_runs(sql: apsw.Cursor, where: RunFilter) -> int:
 def future_starts(sql: apsw.Cursor, where: RunFilter, limit: int) -> dict[int, int]:
     """See UnfinishedStore.future_starts."""
     condition, values = _condition(where)
-    query = rows.FIRST_SLOTS.format(f"runs INDEXED BY runs_waiting WHERE {condition}", limit)
-    starts: list[Any] = sql.execute(query, values).fetchall()
+    query = rows.FIRST_SLOTS.format(f"runs INDEXED BY runs_waiting WHERE {condition}", "?")
+    starts: list[Any] = sql.execute(query, (*values, limit)).fetchall()
     return dict(starts)
 
 
