@@ -2,7 +2,9 @@
 
 from msgspec.structs import replace
 
+from everbell.domain.job import PythonAction
 from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
+from everbell.integrations.sync import RETIRED
 from everbell.ports.store import Finish
 from support.contracts.making import node
 
@@ -116,6 +118,20 @@ async def test_the_definition_of_then_counts(world):
     got = await asked(world, job_id, "2026-02-02T02:42:00Z")
     assert got["version"] == 1
     assert any("changed once since" in fact for fact in got["facts"])
+
+
+async def test_a_job_that_left_the_code_gets_no_advice_to_enable_or_run_it(world):
+    job_id = (await world.job(name="m", schedule="@every 1m"))["id"]
+    world.clock.us += 3 * MINUTE
+    await world.local.post(f"/jobs/{job_id}/disable")
+    assert "job run m" in (await asked(world, job_id))["hint"]
+    job = await world.store.get_job(job_id)
+    action = PythonAction(function="m", app="shop", retired=RETIRED)
+    retired = replace(job, definition=replace(job.definition, action=action))
+    await world.store.change_job(retired, job.version, world.clock.us)
+    answer = await asked(world, job_id)
+    assert answer["blocked"] == "the job is disabled, and no longer in the code of its program"
+    assert answer["hint"] == ""
 
 
 async def test_a_gap_is_called_one(world):

@@ -7,7 +7,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from everbell.domain.agents.agents import is_session_id
-from everbell.domain.job import US, Definition, Job
+from everbell.domain.job import US, Definition, Job, PythonAction
 from everbell.domain.ledger.marks import planned_us
 from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, NO_CONTACT, START_URL
@@ -179,6 +179,12 @@ def _waited_for(run: Run) -> str:
     return _WAITS_FOR.get(run.reason, "") if is_code else ""
 
 
+def is_retired(job: Job) -> bool:
+    """Return whether the program that declared a job no longer has it."""
+    action = job.definition.action
+    return isinstance(action, PythonAction) and bool(action.retired)
+
+
 def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> str:
     """Return what prevents a job from running now; "" = nothing.
 
@@ -190,6 +196,8 @@ def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> st
         command = f"everbell job resolve {quote(job.name)}"
         return f"the job is parked until `{command}`: {stopped}"
     if planned and not job.enabled:
+        if is_retired(job):
+            return "the job is disabled, and no longer in the code of its program"
         return f"the job is disabled until `everbell job enable {quote(job.name)}`"
     for hold in holds:
         if hold.covers(job):

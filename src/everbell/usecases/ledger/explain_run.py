@@ -27,6 +27,7 @@ from everbell.domain.ledger.why import (
     NO_NODE,
     Summary,
     blocked_text,
+    is_retired,
     no_node_text,
     reason_text,
     summarize,
@@ -456,7 +457,8 @@ class _Explainer:
             return f"see what is planned: everbell job next {name}"
         if state == "skipped" and run.reason == "overlap":
             return f"to queue such runs instead: everbell job edit {name} --overlap queue"
-        return f"to run it now: everbell job run {name}" if state in {"missed", "skipped"} else ""
+        can_catch_up = state in {"missed", "skipped"} and not is_retired(self._job)
+        return f"to run it now: everbell job run {name}" if can_catch_up else ""
 
 
 def _policies(it: Definition) -> str:
