@@ -11,6 +11,8 @@ import weakref
 from collections.abc import Coroutine, Iterator
 from typing import Any, TypeVar
 
+from everbell.core.libraries import loaded_module
+
 T = TypeVar("T")
 
 _hidden_loops: dict[object, asyncio.AbstractEventLoop | None] = {}
@@ -20,7 +22,7 @@ _traced_hubs: weakref.WeakSet[Any] = weakref.WeakSet()
 
 def run_in_new_loop(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on uvloop or, under gevent, on a loop that lets other greenlets run."""
-    monkey = sys.modules.get("gevent.monkey")
+    monkey = loaded_module("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("threading"):
         import uvloop
 
@@ -33,7 +35,7 @@ def run_in_new_loop(main: Coroutine[Any, Any, T]) -> T:
 
 def unpatched(module: str, name: str) -> Any:
     """Return a function of the standard library as it is without gevent."""
-    if (monkey := sys.modules.get("gevent.monkey")) is not None:
+    if (monkey := loaded_module("gevent.monkey")) is not None:
         return monkey.get_original(module, name)
     return getattr(importlib.import_module(module), name)
 

@@ -17,6 +17,8 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Literal, NamedTuple
 
+from everbell.core.libraries import loaded_module
+
 FORCE = "to run jobs here, call start_background(force=True)"
 RELOADER = "it only restarts Flask when the code changes, and its child runs them"
 _SPAWNING_SERVERS = {"granian", "hypercorn", "uvicorn"}
@@ -41,7 +43,7 @@ class Process(NamedTuple):
 
 def this_process(*, force: bool) -> Process:
     """Return the role of the calling process. ``force``: the program says that it is a worker."""
-    uwsgi, eventlet = _uwsgi(), sys.modules.get("eventlet.patcher")
+    uwsgi, eventlet = _uwsgi(), loaded_module("eventlet.patcher")
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
         return Process("helper", "eventlet is not supported; use `--worker-class gevent`")
     if uwsgi is not None and not uwsgi.has_threads:
@@ -107,7 +109,7 @@ def _after_uwsgi_fork(start: Start) -> None:
 
 
 def _uwsgi() -> Any:
-    module = sys.modules.get("uwsgi")
+    module = loaded_module("uwsgi")
     return module if hasattr(module, "worker_id") else None
 
 

@@ -140,7 +140,8 @@ def test_sentry_gets_each_final_failure_once_and_no_secret(tmp_path):
     assert secret not in ended.stdout
     leaks = {line for line in ended.stderr.splitlines() if secret in line}
     assert all(line.startswith("calling with") for line in leaks), "only the job's own lines"
-    events, (of_child, logged), [pid] = json.loads(ended.stdout.splitlines()[-1])
+    events, (of_child, logged), pids = json.loads(ended.stdout.splitlines()[-1])
+    assert len(pids) == 1, ended.stderr
     errors = [(event["tags"]["everbell.job"], event["exception"]["values"][-1]) for event in events]
     assert [(job, error["type"]) for job, error in errors] == [
         ("open", "PermissionError"),
@@ -153,7 +154,7 @@ def test_sentry_gets_each_final_failure_once_and_no_secret(tmp_path):
     assert ", in pay" in errors[1][1]["value"]
     assert errors[4][1]["value"].startswith("Bearer *** started by the child")
     assert "hook in" in of_child
-    assert f"hook in {pid}\n" not in of_child
+    assert f"hook in {pids[0]}\n" not in of_child
     for line in ("from loguru", "from structlog"):
         assert logged.count(line) == 1
         assert line in ended.stderr + ended.stdout.rpartition("[[")[0]

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import sys
 import traceback
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from everbell.core.libraries import loaded_module
 from everbell.domain.job import Job, PythonAction
 from everbell.domain.run import Outcome, Run
 from everbell.ports.observer import LOG_HIDES
@@ -58,7 +58,7 @@ def sentry_scope(run: Run, job_name: str) -> Iterator[Any]:
 
     The breadcrumbs of the block end with it, so that no later event carries them.
     """
-    sentry = sys.modules.get("sentry_sdk")
+    sentry = loaded_module("sentry_sdk")
     if sentry is None or not hasattr(sentry, "isolation_scope"):  # since its version 2
         yield sentry
         return

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, TextIO
 
 from everbell.core.attempts.functions import CAPTURES_LOGS
+from everbell.core.libraries import loaded_module
 from everbell.executors.output import BoundedSink
 from everbell.ports.executor import OutputSink
 from everbell.ports.observer import LOG_HIDES
@@ -134,9 +135,9 @@ class _Tee:
             return self.real.write(text)
         caller = sys._getframe(1)  # noqa: SLF001  (the only fast way to find the caller)
         writer = str(caller.f_globals.get("__name__")).partition(".")[0]
-        if writer in {"logging", "loguru"}:  # their records have been captured already
-            return self.real.write(text)
-        if writer == "structlog":  # it prints the application's log
+        if writer == "logging" or (writer == "loguru" and HOOKS.has_loguru):
+            return self.real.write(text)  # the record has been captured already
+        if writer in {"structlog", "loguru"}:  # it prints the application's log
             hide = LOG_HIDES.get()
             self.real.write(text if hide is None else hide(text))
         capture.write(self._stream, text)
@@ -184,6 +185,7 @@ class Hooks:
 
     def __init__(self) -> None:
         self._users = 0
+        self.has_loguru = False
         self._undo: list[Callable[[], None]] = []
         # Never freed: a thread inside print() has no reference to its stream (CPython issue
         # 130163), and may still use it after it was replaced.
@@ -218,7 +220,11 @@ class Hooks:
                 logging.setLogRecordFactory(before)
 
         self._undo.append(undo)
-        if (loguru := sys.modules.get("loguru")) is not None:
+
+    def include_loguru(self) -> None:
+        """Capture loguru's records, once the program has imported it. Call it after ``install``."""
+        if not self.has_loguru and (loguru := loaded_module("loguru")) is not None:
+            self.has_loguru = True
             self._undo.append(_capture_loguru(loguru.logger))
 
     def remove(self) -> None:
@@ -228,6 +234,7 @@ class Hooks:
             for undo in self._undo:
                 undo()
             self._undo.clear()
+            self.has_loguru = False
 
 
 HOOKS = Hooks()

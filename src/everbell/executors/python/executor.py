@@ -8,7 +8,6 @@ import difflib
 import importlib
 import inspect
 import logging
-import sys
 import traceback
 from collections.abc import Sequence
 from functools import lru_cache, partial
@@ -30,6 +29,7 @@ from everbell.core.attempts.functions import (
     instant,
 )
 from everbell.core.attempts.functions import describe as describe_function
+from everbell.core.libraries import loaded_module
 from everbell.domain.errors import Bug, FieldProblem, RefusedError, ValidationError
 from everbell.domain.job import Action, PythonAction
 from everbell.domain.reasons import of_function
@@ -96,7 +96,7 @@ class PythonExecutor:
             )
         if self._functions.hooks:
             function = hooks.wrapped(function, self._functions.hooks)
-        if "sentry_sdk" not in sys.modules:
+        if loaded_module("sentry_sdk") is None:
             return await self._run_in_process(function, action, work, cancel, sink)
         with sentry_scope(work.run, work.job_name):
             return await self._run_in_process(function, action, work, cancel, sink)
@@ -150,6 +150,7 @@ class PythonExecutor:
         if not self._hooked:
             HOOKS.install()
             self._hooked = True
+        HOOKS.include_loguru()
         limits = self._settings.execution
         limit = None if work.is_searched else 2 * limits.output_bytes
         capture = Capture(sink, asyncio.get_running_loop(), limit)
