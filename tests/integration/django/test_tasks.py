@@ -229,23 +229,26 @@ def test_the_output_of_a_failed_task_has_its_traceback_once(tasks, backend):
 
 def test_a_chained_run_is_listed_by_its_start():
     """It has the slot of the run before it, which may be earlier than that of a manual run."""
+    from django.contrib.auth.models import User
+
     from everbell.django.client import connect
     from everbell.django.job_list import latest_runs, read_jobs
 
+    User.objects.create(username="reported")  # without users, `report` is skipped
     with connect() as client:
         client.jobs.hold("refund")
         first = client.jobs.run("refund")
-        client.runs.wait(client.jobs.run("report"), timeout=60)
+        manual = client.runs.wait(client.jobs.run("report"), timeout=60)
         client.holds.release(client.holds.list().first().items[0], missed="skip")
         client.runs.wait(first, timeout=60)
 
-        def chained():
-            runs = latest_runs(client, client.jobs.get("report"))
-            return runs[0].trigger == "chain" and runs[0].ended and runs[0]
+        def shows_chained_run():
+            # `refund` starts `report` twice, so another run may start between the two reads.
+            last = latest_runs(client, client.jobs.get("report"))[0]
+            (listed,) = (one for one in read_jobs(client) if one.name == "report")
+            return last.ended and listed.record.last_run == last.started_at > manual.started_at
 
-        last = until(chained, 60, "the chained run")
-        (listed,) = (one for one in read_jobs(client) if one.name == "report")
-        assert listed.record.last_run == last.started_at
+        until(shows_chained_run, 60, "the chained run is the latest in both lists")
 
 
 def test_a_task_counts_only_if_its_transaction_is_committed(tasks):
