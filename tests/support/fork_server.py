@@ -6,7 +6,6 @@ import atexit
 import contextlib
 import gc
 import io
-import logging
 import marshal
 import os
 import select
@@ -83,7 +82,6 @@ def _import_everything() -> None:
     ):
         for command in ("init", "job list"):
             assert run(command.split()) == 0
-    logging.getLogger("everbell").handlers.clear()
 
 
 def _prepare(given: tuple[list[str], str, dict[str, str]], files: Sequence[int]) -> list[str]:

@@ -10,8 +10,8 @@ import json
 import logging
 import os
 import sys
-from collections.abc import Callable, Generator, Mapping
-from contextlib import AbstractAsyncContextManager, closing
+from collections.abc import AsyncIterator, Callable, Generator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -239,11 +239,22 @@ def in_process(opened: AbstractAsyncContextManager[App], timeout: float | None =
     """Return a transport that calls the API in this process; traces of its bugs go to files."""
     from everbell.client.in_process import LocalTransport
 
-    logging.getLogger("everbell").handlers = [TraceHandler()]
     # Anyone who can open the database can set this variable, so the name stays marked as local.
     person = os.environ.get("SUDO_USER", "")[:64]
     user = f"local ({person})" if person and person.isprintable() else ""
-    return LocalTransport(opened, timeout, user)
+    return LocalTransport(_keeping_traces(opened), timeout, user)
+
+
+@asynccontextmanager
+async def _keeping_traces(opened: AbstractAsyncContextManager[App]) -> AsyncIterator[App]:
+    """Keep traces only while the API is open: a node that starts later logs those of jobs, too."""
+    logger = logging.getLogger("everbell")
+    earlier, logger.handlers = logger.handlers, [TraceHandler()]
+    try:
+        async with opened as app:
+            yield app
+    finally:
+        logger.handlers = earlier
 
 
 class TraceHandler(logging.Handler):
