@@ -246,7 +246,8 @@ def test_a_chained_run_is_listed_by_its_start():
             # `refund` starts `report` twice, so another run may start between the two reads.
             last = latest_runs(client, client.jobs.get("report"))[0]
             (listed,) = (one for one in read_jobs(client) if one.name == "report")
-            return last.ended and listed.record.last_run == last.started_at > manual.started_at
+            is_chained = last.trigger == "chain" and last.ended
+            return is_chained and listed.record.last_run == last.started_at > manual.started_at
 
         until(shows_chained_run, 60, "the chained run is the latest in both lists")
 
