@@ -39,6 +39,7 @@ RELEASES = (
     Release("7f4b56b466dd486ca91ec5abf2cbf1c44e01358f", format=1),
     Release("53f7b4eb962b7d9e8e20aaadf473f8ced1dff1ac", format=2),
     Release("5a373296d3122ec0aec982cf701fa96387d96448", format=3),
+    Release("ccf67b6216315df80dcb63829c2f01ca2232682a", format=4),
 )
 """Oldest first. Add a line for each new release; never change or remove one."""
 

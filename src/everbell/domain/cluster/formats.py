@@ -56,6 +56,7 @@ _FIELDS: tuple[dict[type[Record], str], ...] = (
         Definition: "pins first_day",
         job.Pin: "name at_us calendar_us is_shared",
     },
+    {},
 )
 """The records and fields that each released format added."""
 
@@ -80,10 +81,11 @@ _VALUES: tuple[dict[tuple[type[Record], str], str], ...] = (
         (job.NotifyAction, "on"): "short",
     },
     {},
+    {},
 )
 """The choices that each released format added, for fields that have choices."""
 
-VERSIONS = ("0.", "1.0.", "1.1.", "1.2.")
+VERSIONS = ("0.", "1.0.", "1.1.", "1.2.", "1.3.")
 """How the versions of each released format begin."""
 
 FORMAT = len(_FIELDS)
