@@ -457,6 +457,7 @@ export interface RunOut {
   cancel_requested: boolean
   cpu_ms: number | null
   memory_bytes: number | null
+  waited_for: string | null
 }
 
 /** The parameters of a run. For variables, only the names are shown. */
@@ -1022,7 +1023,7 @@ export interface FindingOut {
   why: string
 }
 
-/** Why a job ran, or didn't: `verdict` in one sentence, and `facts` about it. The verdict consists of `state` (that of the run, `scheduled`, `undecided`, or empty) and `detail`. `blocked`: what prevents the job from running now. `hint`: a command that helps. `slot` is the slot at that time, `before` and `after` are the nearest ones; `beside` contains runs that were active then; `version` is the version of the definition at that time. */
+/** Why a job ran, or didn't: `verdict` in one sentence, and `facts` about it. The verdict consists of `state` (that of the run, `scheduled`, `undecided`, or empty) and `detail`. `blocked`: what prevents the job from running now. `hint`: a command that helps. `slot` is the slot at that time, `before` and `after` are the nearest ones; `beside` contains runs that were active then; `version` is the version of the definition at that time. `wait`: what the run waits for, or what made it late. */
 export interface WhyOut {
   job_id: number
   job: string
@@ -1041,6 +1042,7 @@ export interface WhyOut {
   before: SlotOutcomeOut | null
   after: SlotOutcomeOut | null
   beside: Array<RunOut>
+  wait?: WaitOut | null
 }
 
 /** A slot, in UTC and in the job's zone, and what happened to it. */
@@ -1050,6 +1052,13 @@ export interface SlotOutcomeOut {
   local: string
   words: string
   run: RunOut | null
+}
+
+/** A cause of waiting. `code` is for programs; later releases may add codes. `text` continues "waiting for". `setting` raises the limit; empty = there is none. */
+export interface WaitOut {
+  code: string
+  text: string
+  setting: string
 }
 
 /** What an outage would do. If `next` is set, repeat the request with it as `cursor`. */

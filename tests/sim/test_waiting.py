@@ -37,7 +37,7 @@ def test_why_names_the_setting_that_a_run_waits_for(setting, value, action):
         assert setting in await why_run(world.services, await world.store.get_run(run.key), job)
         assert setting in (await why(world.services, job)).blocked
         examiner = Examiner(world.store, world.clock.now_us())
-        assert setting in (await examiner.facts(job)).obstacle
+        assert setting in (await examiner.facts(job)).wait_text
 
     play(story, {setting: value, "callbacks.burst": 1})
 

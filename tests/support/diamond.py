@@ -7,6 +7,7 @@ from everbell.domain.job import US, compile_schedule
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.planner import PlannerOptions, plan
 from everbell.domain.pipelines.needs import refusal
+from everbell.domain.runs.waiting import Wait
 from support.contracts.making import end
 
 HOURLY = "0 * * * *"
@@ -33,7 +34,7 @@ async def failed_diamond(world, *, gives_up=False):
     for job in jobs:
         due = DueJob(id=job.id, version=1, project_id=job.project_id, next_slot_us=now_us, active=0)
         schedule = compile_schedule(job.definition, job.uuid, job.created_us)
-        options = PlannerOptions(look_ahead_us=0, grace_us=US, waits="worker")
+        options = PlannerOptions(look_ahead_us=0, grace_us=US, waits=Wait.NODE)
         await store.decide(
             "n1", [plan(due, job.definition, schedule, now_us, options).decision], now_us
         )

@@ -239,6 +239,9 @@ class Bench:
 
     may_claim_alerts = may_claim
 
+    def overload(self) -> None:
+        return None
+
     def may_start(self) -> bool:
         return self.lease_holds
 

@@ -25,6 +25,7 @@ from everbell.config.secrets import (
 )
 from everbell.core.attempts.functions import Functions
 from everbell.domain.machines.machines import ALONE, CONTAINERS, labels_of
+from everbell.domain.runs.waiting import Wait
 from everbell.engine.dependencies import NodeDependencies, Transports
 from everbell.engine.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -34,7 +35,6 @@ from everbell.executors.output import ProjectSinks
 from everbell.executors.process.users import user_labels
 from everbell.executors.registry import build_executors
 from everbell.ports.clock import Clock, Entropy
-from everbell.ports.destinations import DestinationMeter
 from everbell.ports.executor import Executor, ProgramMail
 from everbell.ports.load import LoadMeter
 from everbell.ports.store import JobFilter, Page, SharedStore
@@ -245,12 +245,7 @@ async def _names_of_jobs(
 def _reading(engine: NodeEngine, app: Starlette) -> Reading:
     """Return the node's current readings for ``/metrics``."""
     states, inflight = engine.health(), engine.run_loop.inflight
-    places = [
-        place
-        for executor in engine.dependencies.executors.values()
-        if isinstance(executor, DestinationMeter)
-        for place in executor.destinations()
-    ]
+    destinations = engine.run_loop.admission.destinations.values()
     return Reading(
         live=sum(not attempt.only_waits for attempt in inflight.running.values()),
         waiting=inflight.count("ready"),
@@ -261,8 +256,8 @@ def _reading(engine: NodeEngine, app: Starlette) -> Reading:
         lease_s=engine.settings.node.lease,
         healthy={one.name: states[one.name] == "ok" for one in engine.services()},
         throttled=bool(engine.heartbeat.throttled),
-        destinations=places,
-        rate_limited=inflight.ready.waiting_for("rate"),
+        breakers=[destination.state for destination in destinations],
+        rate_limited=inflight.ready.count_waiting_for(Wait.RATE),
         followers=app.state.limits.followers,
     )
 

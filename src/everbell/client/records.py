@@ -512,6 +512,7 @@ class Run(Record, frozen=True, kw_only=True):
     cancel_requested: bool = False
     cpu_ms: int | None = None
     memory_bytes: int | None = None
+    waited_for: str | None = None
 
     @property
     def ended(self) -> bool:
@@ -1071,7 +1072,7 @@ class Why(Record, frozen=True, kw_only=True):
     and ``detail``. ``blocked``: what prevents the job from running now. ``hint``: a command
     that helps. ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest
     ones; ``beside`` contains runs that were active then; ``version`` is the version of the
-    definition at that time.
+    definition at that time. ``wait``: what the run waits for, or what made it late.
     """
 
     job_id: int = 0
@@ -1090,6 +1091,7 @@ class Why(Record, frozen=True, kw_only=True):
     before: SlotOutcome | None = None
     after: SlotOutcome | None = None
     beside: tuple[Run, ...] = ()
+    wait: Wait | None = None
 
 
 class SlotOutcome(Record, frozen=True, kw_only=True):
@@ -1099,6 +1101,17 @@ class SlotOutcome(Record, frozen=True, kw_only=True):
     local: str = ""
     words: str = ""
     run: Run | None = None
+
+
+class Wait(Record, frozen=True, kw_only=True):
+    """A cause of waiting. ``code`` is for programs; later releases may add codes.
+
+    ``text`` continues "waiting for". ``setting`` raises the limit; empty = there is none.
+    """
+
+    code: str = ""
+    text: str = ""
+    setting: str = ""
 
 
 class Simulation(Record, frozen=True, kw_only=True):

@@ -87,7 +87,8 @@ class Run(Record, frozen=True, gc=False):
     ``skipped``). ``code`` is an exit code or an HTTP status. ``token`` is a fencing token, which
     only increases for a job. ``node`` is the id of the node that claimed it. ``parent`` is the id
     of the previous run in a chain. ``cpu_ms`` and ``memory_bytes``: the CPU time and the peak
-    memory of the last attempt's processes; None = unknown.
+    memory of the last attempt's processes; None = unknown. ``waited_for``: the code of the last
+    ``Wait`` that a node has named for the run; None = at most its ``reason`` names one.
     """
 
     key: RunKey
@@ -114,6 +115,7 @@ class Run(Record, frozen=True, gc=False):
     parent: str = ""
     cpu_ms: int | None = None
     memory_bytes: int | None = None
+    waited_for: str | None = None
 
     @property
     def id(self) -> str:

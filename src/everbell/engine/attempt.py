@@ -17,22 +17,21 @@ from everbell.core.attempts.outcomes import (
 from everbell.core.attempts.preparation import Preparation, reads_database
 from everbell.core.attempts.sequence import Worker, perform
 from everbell.core.secrets.redaction import RedactedSink
-from everbell.domain.attempts.settle import Defaults
+from everbell.domain.attempts.settle import Defaults, stores_its_start
 from everbell.domain.errors import Bug
-from everbell.domain.job import Action, Job
+from everbell.domain.job import Job
+from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
-from everbell.domain.runs.waiting import NotStarted
 from everbell.domain.secrets.signing import signing_secrets
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
 from everbell.engine.finisher import Finisher
-from everbell.engine.inflight import Attempt
-from everbell.engine.lanes import WorkerQueue
+from everbell.engine.inflight import Attempt, InFlight
 from everbell.engine.service import until_available
 from everbell.ports.clock import Clock
-from everbell.ports.executor import AttemptRequest, LeaseInDoubt, Limited, OutputSink
+from everbell.ports.executor import AttemptRequest, LeaseInDoubt, OutputSink
 from everbell.ports.observer import LOG_HIDES
 from everbell.ports.store import Finish, NewRun, OutputChunk
 
@@ -54,18 +53,16 @@ class AttemptRunner:
         defaults: Defaults,
         catalog: Catalog,
         finisher: Finisher,
-        ready: WorkerQueue,
+        inflight: InFlight,
         events: RunEvents,
     ) -> None:
         self._clock = clock
         self._store = dependencies.store
         self._catalog = catalog
         self._finisher = finisher
-        self._executors = executors = dependencies.executors
-        self._limited = {
-            tag: executor for tag, executor in executors.items() if isinstance(executor, Limited)
-        }
-        self._ready = ready
+        self._executors = dependencies.executors
+        self._inflight = inflight
+        self._admission = inflight.ready.admission
         self._turns = asyncio.Semaphore(RESUMED_MAX)
         keys = (*dependencies.encryption_keys, dependencies.secret_key)
         self._preparation = Preparation(dependencies.store, keys, defaults)
@@ -78,9 +75,14 @@ class AttemptRunner:
     async def perform(self, attempt: Attempt, job: Job, project: Project) -> Outcome | None:
         """Run one attempt and return its outcome.
 
-        Return None if the database refused its start, or the run was dropped in the meantime.
-        Raises NotStarted if its executor has no room for it.
+        Return None if the run has to wait again: the database refused its start, the run was
+        dropped in the meantime, or its next step wasn't admitted.
         """
+        # The job may have changed since the run was admitted.
+        if not self._admit_next_step(attempt, job):
+            return None
+        if kind_of(job.definition.action).runs_elsewhere:
+            self._inflight.release(attempt)
         # 1. Prepare it: needs, secrets and input.
         run, has_secrets = attempt.run, self._catalog.has_secrets(job)
         if reads_database(run, job, has_secrets=has_secrets):
@@ -102,17 +104,13 @@ class AttemptRunner:
             attempt.sink = RedactedSink(attempt.sink, prepared.redaction)
             LOG_HIDES.set(prepared.redaction.text)
         check = None if attempt.local.is_checked else prepared.check
-        # 3. A run that must not be repeated stores its start before its action, in case this node
-        #    dies. A check can be repeated, so it comes first.
-        runs_once = attempt.is_marked = job.definition.delivery == "at_most_once"
-        if runs_once or check is not None or attempt.local.lane in self._ready.gates:
-            self._require_room(prepared.action)
-        if runs_once and check is None and not await self._store_start(attempt):
+        # 3. Some runs store their start before their action, in case this node dies. A check can
+        #    be repeated, so it comes first.
+        attempt.is_marked = stores_its_start(run, job.definition)
+        if attempt.is_marked and check is None and not await self._store_start(attempt, job):
             return None
         # Up to here, stopping the job stops the run. Don't wait between this and the executor.
         attempt.started_us = self._clock.now_us()
-        if attempt.local.lane in self._ready.gates:
-            self._ready.on_accepted(attempt.local.lane)
         salts = self._catalog.salts.get(project.id)
         secret, old = signing_secrets(self._secret_key, project.uuid, salts, attempt.started_us)
         work = AttemptRequest(
@@ -134,7 +132,7 @@ class AttemptRunner:
             work_id=prepared.work_id,
             holds=partial(self._has_lease, attempt),
             kill=attempt.kill,
-            runs_once=runs_once,
+            runs_once=job.definition.delivery == "at_most_once",
         )
         if self._tracer is not None:
             attempt.trace = self._tracer.begin(attempt.run, job, project, attempt.started_us)
@@ -147,33 +145,47 @@ class AttemptRunner:
             clock=self._clock,
             cancel=attempt.cancel,
             may_continue=partial(self.may_continue, attempt),
-            store_start=None if check is None else partial(self._after_check, attempt, work),
+            after_check=None if check is None else partial(self._after_check, attempt, job),
         )
-        try:
-            return await perform(worker, work, check, job.definition.expect)
-        except NotStarted:
-            self.store_output(attempt, last=True)
-            raise
+        return await perform(worker, work, check, job.definition.expect)
 
     async def _wait_for_turn(self) -> None:
         async with self._turns:
             await self._clock.sleep(0)
 
-    def _require_room(self, action: Action) -> None:
-        if executor := self._limited.get(str(action.__struct_config__.tag)):
-            executor.require_room(action)
-
-    async def _after_check(self, attempt: Attempt, work: AttemptRequest) -> bool:
-        """Return whether the action may follow its check. Raises NotStarted."""
-        attempt.local.is_checked = True
-        self._require_room(work.action)
-        return not work.runs_once or await self._store_start(attempt)
-
-    async def _store_start(self, attempt: Attempt) -> bool:
-        """Mark the run as running in the database; return False if it must not start."""
-        if not await self._finisher.begin(attempt.run, attempt.started_us or self._clock.now_us()):
+    def _admit_next_step(self, attempt: Attempt, job: Job) -> bool:
+        """Exchange the permit if the next step needs another one. False = the run has to wait."""
+        local = attempt.local
+        steps = self._catalog.steps(attempt.run, job, is_checked=local.is_checked)
+        if steps == local.steps:
+            return True
+        local.steps = steps
+        self._inflight.release(attempt)
+        now_s = self._clock.monotonic()
+        if self._admission.refusal(steps, now_s) is not None:
             return False
-        attempt.has_stored_start = True
+        attempt.permit = self._admission.admit(attempt.run.key, steps[0], now_s)
+        return True
+
+    async def _after_check(self, attempt: Attempt, job: Job) -> bool:
+        """Return whether the action may follow its check now."""
+        attempt.local.is_checked = True
+        may_follow = self._admit_next_step(attempt, job)
+        if may_follow and attempt.is_marked:
+            may_follow = await self._store_start(attempt, job)
+        if not may_follow:
+            self.store_output(attempt, last=True)  # the action gets a new sink
+        return may_follow
+
+    async def _store_start(self, attempt: Attempt, job: Job) -> bool:
+        """Mark the run as running in the database; return False if it must not start."""
+        started_us = attempt.started_us or self._clock.now_us()
+        # Other runs that store their start may be retries, which continue under a hold.
+        checks_holds = job.definition.delivery == "at_most_once"
+        if not await self._finisher.begin(attempt.run, started_us, checks_holds=checks_holds):
+            if not attempt.is_dropped:
+                self._events.on_refused()
+            return False
         await self.may_continue(attempt)
         return not attempt.is_dropped
 
@@ -191,7 +203,7 @@ class AttemptRunner:
     async def may_continue(self, attempt: Attempt) -> bool:
         """Wait until this node may start runs; return False if the run was stopped meanwhile.
 
-        Call this after each wait for the database. The run keeps its worker: on a slow database,
+        Call this after each wait for the database. The run keeps its permit: on a slow database,
         one that starts over could be too late every time.
         """
         while not attempt.is_dropped and not attempt.cancel.is_set():
@@ -209,6 +221,9 @@ class AttemptRunner:
             return Outcome(
                 state="failed", error=f"this node has no executor for {tag!r}", retryable=False
             )
+        permit = attempt.permit
+        if permit is not None and permit.ticket is not None:
+            work = replace(work, ticket=permit.ticket)
         attempt.deadline_s = self._clock.monotonic() + timeout_s + OVERRUN_GRACE_S
         try:
             outcome = await executor.run(work, attempt.cancel, sink)
@@ -217,12 +232,14 @@ class AttemptRunner:
             if not attempt.is_overrun or task is None or task.uncancel():
                 raise
             return outcome_of_error(TimeoutError(), work)
-        except (Bug, LeaseInDoubt, NotStarted):
+        except (Bug, LeaseInDoubt):
             raise
         except Exception as error:  # noqa: BLE001  (executor boundary)
             return outcome_of_error(error, work)
         finally:
             attempt.deadline_s = math.inf
+        if permit is not None:
+            self._admission.on_outcome(permit, outcome, self._clock.monotonic())
         if self._observer is not None:
             self._observer.called(work.action, outcome)
         return outcome

@@ -8,16 +8,18 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
+from everbell.domain.attempts.settle import wants_check
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreError
-from everbell.domain.job import Job, Record, compile_schedule
-from everbell.domain.projects.sharing import NO_LINE, Lane, lane_of, line_of
+from everbell.domain.job import Action, Job, Record, compile_schedule
 from everbell.domain.records import Project
 from everbell.domain.run import Run
+from everbell.domain.runs.admission import Step, Steps, steps_of
+from everbell.domain.runs.lanes import ANY_LANE, Lane, lane_of
 from everbell.domain.schedule import Schedule
 from everbell.domain.secrets.references import has_references
 from everbell.domain.secrets.signing import SigningSalt
-from everbell.ports.executor import Executor, Selective
+from everbell.ports.executor import Executor, Selective, UsesThreads
 from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)
@@ -30,9 +32,14 @@ class Entry(Record, frozen=True):
 
     job: Job
     schedule: Schedule | None
-    lane: Lane
+    steps: Steps
     has_secrets: bool
     problem: str = ""
+
+    @property
+    def lane(self) -> Lane:
+        """The lane in which its runs wait."""
+        return self.steps[0].lane
 
     def needs_claim(self, retry: Run) -> bool:
         """Return whether the claim of a waiting retry keeps other runs from starting."""
@@ -58,6 +65,9 @@ class Catalog:
         self._selective = [
             executor for executor in executors.values() if isinstance(executor, Selective)
         ]
+        self._threaded = [
+            executor for executor in executors.values() if isinstance(executor, UsesThreads)
+        ]
         self._store = store
         self._as_it_runs = as_it_runs
         self._entries: dict[int, Entry] = {}
@@ -73,13 +83,14 @@ class Catalog:
         self.has_several_projects = await self._store.has_several_projects()
         # An alert that an earlier release has stored would wait behind what it has to report.
         if alerts := await read_alerts(self._store, None):
-            await self._store.set_lines({job.id: line_of(job.definition) for job in alerts})
+            lanes = {job.id: lane_of(job.project_id, job.definition) for job in alerts}
+            await self._store.set_lanes(lanes)
 
-    async def store_lines(self, runs: Iterable[Run]) -> None:
-        """Store the lines of these runs' jobs, which earlier releases don't. Raises StoreError."""
+    async def store_lanes(self, runs: Iterable[Run]) -> None:
+        """Store the lanes of these runs' jobs, which earlier releases don't. Raises StoreError."""
         entries = (self.get(run.key.job_id, run.version) for run in runs)
-        if lines := {entry.job.id: entry.lane[2] for entry in entries if entry is not None}:
-            await self._store.set_lines(lines)
+        if lanes := {entry.job.id: entry.lane for entry in entries if entry is not None}:
+            await self._store.set_lanes(lanes)
 
     async def read_salts(self) -> None:
         """Read which secrets sign callbacks, if that has changed. Raises StoreError."""
@@ -130,7 +141,7 @@ class Catalog:
         self.foreign.difference_update(job.id for job in jobs)
         self.foreign.update(foreign)
         for job in jobs:
-            entry = self._entries[job.id] = _entry(self._as_it_runs(job))
+            entry = self._entries[job.id] = _entry(self._as_it_runs(job), self._uses_thread)
             self.unusable.pop(job.id, None)
             if entry.problem:
                 self.unusable[job.id] = entry
@@ -162,10 +173,27 @@ class Catalog:
         job = None if entry is None else entry.job
         return job, await self.project(run.project_id)
 
+    def steps(self, run: Run, job: Job | None = None, *, is_checked: bool = False) -> Steps:
+        """Return the steps that a run still has to take. ``job`` None = as far as it is cached."""
+        entry = self._entries.get(run.key.job_id)
+        if entry is not None and (job is None or job is entry.job):
+            job = entry.job
+            steps = entry.steps
+        elif job is not None:
+            steps = steps_of(job, self._uses_thread)
+        else:
+            # The attempt reads its job first, and then asks again for what it really needs.
+            return (Step(lane=Lane(run.project_id, needs_worker=True, number=ANY_LANE)),)
+        if len(steps) > 1 and (is_checked or not wants_check(job.definition, run)):
+            return steps[1:]
+        return steps
+
     def lane(self, run: Run) -> Lane:
-        """Return the lane of a run; a job that isn't cached is assumed to need a worker."""
-        entry = self.latest(run.key.job_id)
-        return (run.project_id, True, NO_LINE) if entry is None else entry.lane
+        """Return the lane of a run."""
+        return self.steps(run)[0].lane
+
+    def _uses_thread(self, action: Action) -> bool:
+        return any(executor.uses_thread(action) for executor in self._threaded)
 
     def has_secrets(self, job: Job) -> bool:
         """Return whether a job refers to secrets."""
@@ -185,7 +213,7 @@ class Catalog:
         return self._projects[project_id]
 
 
-def _entry(job: Job) -> Entry:
+def _entry(job: Job, uses_thread: Callable[[Action], bool]) -> Entry:
     schedule, problem = None, job.quarantined
     if not problem:
         try:
@@ -195,7 +223,7 @@ def _entry(job: Job) -> Entry:
     return Entry(
         job=job,
         schedule=schedule,
-        lane=lane_of(job.project_id, job.definition),
+        steps=steps_of(job, uses_thread),
         has_secrets=has_references(job.definition),
         problem=problem,
     )

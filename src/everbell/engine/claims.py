@@ -21,7 +21,7 @@ from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, kill_scope, may_start
-from everbell.domain.runs.waiting import NotStarted
+from everbell.domain.runs.waiting import Wait
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import RunEvents
 from everbell.engine.finisher import Finisher
@@ -167,18 +167,14 @@ class Claims:
 
     # Returned by this node ----------------------------------------------------------------------
 
-    def wait_for_room(self, attempt: Attempt, refusal: NotStarted) -> None:
-        """Let a run wait, with the same attempt, because its executor has no room for it."""
-        inflight, local = self._inflight, attempt.local
-        inflight.ready.close(local.lane, refusal)
-        if attempt.is_dropped or attempt.stop_reason == "fenced":
+    def wait_again(self, attempt: Attempt) -> None:
+        """Let a run wait again, with the same attempt, because its next step didn't begin."""
+        local = attempt.local
+        if attempt.is_dropped:
             return
-        inflight.wait_for_worker(local, local.lane)
+        self._inflight.wait_for_admission(local, local.steps)
         if attempt.cancel.is_set() and attempt.stop_reason != "node_stopped":
             self.cancel([local.run.key], attempt.stop_reason)
-        elif attempt.has_stored_start:
-            inflight.drop([local.run.key], "returning")  # that erases the start
-            self._events.on_unverified()
 
     def wait_for_retry(self, retry: Run, before: Run, *, lingers: bool) -> None:
         """Let the next attempt of a run wait for its time. ``lingers``: the last one still runs.
@@ -201,7 +197,7 @@ class Claims:
         runs = self._inflight.select("returning")
         if not runs:
             return
-        await self._catalog.store_lines(runs)
+        await self._catalog.store_lanes(runs)
         locked = set(await self._store.hand_back(runs, self._clock.now_us()))
         for run in runs:
             local = self._inflight.get(run.key)
@@ -219,17 +215,20 @@ class Claims:
         await self.return_given_up()
 
     async def return_late(self) -> None:
-        """Return runs that wait too long for a worker: another node may have a free one."""
+        """Return runs that wait too long for a limit: another node may have room for them."""
         if not self._inflight.count("ready") or not self._events.may_start():
             return
         ready = self._inflight.ready
         late = ready.late(self._clock.now_us())
-        if late:
-            for local in late:
-                reason = local.run.reason or ready.refusal(local.lane)
-                local.run = replace(local.run, reason=reason)
-            self._inflight.drop([local.run.key for local in late], "returning")
-            await self.return_given_up()
+        if not late:
+            return
+        for local in late:
+            wait = ready.why_crowded(local.lane) or Wait.NODE
+            reason = local.run.reason or wait.reason
+            local.run = replace(local.run, reason=reason, waited_for=wait.code)
+        returning = self._inflight.drop([local.run.key for local in late], "returning")
+        await self._store.set_waited_for(returning)
+        await self.return_given_up()
 
     async def return_early(self, now_us: int) -> None:
         """Return claims for times in the future, made while the clock was ahead.

@@ -9,6 +9,7 @@ from everbell.config.schema import Engine, Settings
 from everbell.domain.job import US
 from everbell.domain.ledger.planner import PlannerOptions
 from everbell.domain.run import Run
+from everbell.domain.runs.waiting import Wait
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import CaptureSink, Executor, OutputBudget
 from everbell.ports.load import LoadMeter
@@ -70,6 +71,10 @@ class RunEvents(Protocol):
         """Return whether this node sends messages to people: also if its load is too high."""
         ...
 
+    def overload(self) -> Wait | None:
+        """Return the limit of the node's load that stops its claims; None = none does."""
+        ...
+
     def may_start(self) -> bool:
         """Return whether the claims are valid: the lease holds, and all changes are known."""
         ...
@@ -111,7 +116,7 @@ class RunEvents(Protocol):
         ...
 
     def on_active(self) -> None:
-        """Wake the reporter: attempts are running again."""
+        """Wake the reporter: runs have started, or have to wait."""
         ...
 
 
@@ -130,6 +135,6 @@ def planner_options(settings: Settings, started_us: int) -> PlannerOptions:
     return PlannerOptions(
         look_ahead_us=look_ahead_us(settings),
         grace_us=int(grace_s * US),
-        waits="" if "worker" in settings.node.roles else "worker",
+        waits=None if "worker" in settings.node.roles else Wait.NODE,
         up_since_us=started_us if grace_s == Engine().misfire_grace else None,
     )

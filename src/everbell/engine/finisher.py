@@ -38,11 +38,12 @@ class _End(Struct, frozen=True):
 class _Begin(Struct, frozen=True):
     run: Run
     at_us: int
+    checks_holds: bool
     answer: asyncio.Future[Marked]
 
 
 class Finisher(Service):
-    """Stores starts, then output, then results, and keeps them until the database confirms them.
+    """Stores starts, waits, output and results, and keeps them until the database confirms them.
 
     Results of locked runs are retried separately, so they don't delay other runs.
     """
@@ -61,6 +62,7 @@ class Finisher(Service):
         self._loads = loads
         self._observer = observer
         self._begins: list[_Begin] = []
+        self._waited: list[Run] = []
         self._chunks: list[OutputChunk] = []
         self._expected: set[Run] = set()
         self._stored_jobs: set[int] | None = None
@@ -73,15 +75,23 @@ class Finisher(Service):
         self._stored_ends = self._stored_chunks = 0
         self._waiters: deque[tuple[tuple[int, int], asyncio.Future[None]]] = deque()
 
-    async def begin(self, run: Run, at_us: int) -> bool:
-        """Store that the run starts now. Return False if it must not start."""
+    async def begin(self, run: Run, at_us: int, *, checks_holds: bool) -> bool:
+        """Store that the run starts now. Return False if it must not start.
+
+        With ``checks_holds``, it must not if its job is held or stopped either.
+        """
         while True:
             answer: asyncio.Future[Marked] = asyncio.get_running_loop().create_future()
-            self._begins.append(_Begin(run, at_us, answer))
+            self._begins.append(_Begin(run, at_us, checks_holds, answer))
             self.wake()
             if (marked := await answer) != "busy":
                 return marked == "stored"
             await self.clock.sleep(LOCKED_S)
+
+    def waited(self, run: Run) -> None:
+        """Store soon, and before its result, what a run that starts late has waited for."""
+        self._waited.append(run)
+        self.wake()
 
     def output(self, chunks: list[OutputChunk]) -> None:
         """Store output soon."""
@@ -134,8 +144,13 @@ class Finisher(Service):
 
     async def step(self) -> float:
         """Store one batch of each kind."""
-        await self._store_begins()
+        for checks_holds in (True, False) if self._begins else ():
+            await self._store_begins(checks_holds=checks_holds)
         count = len(self._ends)  # later results wait for the next batch, as their output does
+        if self._waited:
+            waited = self._waited[:]
+            await self._store.set_waited_for(waited)
+            del self._waited[: len(waited)]
         if self._chunks:
             chunks = self._chunks[:]
             await self._store.append_output(chunks)
@@ -151,22 +166,23 @@ class Finisher(Service):
             self._locked_pause_s = min(self._locked_pause_s * 2, LOCKED_MAX_S)
             self._retry_locked_at_s = self.clock.monotonic() + self._locked_pause_s
         self._release_waiters()
-        if self._begins or self._ends or self._chunks:
+        if self._begins or self._waited or self._ends or self._chunks:
             return 0.0
         if self._locked:
             return max(self._retry_locked_at_s - self.clock.monotonic(), 0.0)
         return IDLE_S
 
-    async def _store_begins(self) -> None:
-        # Runs that were cancelled while they waited don't start.
-        self._begins = [one for one in self._begins if not one.answer.done()]
-        if batch := self._begins[:BATCH_MAX]:
-            runs = [(one.run, one.at_us) for one in batch]
-            answers = await self._store.mark_running(runs, self.clock.now_us(), begins=True)
-            del self._begins[: len(batch)]
-            for one, answer in zip(batch, answers, strict=True):
-                if not one.answer.done():
-                    one.answer.set_result(answer)
+    async def _store_begins(self, *, checks_holds: bool) -> None:
+        # The answer of a run that was cancelled while it waited is done too. It doesn't start.
+        pending = (begin for begin in self._begins if not begin.answer.done())
+        batch = [begin for begin in pending if begin.checks_holds == checks_holds][:BATCH_MAX]
+        if batch:
+            runs = [(begin.run, begin.at_us) for begin in batch]
+            answers = await self._store.mark_running(runs, self.clock.now_us(), begins=checks_holds)
+            for begin, answer in zip(batch, answers, strict=True):
+                if not begin.answer.done():
+                    begin.answer.set_result(answer)
+        self._begins = [begin for begin in self._begins if not begin.answer.done()]
 
     async def _store_ends(self, queue: deque[_End], count: int) -> None:
         """Store the first results of a queue; those of locked runs move to a separate queue."""

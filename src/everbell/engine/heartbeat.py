@@ -14,6 +14,7 @@ from everbell.domain.errors import StoreError
 from everbell.domain.job import US, Record
 from everbell.domain.ledger.rewind import LEASE_MAX_US
 from everbell.domain.records import FINISHING_ROLE, LIVING, Node
+from everbell.domain.runs.waiting import Wait
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.node_clock import STEP_S, NodeClock
 from everbell.engine.placement import Placement
@@ -97,6 +98,8 @@ class Heartbeat(Service):
         self._oldest_beat_us: int | None = None
         self._watch_s = 2 * settings.lease
         self.throttled = ""
+        self.overload: Wait | None = None
+        """The limit that has throttled the node."""
         self.drained = ""
         self._is_stopping = False
         self.is_finishing = False
@@ -336,11 +339,14 @@ class Heartbeat(Service):
     def _check_load(self, rss: int, cpu: float) -> None:
         limits = self._settings
         reason = ""
+        self.overload = None
         if limits.max_memory and rss >= MEMORY_SHARE * limits.max_memory * 1024 * 1024:
             limit = f"70 % of node.max_memory ({limits.max_memory:g} MiB)"
             reason = f"memory {rss >> 20} MiB is above {limit}"
+            self.overload = Wait.MEMORY
         elif limits.max_cpu and cpu > limits.max_cpu:
             reason = f"CPU {cpu:.0f} % is above node.max_cpu ({limits.max_cpu:g} %)"
+            self.overload = Wait.CPU
         if reason and not self.throttled:
             log.warning("taking no new work: %s", reason)
         elif self.throttled and not reason:

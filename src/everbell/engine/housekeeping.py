@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from everbell.core.lookup import nodes_without_history_until_us
 from everbell.core.runs import LINKS_RUNS, link_earlier_runs
 from everbell.domain.agents.agents import is_session_id
-from everbell.domain.attempts.settle import Defaults, recover
+from everbell.domain.attempts.settle import Defaults, has_only_waited, recover
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
@@ -18,7 +18,6 @@ from everbell.domain.records import LIVING, Node, name_scope
 from everbell.domain.run import Run, RunKey, Settlement
 from everbell.domain.runs.work import listing_of
 from everbell.engine.agents.silent import SilentAgents
-from everbell.engine.blocked_lines import BlockedLines
 from everbell.engine.heartbeat import Heartbeat
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.run_loop import RunLoop
@@ -143,17 +142,13 @@ class Recovery(Service):
         orphans, verdicts = await self._agents.decide(orphans, jobs)
         orphans = self._not_left_to_others(orphans, jobs, forgotten)
         if orphans or verdicts:
+            formats = {node.id: node.format for node in await self._store.list_nodes()}
+            forgotten_keys = {run.key for run in forgotten}
             for run in orphans:
+                # The database has lost the end of a forgotten run, so it may have lost the start.
+                node_format = None if run.key in forgotten_keys else formats.get(run.node, 0)
                 job = jobs.get(run.key.job_id)
-                known = job.definition if job is not None and is_readable(job) else None
-                state, reason = recover(run, known, self._defaults, now_us)
-                then: tuple[NewRun, ...] = ()
-                if state == "lost" and job is not None and known is not None:
-                    then = await self._successors.find(run, job, Settlement(state="lost"), now_us)
-                listing = listing_of(run, known, state)
-                verdicts.append(
-                    Verdict(run=run, state=state, reason=reason, then=then, listing=listing)
-                )
+                verdicts.append(await self._verdict(run, job, node_format, now_us))
                 if run.cancel_requested and run.due_us > now_us:
                     self._cancelled.add(run.key)
             count = await self._store.recover(verdicts, now_us)
@@ -168,6 +163,20 @@ class Recovery(Service):
             return 0.0
         self._check_orphans_at_s = self.clock.monotonic() + self.period_s - DEAD_POLL_S / 2
         return pause_s
+
+    async def _verdict(
+        self, run: Run, job: Job | None, node_format: int | None, now_us: int
+    ) -> Verdict:
+        """Decide about an orphan. ``node_format`` None = its row may not show that it started."""
+        known = job.definition if job is not None and is_readable(job) else None
+        if known and node_format is not None and has_only_waited(run, known, node_format):
+            return Verdict(run=run, state="queued", reason="node_died", has_only_waited=True)
+        state, reason = recover(run, known, self._defaults, now_us)
+        then: tuple[NewRun, ...] = ()
+        if state == "lost" and job is not None and known is not None:
+            then = await self._successors.find(run, job, Settlement(state="lost"), now_us)
+        listing = listing_of(run, known, state)
+        return Verdict(run=run, state=state, reason=reason, then=then, listing=listing)
 
     async def _end_cancelled(self, now_us: int) -> None:
         """End cancelled runs whose node died first. Now they are queued, and end at once."""
@@ -194,7 +203,7 @@ class Recovery(Service):
 class Reporter(Service):
     """Watches running attempts: stores their output, marks long ones, stops overdue ones.
 
-    It also returns runs that have waited too long for a worker here.
+    It also returns runs that have waited too long for a limit here, and stores the full limits.
     """
 
     name = "reporter"
@@ -212,7 +221,7 @@ class Reporter(Service):
         self._inflight = run_loop.inflight
         self._claims = run_loop.claims
         self._run_loop = run_loop
-        self._blocked = BlockedLines(store, run_loop.inflight)
+        self._blocked = run_loop.blocked_lanes
         self._idle_steps = 0
 
     async def step(self) -> float:
@@ -244,12 +253,13 @@ class Reporter(Service):
                     )
                     self._claims.cancel([key], "superseded")
         await self._claims.return_late()
-        is_blocked = await self._blocked.update(self._run_loop.node_id, self.clock.monotonic())
-        self._idle_steps = 0 if running or is_blocked else self._idle_steps + 1
+        await self._blocked.update(self._run_loop.node_id)
+        is_active = running or self._inflight.count("ready") or self._blocked.has_any()
+        self._idle_steps = 0 if is_active else self._idle_steps + 1
         return IDLE_S if self._idle_steps >= IDLE_STEPS else self.period_s
 
     def on_active(self) -> None:
-        """Wake up: attempts are running again."""
+        """Wake up: runs have started, or have to wait."""
         if self._idle_steps >= IDLE_STEPS:
             self._idle_steps = 0
             self.wake()

@@ -10,8 +10,8 @@ from operator import attrgetter
 
 from everbell.core.secrets.redaction import Redaction
 from everbell.domain.job import US
-from everbell.domain.projects.sharing import Capacity, Lane
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.admission import Admission, Permit, Steps
 from everbell.domain.runs.run_rules import Moment, is_claim_certain
 from everbell.engine.lanes import LocalRun, Phase, WorkerQueue
 from everbell.ports.clock import Clock
@@ -34,20 +34,18 @@ class Attempt:
     ``has_begun``: its task has started to run. ``started_us``: when its executor was called.
     ``deadline_s`` (monotonic): an executor that runs longer is abandoned, as ``is_overrun``.
     ``stop_reason``: why it was stopped. ``is_marked``: the database knows that it runs.
-    ``has_stored_start``: the run would be lost with this node, because it must not be repeated.
-    ``only_waits``: nothing runs here, so it takes no capacity, and any node can continue it.
+    ``permit``: what its current step has taken; None = it has given that back.
     """
 
     __slots__ = (
         "cancel",
         "deadline_s",
         "has_begun",
-        "has_stored_start",
         "is_marked",
         "is_overrun",
         "kill",
         "local",
-        "only_waits",
+        "permit",
         "redaction",
         "run",
         "sink",
@@ -57,8 +55,9 @@ class Attempt:
         "trace",
     )
 
-    def __init__(self, local: LocalRun, sink: CaptureSink) -> None:
+    def __init__(self, local: LocalRun, sink: CaptureSink, permit: Permit) -> None:
         self.local = local
+        self.permit: Permit | None = permit
         self.run = local.run
         self.sink = sink
         self.cancel = asyncio.Event()
@@ -69,13 +68,17 @@ class Attempt:
         self.deadline_s = math.inf
         self.is_overrun = False
         self.stop_reason = ""
-        self.is_marked = self.has_stored_start = False
-        self.only_waits = False
+        self.is_marked = False
         self.trace: Trace | None = None
         self.redaction: Redaction | None = None
         if local.run.cancel_requested:
             self.stop_reason = "cancelled"
             self.cancel.set()
+
+    @property
+    def only_waits(self) -> bool:
+        """Whether nothing runs here, so that it needs no permit, and any node can continue it."""
+        return self.permit is None
 
     @property
     def is_dropped(self) -> bool:
@@ -102,11 +105,11 @@ class InFlight:
     def __init__(
         self,
         clock: Clock,
-        capacity: Capacity,
+        admission: Admission,
         *,
         on_due: Callable[[list[LocalRun]], None],
         on_unverified: Callable[[], None],
-        on_open: Callable[[], None] = lambda: None,
+        on_room: Callable[[], None] = lambda: None,
     ) -> None:
         self._clock = clock
         self._on_due = on_due
@@ -116,7 +119,7 @@ class InFlight:
             ("waiting", "ready", "running", "ending", "returning", "gone"), 0
         )
         self.running: dict[RunKey, Attempt] = {}
-        self.ready = WorkerQueue(capacity, on_open)
+        self.ready = WorkerQueue(clock, admission, on_room)
         self.waiting_retries = 0
         self._polled = Moment(0, 0)
         # Runs by their due time, and a heap of these times: thousands of runs can have the same.
@@ -139,7 +142,7 @@ class InFlight:
         return not self._runs and not self.running
 
     def unstarted(self) -> int:
-        """Return how many runs wait for their time or for a worker."""
+        """Return how many runs wait for their time or for a limit."""
         return self._counts["waiting"] + self._counts["ready"]
 
     def select(self, *phases: Phase) -> list[Run]:
@@ -148,7 +151,7 @@ class InFlight:
         return [it.run for phase in used for it in self._runs.values() if it.phase == phase]
 
     def preparing(self) -> list[Run]:
-        """Return the runs that have a worker, but still wait for the database before they start."""
+        """Return the runs that are admitted, but still wait for the database before they start."""
         return [it.run for it in self.running.values() if self._is_preparing(it.local)]
 
     def _is_preparing(self, local: LocalRun) -> bool:
@@ -251,29 +254,29 @@ class InFlight:
         else:
             self._counts[phase] += 1
 
-    def begin(self, local: LocalRun, sink: CaptureSink) -> Attempt:
-        """Start an attempt of a run that has a worker."""
+    def begin(self, local: LocalRun, sink: CaptureSink, permit: Permit) -> Attempt:
+        """Start an attempt of a run that was admitted."""
         self.move(local, "running")
-        attempt = self.running[local.run.key] = Attempt(local, sink)
+        attempt = self.running[local.run.key] = Attempt(local, sink, permit)
         return attempt
 
-    def free_worker(self, attempt: Attempt) -> None:
-        """Free the worker of an attempt that has ended, or only waits for another machine."""
-        if not attempt.only_waits:
-            attempt.only_waits = True
-            self.ready.capacity.give_back(attempt.local.lane)
+    def release(self, attempt: Attempt) -> None:
+        """Give back the permit of an attempt, if it still has one."""
+        if attempt.permit is not None:
+            self.ready.admission.release(attempt.permit)
+            attempt.permit = None
 
     def end(self, attempt: Attempt) -> None:
         """Remove an attempt that has ended."""
         if self.running.get(attempt.run.key) is attempt:
             del self.running[attempt.run.key]
-            self.free_worker(attempt)
+            self.release(attempt)
         if attempt.local.phase == "running":
             self.move(attempt.local, "gone")
 
-    def wait_for_worker(self, local: LocalRun, lane: Lane) -> None:
-        """Queue a due run, or one whose attempt didn't begin, for the next free worker."""
-        local.lane = lane
+    def wait_for_admission(self, local: LocalRun, steps: Steps) -> None:
+        """Queue a due run, or one whose next step didn't begin, until its limits have room."""
+        local.steps = steps
         self.move(local, "ready")
         self.ready.add(local)
 

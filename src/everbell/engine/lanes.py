@@ -3,245 +3,249 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from bisect import insort
 from collections import OrderedDict, deque
 from collections.abc import Callable, Container
 from itertools import takewhile
 from operator import attrgetter
-from typing import Literal
+from typing import Literal, NamedTuple
 
-from everbell.domain.projects.sharing import Capacity, Lane, Refusal
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
-from everbell.domain.runs.waiting import NotStarted, Obstacle
+from everbell.domain.runs.admission import Admission, Permit, Steps
+from everbell.domain.runs.lanes import Lane
+from everbell.domain.runs.waiting import Wait
+from everbell.ports.clock import Clock
 
 STUCK_US = 1_000_000
+"""If no run of a lane starts for this long, its runs go back to the database for other nodes."""
 LONG_US = 5_000_000
-WORKERS_PER_PREFETCH = 4
+"""So does a run that waits for this long, although others of its lane start."""
+PREFETCH_DIVISOR = 4
 """One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
-RATION = 50
-"""How many runs may wait on the node behind a gate."""
-ASK_AGAIN_S = 0.5
-"""How long a gate waits for the end of a run, before it lets a run try anyway."""
-GATE_S = 2.0
-"""A gate that has been open for this long is removed."""
+SHORTEST_TIMER_S = 0.001
+"""Timers count whole milliseconds, so a shorter one would fire before the limit has room."""
 _FIRST_DUE = attrgetter("run.due_us", "run.key")
 
 Phase = Literal["waiting", "ready", "running", "ending", "returning", "gone"]
-"""``waiting`` until it is due; ``ready`` until a worker is free; ``running``; ``ending`` until its
+"""``waiting`` until it is due; ``ready`` until it is admitted; ``running``; ``ending`` until its
 result is stored; ``returning`` until it is back in the database's queue; ``gone`` from the table.
 """
 
 
 class LocalRun:
-    """A claimed run on this node, since ``added_us`` (monotonic). It gets a ``lane`` when ready.
+    """A claimed run on this node, since ``added_us`` (monotonic). It gets ``steps`` when ready.
 
     ``is_checked``: its check has found work. ``output_offset``: how much output is stored.
     """
 
-    __slots__ = ("added_us", "is_checked", "lane", "output_offset", "phase", "run")
+    __slots__ = ("added_us", "is_checked", "output_offset", "phase", "run", "steps")
 
     def __init__(self, run: Run, added_us: int) -> None:
         self.run = run
         self.added_us = added_us
         self.phase: Phase = "waiting"
-        self.lane: Lane
+        self.steps: Steps
         self.is_checked = False
         self.output_offset = 0
 
+    @property
+    def lane(self) -> Lane:
+        """The lane in which it waits."""
+        return self.steps[0].lane
 
-class Gate:
-    """Holds back a lane whose executor had no room, such as at the rate limit of a destination.
 
-    Only the executor knows its room, so an open gate lets ``tries`` runs start, and two more for
-    each that the executor accepts. That finds the limit again with few refusals.
-    """
+class Admitted(NamedTuple):
+    """A run that starts now, and the permit for its first step."""
 
-    __slots__ = ("is_open", "obstacle", "runs", "timer", "tries", "wait_s")
+    local: LocalRun
+    permit: Permit
 
-    def __init__(self, refusal: NotStarted, timer: asyncio.TimerHandle) -> None:
-        self.obstacle, self.wait_s, self.runs = refusal.obstacle, refusal.wait_s, refusal.runs
-        self.timer = timer
-        self.is_open = False
-        self.tries = 0
+
+class _Head(NamedTuple):
+    """The first run of a lane, and since when it has been the first."""
+
+    local: LocalRun
+    since_us: int
 
 
 class WorkerQueue:
-    """The order in which due runs get a worker: lanes take turns, and each starts its oldest run.
+    """The order in which due runs are admitted: lanes take turns, and each starts its oldest run.
 
-    ``crowded``: lanes without free workers for so long that their runs went back to the database.
-    ``on_open`` is called when a gate lets more runs start.
+    ``crowded``: the lanes that have waited so long that their runs went back to the database, each
+    with the steps of its first run. ``on_room`` is called when time has made room under a limit.
     """
 
-    def __init__(self, capacity: Capacity, on_open: Callable[[], None] = lambda: None) -> None:
-        self.capacity = capacity
-        self._on_open = on_open
-        self.gates: dict[Lane, Gate] = {}
-        self.crowded: set[Lane] = set()
+    def __init__(
+        self, clock: Clock, admission: Admission, on_room: Callable[[], None] = lambda: None
+    ) -> None:
+        self.admission = admission
+        self.crowded: dict[Lane, Steps] = {}
+        self._clock = clock
+        self._on_room = on_room
         # May contain runs that were dropped since; they are ignored.
         self._lanes: OrderedDict[Lane, deque[LocalRun]] = OrderedDict()
-        # The first run of each lane, and since when it has been the first.
-        self._lane_heads: dict[Lane, tuple[LocalRun, int]] = {}
+        self._heads: dict[Lane, _Head] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at_s = math.inf
 
     def add(self, local: LocalRun) -> None:
         """Queue a run in its lane."""
-        line = self._lanes.get(local.lane)
-        if line is None:
+        runs = self._lanes.get(local.lane)
+        if runs is None:
             self._lanes[local.lane] = deque((local,))
-        elif local.lane in self.gates:  # a run that was refused keeps its turn
-            insort(line, local, key=_FIRST_DUE)
+        elif local.is_checked:  # its action comes before the checks of later runs
+            insort(runs, local, key=_FIRST_DUE)
         else:
-            line.append(local)
-
-    def close(self, lane: Lane, refusal: NotStarted) -> None:
-        """Start no run of a lane until its executor may have room again."""
-        if lane in self.gates:
-            self.gates[lane].timer.cancel()
-        wait_s = max(refusal.wait_s or ASK_AGAIN_S, 0.001)  # timers count whole milliseconds
-        timer = asyncio.get_running_loop().call_later(wait_s, self._open, lane)
-        self.gates[lane] = Gate(refusal, timer)
-
-    def _open(self, lane: Lane) -> None:
-        gate = self.gates[lane]
-        gate.timer.cancel()
-        gate.timer = asyncio.get_running_loop().call_later(GATE_S, self._remove_gate, lane)
-        gate.is_open, gate.tries = True, gate.runs
-        self._on_open()
-
-    def _remove_gate(self, lane: Lane) -> None:
-        del self.gates[lane]
-        if not self.waiting(lane):
-            self._lanes.pop(lane, None)
-        self._on_open()
-
-    def on_accepted(self, lane: Lane) -> None:
-        """Note that the executor has room for a run of a lane that has a gate."""
-        if (gate := self.gates[lane]).is_open:
-            gate.tries += 2
-            if lane in self._lanes:  # other projects may wait for the same destination
-                self._lanes.move_to_end(lane)
-            self._on_open()
-
-    def on_ended(self, lane: Lane) -> None:
-        """Note that an attempt has ended."""
-        for other, gate in self.gates.items():
-            if gate.is_open:
-                gate.tries += other == lane and not gate.tries  # it may have had nothing to do
-            elif gate.wait_s is None and other[1] == lane[1]:
-                self._open(other)
-
-    def waiting_for(self, obstacle: Obstacle) -> int:
-        """Return how many runs wait on this node for one kind of limit."""
-        gates = self.gates.items()
-        return sum(self.waiting(lane) for lane, gate in gates if gate.obstacle == obstacle)
-
-    def waiting(self, lane: Lane) -> int:
-        """Return how many runs of a lane wait on this node."""
-        return len(self._lanes.get(lane, ()))
+            runs.append(local)
 
     def clear(self) -> None:
         """Forget all runs."""
         self.crowded.clear()
         self._lanes.clear()
-        self._lane_heads.clear()
+        self._heads.clear()
 
     def forget_dropped(self) -> None:
         """Remove runs that are no longer ready, so that they don't count."""
-        for lane, line in list(self._lanes.items()):
-            left = deque(local for local in line if local.phase == "ready")
+        for lane, runs in list(self._lanes.items()):
+            left = deque(local for local in runs if local.phase == "ready")
             if left:
                 self._lanes[lane] = left
             else:
                 del self._lanes[lane]
 
-    def start_next(self, running: Container[RunKey]) -> LocalRun | None:
-        """Remove the next run for which there is capacity, and reserve that capacity.
+    # Starting ---------------------------------------------------------------------------------
+
+    def start_next(self, running: Container[RunKey]) -> Admitted | None:
+        """Remove the next run that can start, and admit its first step.
 
         A run whose earlier attempt is still in ``running`` waits for its end.
         """
-        for lane, line in self._lanes.items():
-            gate = self.gates.get(lane)
-            if (gate is not None and not gate.tries) or self.capacity.refusal(lane):
+        now_s = self._clock.monotonic()
+        for lane, runs in self._lanes.items():
+            local = _first(runs, running)
+            if local is None or self._wait_of(local.steps, now_s) is not None:
                 continue
-            local = _first(line, running)
-            if local is None:
-                continue
-            if gate is not None:
-                gate.tries -= 1
-            elif not line:
-                del self._lanes[lane]
-            elif len(self._lanes) > 1:
+            runs.remove(local)
+            if runs:
                 self._lanes.move_to_end(lane)
-            self.capacity.take(lane)
-            return local
+            else:
+                del self._lanes[lane]
+            return Admitted(local, self.admission.admit(local.run.key, local.steps[0], now_s))
         return None
+
+    def _wait_of(self, steps: Steps, now_s: float) -> Wait | None:
+        """Return what a run has to wait for. If that is only time, ask again when it is over."""
+        refusal = self.admission.refusal(steps, now_s)
+        if refusal is None:
+            return None
+        if refusal.ask_again_s is not None and now_s + refusal.ask_again_s < self._timer_at_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            delay_s = max(refusal.ask_again_s, SHORTEST_TIMER_S)
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+            self._timer_at_s = now_s + refusal.ask_again_s
+        return refusal.wait
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._timer_at_s = math.inf
+        self._on_room()
+
+    # What waits -------------------------------------------------------------------------------
+
+    def blocked(self) -> dict[Lane, Wait]:
+        """Return the limit of each lane whose runs wait, here or because it is crowded."""
+        now_s = self._clock.monotonic()
+        return {
+            lane: wait
+            for lane, steps in self._waiting_steps().items()
+            if (wait := self._wait_of(steps, now_s)) is not None
+        }
+
+    def count_waiting_for(self, wait: Wait) -> int:
+        """Return how many runs wait on this node for one limit."""
+        lanes = (lane for lane, limit in self.blocked().items() if limit is wait)
+        return sum(len(self._lanes.get(lane, ())) for lane in lanes)
+
+    def why_crowded(self, lane: Lane) -> Wait | None:
+        """Return why the runs of a lane are left to other nodes; None = they aren't."""
+        if lane not in self.crowded:
+            return None
+        return self._wait_of(self.crowded[lane], self._clock.monotonic()) or Wait.NODE
+
+    def _waiting_steps(self) -> dict[Lane, Steps]:
+        return self.crowded | {lane: runs[0].steps for lane, runs in self._lanes.items() if runs}
+
+    # The database's queue ---------------------------------------------------------------------
 
     def room(self, queue_space: int = 1 << 30) -> Capacity:
         """Return the capacity for runs that would start soon: what is free, and a little more.
 
         Only that addition needs ``queue_space``: a run that starts at once is never in the queue.
         """
-        full = {needs_worker for _, needs_worker, _ in self.crowded}
-        connections, workers = (
-            0 if kind in full else max(min(size // WORKERS_PER_PREFETCH, queue_space // 2), 0)
-            for kind, size in zip((False, True), self.capacity.size, strict=True)
-        )
-        left = self.capacity.copy((connections, workers))
-        for lane, gate in self.gates.items():
-            is_near = gate.is_open or (gate.wait_s or 0) * 1e6 < STUCK_US
-            wanted = max(RATION, 2 * max(gate.runs, gate.tries)) if is_near else 0
-            left.ration(lane, min(wanted, max(queue_space, gate.tries)) - self.waiting(lane))
-        # Runs that wait at a gate, or beyond their lane's share, leave the places to other lanes.
-        for lane, line in self._lanes.items():
-            if lane not in self.gates:
-                left.take(lane, left.fitting(lane, len(line)))
+        now_s = self._clock.monotonic()
+        self.admission.capacity.recent.expire(now_s)
+        left = self.admission.capacity.copy()
+        # Half of the space is for each kind of run. More runs of a crowded kind would only return.
+        prefetch_max = max(queue_space // 2, 0)
+        if not any(lane.needs_worker for lane in self.crowded):
+            left.free_workers += min(left.workers // PREFETCH_DIVISOR, prefetch_max)
+        if all(lane.needs_worker for lane in self.crowded):
+            left.free_connections += min(left.connections // PREFETCH_DIVISOR, prefetch_max)
+        for lane, steps in self._waiting_steps().items():
+            startable = self.admission.startable_soon(steps, now_s)
+            if startable is not None:
+                left.ration(lane, startable)
+        # Runs that can't start soon leave the places to other lanes.
+        for lane, runs in self._lanes.items():
+            left.take(lane, left.fitting(lane, len(runs)))
         return left
 
     def late(self, now_us: int) -> list[LocalRun]:
         """Return the runs that another node should start, and mark their lanes as ``crowded``.
 
-        These are all runs of lanes in which nothing has started for ``STUCK_US``, and runs that
-        have waited for ``LONG_US`` although others of their lane start. Call this regularly.
-        A run whose check is done stays: the check might use up the rate limit each time.
+        Call this regularly. A run whose check is done stays: its check might use up the rate limit
+        each time.
         """
 
-        def is_long(local: LocalRun) -> bool:
+        def has_waited_long(local: LocalRun) -> bool:
             return max(local.run.due_us, local.run.claimed_us or 0) <= now_us - LONG_US
 
-        found: list[LocalRun] = []
-        firsts: dict[Lane, tuple[LocalRun, int]] = {}
-        for lane, line in self._lanes.items():
-            if not line:
+        late: list[LocalRun] = []
+        heads: dict[Lane, _Head] = {}
+        for lane, runs in self._lanes.items():
+            if not runs:
                 continue
-            first, since_us = self._lane_heads.get(lane, (None, now_us))
-            if first is not line[0]:
-                since_us = now_us
-            firsts[lane] = (line[0], since_us)
-            late = list(line if now_us - since_us >= STUCK_US else takewhile(is_long, line))
-            if late:
-                self.crowded.add(lane)
-                found += (local for local in late if not local.is_checked)
-        self._lane_heads = firsts
-        return found
-
-    def refusal(self, lane: Lane) -> Refusal:
-        """Return why runs of a lane are left to other nodes; "" = they aren't."""
-        return (self.capacity.refusal(lane) or "worker") if lane in self.crowded else ""
+            head = self._heads.get(lane)
+            if head is None or head.local is not runs[0]:
+                head = _Head(runs[0], now_us)
+            heads[lane] = head
+            is_stuck = now_us - head.since_us >= STUCK_US
+            of_lane = list(runs if is_stuck else takewhile(has_waited_long, runs))
+            if of_lane:
+                self.crowded[lane] = runs[0].steps
+                late += (local for local in of_lane if not local.is_checked)
+        self._heads = heads
+        return late
 
     def clear_crowded(self, room: Capacity, served: set[Lane]) -> None:
         """Note that the database had no more runs for this ``room`` than those of ``served``."""
-        self.crowded -= {lane for lane in self.crowded - served if not room.refusal(lane)}
+        for lane in list(self.crowded):
+            if lane not in served and room.waits_for(lane) is None:
+                del self.crowded[lane]
 
 
-def _first(line: deque[LocalRun], running: Container[RunKey]) -> LocalRun | None:
-    """Remove and return the first run of a lane that can start."""
-    at = 0
-    while at < len(line):
-        local = line[at]
+def _first(runs: deque[LocalRun], running: Container[RunKey]) -> LocalRun | None:
+    """Return the first run of a lane that may start, and remove dropped ones in front of it."""
+    position = 0
+    while position < len(runs):
+        local = runs[position]
         if local.phase != "ready":
-            del line[at]
+            del runs[position]
         elif local.run.key in running:
-            at += 1
+            position += 1
         else:
-            del line[at]
             return local
     return None

@@ -52,9 +52,10 @@ class LingeringWork(Service):
 
     def is_running(self, ended: Run) -> bool:
         """Return whether the work of an attempt that has ended is still running."""
-        return (ended.key, ended.attempt) in self._threads()
+        return (ended.key, ended.attempt) in self.threads()
 
-    def _threads(self) -> set[tuple[RunKey, int]]:
+    def threads(self) -> set[tuple[RunKey, int]]:
+        """Return the run and the attempt of each thread that has outlived them."""
         return {thread for executor in self._executors for thread in executor.still_running()}
 
     async def step(self) -> float:
@@ -64,7 +65,7 @@ class LingeringWork(Service):
         if not own:
             return IDLE_S
         self._claims.cancel([work.key for work in own if work.cancel_requested])
-        running = self._threads() | {
+        running = self.threads() | {
             (key, attempt.run.attempt)
             for key, attempt in self._inflight.running.items()
             if not attempt.only_waits

@@ -12,6 +12,7 @@ from everbell.domain.cluster.cluster_warnings import notices
 from everbell.domain.errors import StoreError, StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.records import Node
 from everbell.domain.run import Run
+from everbell.domain.runs.waiting import Wait
 from everbell.engine.agents.dispatch import Dispatcher
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions
@@ -308,6 +309,10 @@ class NodeEngine:
     def may_claim_alerts(self) -> bool:
         """See RunEvents."""
         return self._is_running and not self.heartbeat.drained and self.heartbeat.lease_holds()
+
+    def overload(self) -> Wait | None:
+        """See RunEvents."""
+        return self.heartbeat.overload
 
     def may_start(self) -> bool:
         """See RunEvents."""

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 
 from everbell.config.schema import Settings
 from everbell.domain.job import US
-from everbell.domain.projects.sharing import Capacity, Lane
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.lanes import Lane
 from everbell.engine.catalog import Catalog
 from everbell.engine.inflight import InFlight
 from everbell.ports.store import Store
@@ -58,11 +59,13 @@ class QueuedRuns:
 
     def offers_wanted(self) -> int:
         """Return how many offers of queued runs to take."""
-        connections, workers = self._inflight.ready.room(self.space()).free
-        return max(workers, min(connections, OFFERS_MAX), 0)
+        room = self._inflight.ready.room(self.space())
+        return max(room.free_workers, min(room.free_connections, OFFERS_MAX), 0)
 
     def _room(self) -> Capacity:
-        return self._inflight.ready.room(self.space()).without(self._catalog.left_to_others())
+        room = self._inflight.ready.room(self.space())
+        room.without_jobs = frozenset(self._catalog.left_to_others())
+        return room
 
     async def take(self, node_id: str, now_us: int, *, receives_offers: bool) -> list[Run]:
         """Claim due runs: all if that was requested, else those whose offer seems lost."""
@@ -93,7 +96,8 @@ class QueuedRuns:
     async def take_alerts(self, node_id: str, now_us: int) -> list[Run]:
         """Claim only messages to people."""
         room = self._room()
-        room.free = [0, 0]
+        room.free_workers = 0
+        room.free_connections = 0
         return await self._claim(node_id, now_us, room)
 
     async def take_offered(self, node_id: str, now_us: int, keys: Sequence[RunKey]) -> list[Run]:

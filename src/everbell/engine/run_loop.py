@@ -5,7 +5,7 @@
 3. Claim: store the decisions. The slots that this node has won are its runs. It also claims queued
    runs (manual, chained, or taken over).
 4. Wait until the run is due. One timer serves all runs.
-5. Execute: on a free worker, while the lease is valid.
+5. Execute: once ``Admission`` has room for it, and while the lease is valid.
 6. Finish: store the result. A retry goes back to step 4.
 """
 
@@ -24,17 +24,18 @@ from everbell.core.defaults import job_defaults
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US, Job
-from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.decision import Decision, DueJob
+from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.ledger.pauses import BLOCKED_S, pause_s
 from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, plan
 from everbell.domain.machines.machines import matches
 from everbell.domain.pipelines.needs import NEEDS
-from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import NewRun, Outcome, Run, RunKey
-from everbell.domain.runs.waiting import NotStarted
+from everbell.domain.runs.waiting import Wait
+from everbell.engine.admission import new_admission
 from everbell.engine.attempt import AttemptRunner
-from everbell.engine.catalog import Catalog
+from everbell.engine.blocked_lanes import BlockedLanes
+from everbell.engine.catalog import Catalog, Entry
 from everbell.engine.claims import Claims
 from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
 from everbell.engine.earlier_jobs import EarlierJobs
@@ -109,19 +110,19 @@ class RunLoop(Service):
         self._planning = planner_options(settings, clock.now_us())
         self._batch_size = engine.batch_size
         self._poll_s = engine.poll
-        self.capacity = Capacity(
-            engine.max_workers,
-            settings.callbacks.max_connections,
-            engine.max_project_runs,
+        self.admission = new_admission(
+            settings,
             is_contested=lambda: self.catalog.has_several_projects,
+            stuck_threads=lambda: len(self.lingering.threads()),
         )
         self.inflight = InFlight(
             clock,
-            self.capacity,
+            self.admission,
             on_due=self._on_due,
             on_unverified=events.on_unverified,
-            on_open=self._on_open,
+            on_room=self._on_room,
         )
+        self.blocked_lanes = BlockedLanes(clock, store, self.inflight, events.overload)
         self._queued = QueuedRuns(store, settings, self.catalog, self.inflight, self._labels)
         self.attempts = AttemptRunner(
             clock,
@@ -129,7 +130,7 @@ class RunLoop(Service):
             defaults=job_defaults(settings),
             catalog=self.catalog,
             finisher=self.finisher,
-            ready=self.inflight.ready,
+            inflight=self.inflight,
             events=events,
         )
         parts = (clock, store, self.inflight, self.finisher)
@@ -191,6 +192,7 @@ class RunLoop(Service):
         if self.claims.is_search_due():
             await self.claims.find_lost()
         if not may_claim:
+            self._events.on_active()  # the reporter stores which load is too high
             async with self.deciding:
                 self._accept(node_id, await self._queued.take_alerts(node_id, self.clock.now_us()))
             return self._poll_s
@@ -310,10 +312,8 @@ class RunLoop(Service):
             options = self._planning
             if self._is_starting:
                 options = replace(options, look_ahead_us=0)
-            waits = self.inflight.ready.refusal(entry.lane)
-            is_own = self._labels is None or matches(entry.job.definition.run_on, self._labels)
-            if waits or is_full or not is_own or job.id in self.catalog.foreign:
-                options = replace(options, waits=waits or "worker")
+            if (wait := self._why_not_here(entry, is_full=is_full)) is not None:
+                options = replace(options, waits=wait)
             if job.id in self._plan_singly:
                 self._plan_singly.discard(job.id)
                 options = replace(options, ranges=False)
@@ -323,6 +323,17 @@ class RunLoop(Service):
             entry = self.catalog.reject(entry, f"can't be planned: {error}")
             self.quarantine.leave_to_others(job, entry)
             return Plan(None)
+
+    def _why_not_here(self, entry: Entry, *, is_full: bool) -> Wait | None:
+        """Return why this node leaves a job's slots in the queue; None = nothing prevents them."""
+        run_on = entry.job.definition.run_on
+        if run_on and not matches(run_on, self._labels or ()):
+            return Wait.MACHINE
+        if entry.job.id in self.catalog.foreign:
+            return Wait.FUNCTION
+        if (wait := self.inflight.ready.why_crowded(entry.lane)) is not None:
+            return wait
+        return Wait.NODE_QUEUE if is_full and self.is_worker else None
 
     # 3. Claim --------------------------------------------------------------------------------
 
@@ -387,10 +398,12 @@ class RunLoop(Service):
 
     def _on_due(self, due: Iterable[LocalRun]) -> None:
         for local in due:
-            self.inflight.wait_for_worker(local, self.catalog.lane(local.run))
+            self.inflight.wait_for_admission(local, self.catalog.steps(local.run))
         self.start_ready()
+        if self.inflight.count("ready"):
+            self._events.on_active()  # the reporter says what they wait for, and returns them
 
-    def _on_open(self) -> None:
+    def _on_room(self) -> None:
         self._start_after(1)
         if self._has_overdue:
             self.poll_now()
@@ -398,21 +411,34 @@ class RunLoop(Service):
     # 5. Execute -------------------------------------------------------------------------------
 
     def start_ready(self) -> None:
-        """Start due runs while there are free workers and the lease holds."""
+        """Start due runs while their limits have room and the lease holds."""
         inflight, callbacks = self.inflight, 0
         if not self._can_start or not inflight.count("ready") or not self._events.may_start():
             return
         loop = asyncio.get_running_loop()
-        while local := inflight.ready.start_next(inflight.running):
-            attempt = inflight.begin(local, self._new_sink(local.run.project_id))
+        may_be_late = self.blocked_lanes.has_any()
+        while admitted := inflight.ready.start_next(inflight.running):
+            local = admitted.local
+            if may_be_late:
+                self._note_wait(local)
+            attempt = inflight.begin(local, self._new_sink(local.run.project_id), admitted.permit)
             if self._nothing_runs.is_set():
                 self._nothing_runs.clear()
                 self._events.on_active()
             attempt.task = loop.create_task(self._execute(attempt))
-            callbacks += not local.lane[1]
+            callbacks += not local.lane.needs_worker
             if callbacks == CALLBACKS_PER_GROUP:
                 self._start_after(TURNS_PER_GROUP)
                 break
+
+    def _note_wait(self, local: LocalRun) -> None:
+        """Record the limit that a run has waited for, if the run starts late."""
+        if self.clock.now_us() - local.run.due_us <= LATE_US:
+            return
+        wait = self.blocked_lanes.wait_of(local.lane)
+        if wait is not None and wait.code != local.run.waited_for:
+            local.run = replace(local.run, waited_for=wait.code)
+            self.finisher.waited(local.run)
 
     def _start_after(self, turns: int) -> None:
         """Call ``start_ready`` after turns of the event loop: once, however many runs end."""
@@ -448,31 +474,26 @@ class RunLoop(Service):
                 self._events.on_unverified()
                 return
             else:
-                if kind_of(job.definition.action).runs_elsewhere:
-                    self.inflight.free_worker(attempt)
                 outcome = await self.attempts.perform(attempt, job, project)
             if attempt.is_dropped and attempt.started_us is None:
                 return  # it was stopped, returned or taken over while it waited for the database
             if attempt.stop_reason == "fenced":
                 return
             if outcome is None:
-                self.inflight.wait_for_worker(attempt.local, attempt.local.lane)
-                self._events.on_refused()
+                self.claims.wait_again(attempt)
                 return
             await self._finish(attempt, outcome, job)
-        except NotStarted as refusal:
-            self.claims.wait_for_room(attempt, refusal)
         except asyncio.CancelledError:
             if attempt.stop_reason != "fenced":
                 raise
         except Exception as error:  # noqa: BLE001  (executor boundary: a bug stops the node)
             self._events.on_failure("execution", error)
         finally:
-            self._leave_worker(attempt)
+            self._end_attempt(attempt)
             self._start_after(1)
 
-    def _leave_worker(self, attempt: Attempt) -> None:
-        """Free the worker of an attempt that has ended."""
+    def _end_attempt(self, attempt: Attempt) -> None:
+        """Remove an attempt that has ended, and give back its permit."""
         attempt.end_trace(attempt.stop_reason or "cancelled", "", self.clock)
         self.inflight.end(attempt)
         if not self.inflight.running:
@@ -487,7 +508,6 @@ class RunLoop(Service):
         if attempt.redaction is not None:
             outcome = attempt.redaction.outcome(outcome)
         now_us, run = self.clock.now_us(), attempt.run
-        self.inflight.ready.on_ended(attempt.local.lane)
         settlement = self.attempts.settle(attempt, outcome, job, now_us)
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
@@ -568,4 +588,4 @@ class RunLoop(Service):
                 attempt.task.cancel()
             if not attempt.has_begun:
                 # A task that is cancelled before its first step doesn't run ``finally``.
-                self._leave_worker(attempt)
+                self._end_attempt(attempt)

@@ -12,6 +12,7 @@ import msgspec
 from everbell.domain.job import Action, Job, Leftovers, Record
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.run_input import Parent
+from everbell.domain.runs.destinations import Ticket
 
 LEASE_RECHECK_S = 0.1
 """Seconds between two checks whether a claim is valid again."""
@@ -32,7 +33,8 @@ class AttemptRequest(Record, frozen=True):
     ``work_id``: the id of the first run of the same work; empty = this run is the first.
     ``is_searched``: the sink must receive all output, even the part that it won't store.
     ``ends_with_account``: the attempt fails if the account of its user has expired.
-    ``runs_once``: the target must not receive it twice. ``is_alert``: it passes all limits.
+    ``runs_once``: the target must not receive it twice.
+    ``ticket``: its request has passed the limits of its destination; None = there are none.
     ``holds``, called on the event loop, returns whether this node certainly still has the run: its
     lease is valid, and no other node has taken the run over.
     ``kill`` is set if a cancelled run must end now, without the usual time to clean up.
@@ -55,7 +57,7 @@ class AttemptRequest(Record, frozen=True):
     ends_with_account: bool = False
     owner: str = ""
     runs_once: bool = False
-    is_alert: bool = False
+    ticket: Ticket | None = None
     holds: Callable[[], bool] = lambda: True  # for runs that can't be taken over
     kill: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     work_id: str = ""
@@ -119,7 +121,8 @@ class Executor(Protocol):
     """Runs actions of one kind.
 
     - ``run`` returns an Outcome for everything that the target does; it only raises
-      ``RefusedError`` (never retried), ``NotStarted``, ``LeaseInDoubt`` or ``Bug``.
+      ``RefusedError`` (never retried), ``LeaseInDoubt`` or ``Bug``.
+    - It has no limits of its own, and never waits for room: the node has admitted the attempt.
     - It ends within ``timeout_s`` plus a short grace period, with ``timed_out``, and leaves no
       process, connection or file descriptor open.
     - When ``cancel`` is set, it stops the target and returns ``cancelled``.
@@ -145,11 +148,11 @@ class Executor(Protocol):
 
 
 @runtime_checkable
-class Limited(Protocol):
-    """An executor with limits of its own."""
+class UsesThreads(Protocol):
+    """An executor that runs some actions in the threads of ``python.threads``."""
 
-    def require_room(self, action: Action) -> None:
-        """Raise NotStarted if ``run`` would do so now. This reserves nothing."""
+    def uses_thread(self, action: Action) -> bool:
+        """Return whether an action, of any kind, needs one of these threads."""
         ...
 
 

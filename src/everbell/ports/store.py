@@ -291,13 +291,17 @@ class Finish(Record, frozen=True, gc=False):
 
 
 class Verdict(Record, frozen=True):
-    """What happens to an orphan: ``queued`` (taken over) or ``lost``; ``then`` if it is lost."""
+    """What happens to an orphan: ``queued`` (taken over) or ``lost``; ``then`` if it is lost.
+
+    A run that ``has_only_waited`` is queued as by ``hand_back``, without a new attempt or a crash.
+    """
 
     run: Run
     state: Literal["queued", "lost"]
     reason: str
     then: tuple[NewRun, ...] = ()
     listing: Listing = "no"
+    has_only_waited: bool = False
 
 
 Marked = Literal["stored", "stale", "busy"]

@@ -1,18 +1,19 @@
-"""The lines in which runs wait, and work that continues outside the ledger."""
+"""The lanes in which runs wait, and work that continues outside the ledger."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from everbell.domain.run import RunKey
-from everbell.domain.runs.waiting import BlockedLine, Lingering
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.lanes import Lane
+from everbell.domain.runs.waiting import BlockedLane, Lingering
 
 
 class WaitingStore(Protocol):
     """Part of the store.
 
-    - Blocked lines and lingering work belong to a node. They are neither listed nor counted once
+    - Blocked lanes and lingering work belong to a node. They are neither listed nor counted once
       that node is dead or has left, and ``prune_nodes`` deletes them.
     - Lingering work counts as an active run in ``due``, ``take_queued`` and ``list_limits``. It
       keeps the shared limits that its job had when it was stored.
@@ -20,16 +21,20 @@ class WaitingStore(Protocol):
       earlier release, which would never remove it.
     """
 
-    async def set_lines(self, lines: Mapping[int, int]) -> None:
-        """Correct the lines of jobs, given by id, and of their queued runs. Skip locked rows."""
+    async def set_lanes(self, lanes: Mapping[int, Lane]) -> None:
+        """Correct the lanes of jobs, given by id, and of their queued runs. Skip locked rows."""
         ...
 
-    async def set_blocked_lines(self, node: str, lines: Sequence[BlockedLine]) -> None:
-        """Replace the blocked lines of a node."""
+    async def set_blocked_lanes(self, node: str, lanes: Sequence[BlockedLane]) -> None:
+        """Replace the blocked lanes of a node."""
         ...
 
-    async def obstacle(self, project_id: int, line: int) -> str:
-        """Return what blocks a line on some node, the first by name; "" = nothing does."""
+    async def blocked_lanes(self, lane: Lane) -> list[BlockedLane]:
+        """Return what blocks a lane, in the order of ``lane.with_wider_lanes``, then by node."""
+        ...
+
+    async def set_waited_for(self, runs: Sequence[Run]) -> None:
+        """Store ``waited_for`` of runs that are still active with their token. Skip locked rows."""
         ...
 
     async def add_lingering(self, work: Lingering) -> None:

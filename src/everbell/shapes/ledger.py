@@ -103,6 +103,17 @@ class SlotOutcomeOut(Out, frozen=True, kw_only=True):
     run: RunOut | None
 
 
+class WaitOut(Out, frozen=True, kw_only=True):
+    """A cause of waiting. ``code`` is for programs; later releases may add codes.
+
+    ``text`` continues "waiting for". ``setting`` raises the limit; empty = there is none.
+    """
+
+    code: str
+    text: str
+    setting: str
+
+
 class WhyOut(Out, frozen=True, kw_only=True):
     """Why a job ran, or didn't: ``verdict`` in one sentence, and ``facts`` about it.
 
@@ -110,6 +121,7 @@ class WhyOut(Out, frozen=True, kw_only=True):
     ``detail``. ``blocked``: what prevents the job from running now. ``hint``: a command that helps.
     ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest ones; ``beside``
     contains runs that were active then; ``version`` is the version of the definition at that time.
+    ``wait``: what the run waits for, or what made it late.
     """
 
     job_id: int
@@ -128,6 +140,7 @@ class WhyOut(Out, frozen=True, kw_only=True):
     before: SlotOutcomeOut | None
     after: SlotOutcomeOut | None
     beside: tuple[RunOut, ...]
+    wait: WaitOut | None = None
 
 
 class BackfillIn(In, frozen=True, kw_only=True, rename={"from_": "from"}):

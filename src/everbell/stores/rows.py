@@ -19,10 +19,10 @@ from everbell.domain.job import Job, JobVersion
 from everbell.domain.jobs.order import NO_SLOT, SortKey
 from everbell.domain.ledger.marks import LATE_US, STATES, RunCount
 from everbell.domain.ledger.sums import RunSums
-from everbell.domain.projects.sharing import ALERTS
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
 from everbell.domain.runs.keys import INSTEAD, LATER, RETRY
+from everbell.domain.runs.lanes import ALERTS
 from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
 
@@ -46,7 +46,7 @@ JOB = (
 RUN = (
     "slot_us, job_id, trigger_id, project_id, version, state, cause, reason, attempt, token, node,"
     " due_us, claimed_us, started_us, finished_us, code, error, output_bytes, truncated, until_us,"
-    " slots, cancel_requested, crashes, parent, cpu_ms, memory_bytes"
+    " slots, cancel_requested, crashes, parent, cpu_ms, memory_bytes, waited_for"
 )
 KEY = "slot_us, job_id, trigger_id"
 ATTEMPT = "attempt, token, node, state, started_us, finished_us, code, error"
@@ -351,6 +351,7 @@ def run(row: Any) -> Run:
         parent=row[23],
         cpu_ms=row[24],
         memory_bytes=row[25],
+        waited_for=row[26],
     )
 
 
@@ -381,6 +382,7 @@ def run_values(it: Run) -> tuple[Any, ...]:
         it.parent,
         it.cpu_ms,
         it.memory_bytes,
+        it.waited_for,
     )
 
 

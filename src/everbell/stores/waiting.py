@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from everbell.domain.run import RunKey
-from everbell.domain.runs.waiting import BlockedLine, Lingering
+from everbell.domain.runs.lanes import ANY_LANE, ANY_PROJECT, LINE_RANGE, Lane
+from everbell.domain.runs.waiting import WAIT_BY_CODE, BlockedLane, Lingering
 from everbell.stores import rows
 
 Statement = tuple[str, tuple[Any, ...]]
@@ -35,23 +36,43 @@ OF_LIMIT = (
 LIST = (
     f"SELECT {_COLUMNS}, cancel_requested FROM lingering WHERE {_ON_LIVE_NODE} ORDER BY {_ATTEMPT}"
 )
-OBSTACLE = (
-    "SELECT coalesce(min(obstacle), '') FROM blocked_lines WHERE project_id = $1 AND line = $2"
-    f" AND {_ON_LIVE_NODE}"
-)
+LANE = f"{{0}}.lane_hash * {LINE_RANGE} + {{0}}.line"
+"""The number of the lane of a job or run. The index ``runs_in_lane`` has the same expression."""
+BLOCKED_LANES = f"""
+    SELECT node, project_id, lane, cause FROM blocked_lanes
+    WHERE project_id IN ($1, {ANY_PROJECT}) AND needs_worker = $2 AND lane IN ($3, {ANY_LANE})
+        AND {_ON_LIVE_NODE}
+    UNION ALL
+    SELECT node, project_id, $3, obstacle FROM blocked_lines
+    WHERE project_id = $1 AND line = $3 % {LINE_RANGE} AND {_ON_LIVE_NODE}
+        AND node NOT IN (SELECT node FROM blocked_lanes)  -- so it is a node of 1.3
+    ORDER BY node
+"""
+"""What blocks a lane, whose fields are the parameters."""
 
 
-def lines_of(project: str) -> str:
-    """Return a query for the lines of a project's queued runs, with one index lookup for each."""
+def lanes_of(project: str) -> str:
+    """Return a query for the lanes of a project's queued runs, with one index lookup for each."""
+    lane = LANE.format("q")
     first = (
-        f"(SELECT q.line FROM runs q WHERE q.state = 'queued' AND q.project_id = {project}{{}}"
-        " ORDER BY q.line LIMIT 1)"
+        f"(SELECT {lane} FROM runs q WHERE q.state = 'queued' AND q.project_id = {project}{{}}"
+        f" ORDER BY {lane} LIMIT 1)"
     )
     return (
-        f"WITH RECURSIVE lines (number) AS (SELECT {first.format('')} UNION ALL"
-        f" SELECT {first.format(' AND q.line > number')} FROM lines WHERE number IS NOT NULL)"
-        " SELECT number FROM lines WHERE number IS NOT NULL"
+        f"WITH RECURSIVE lanes (number) AS (SELECT {first.format('')} UNION ALL"
+        f" SELECT {first.format(f' AND {lane} > number')} FROM lanes WHERE number IS NOT NULL)"
+        " SELECT number FROM lanes WHERE number IS NOT NULL"
     )
+
+
+def blocked_lanes(lane: Lane, stored: Iterable[Any]) -> list[BlockedLane]:
+    """Build the answer of ``WaitingStore.blocked_lanes`` from the rows of ``BLOCKED_LANES``."""
+    blocked = [
+        BlockedLane(node, Lane(project_id, lane.needs_worker, number), WAIT_BY_CODE[cause])
+        for node, project_id, number, cause in stored
+        if cause in WAIT_BY_CODE  # a later release may know more causes
+    ]
+    return [row for wider in lane.with_wider_lanes() for row in blocked if row.lane == wider]
 
 
 def lingering(row: Any) -> Lingering:
@@ -68,12 +89,17 @@ def lingering(row: Any) -> Lingering:
     )
 
 
-def set_blocked_lines(node: str, lines: Sequence[BlockedLine]) -> Iterator[Statement]:
-    """See WaitingStore.set_blocked_lines."""
+def set_blocked_lanes(node: str, lanes: Sequence[BlockedLane]) -> Iterator[Statement]:
+    """See WaitingStore.set_blocked_lanes."""
+    yield "DELETE FROM blocked_lanes WHERE node = $1", (node,)
     yield "DELETE FROM blocked_lines WHERE node = $1", (node,)
-    for blocked in lines:
-        values = (blocked.project_id, blocked.line, node, blocked.obstacle)
-        yield "INSERT INTO blocked_lines VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING", values
+    for blocked in lanes:
+        lane = blocked.lane
+        values = (*lane, node, blocked.wait.code)
+        yield "INSERT INTO blocked_lanes VALUES ($1, $2, $3, $4, $5)", values
+        if blocked.wait.obstacle and lane.number != ANY_LANE:  # for `why` in release 1.3
+            line = (lane.project_id, lane.line, node, blocked.wait.obstacle)
+            yield "INSERT INTO blocked_lines VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING", line
 
 
 def add_lingering(work: Lingering) -> Iterator[Statement]:
@@ -115,7 +141,7 @@ def end_lingering(ended: Sequence[Lingering]) -> Iterator[Statement]:
 
 def forget_ended_nodes() -> Iterator[Statement]:
     """Delete the rows of nodes that are dead or have left."""
-    for table in ("lingering", "blocked_lines"):
+    for table in ("lingering", "blocked_lanes", "blocked_lines"):
         yield f"DELETE FROM {table} WHERE NOT {_ON_LIVE_NODE}", ()
 
 

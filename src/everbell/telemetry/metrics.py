@@ -21,7 +21,7 @@ from everbell.domain.health.long_run import LongRun
 from everbell.domain.job import US, Action, HttpAction, Record
 from everbell.domain.ledger.decision import Decision
 from everbell.domain.run import FINAL, Outcome, Run, Trigger
-from everbell.ports.destinations import DestinationState
+from everbell.domain.runs.destinations import BreakerState
 from everbell.ports.store import Decided, Finish, Finished
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class Reading(Record, frozen=True):
     lease_s: float
     healthy: dict[str, bool]
     throttled: bool
-    destinations: list[DestinationState]
+    breakers: list[BreakerState]
     followers: int = 0
     rate_limited: int = 0
 
@@ -322,8 +322,8 @@ class Exposition:
             (old,): healthy[new,] for new, old in RENAMED_SERVICES.items() if (new,) in healthy
         }
         yield _gauge("service_healthy", "Whether a component is healthy.", ("service",), healthy)
-        states = Counter((one.breaker,) for one in now.destinations)
-        shown = {(state,): states[state,] for state in ("closed", "half_open", "open")}
+        states = Counter[str](now.breakers)
+        shown = {(state,): states[state] for state in ("closed", "half_open", "open")}
         text = "Destinations, by state of their circuit breaker."
         yield _gauge("destinations", text, ("breaker",), shown)
 

@@ -36,6 +36,7 @@ from everbell.shapes.ledger import (
     SkippedOut,
     SlotOutcomeOut,
     VerifyOut,
+    WaitOut,
     WhyOut,
 )
 from everbell.shapes.records import (
@@ -271,6 +272,7 @@ def why(it: Why, job: Job) -> WhyOut:
         before=outcome(it.before),
         after=outcome(it.after),
         beside=tuple(run(one, job) for one in it.beside),
+        wait=it.wait and WaitOut(code=it.wait.code, text=it.wait.text, setting=it.wait.setting),
     )
 
 

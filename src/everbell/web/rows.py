@@ -9,7 +9,7 @@ from typing import NamedTuple
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.marks import WRONG, Mark, lateness_us, mark_of
-from everbell.domain.ledger.why import delay_text, reason_text
+from everbell.domain.ledger.why import delay_of, reason_text
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
 from everbell.domain.runs.keys import is_later
@@ -104,8 +104,9 @@ def run_row(run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH) -> R
         words.append(_TRIGGERS[run.trigger])
     if run.attempt > 1 and run.finished_us is not None:
         words.append(f"after {run.attempt} attempts")
-    if mark == "late" and job is not None:
-        why = delay_text(run, job.definition)
+    if mark == "late":
+        wait = delay_of(run)
+        why = "" if wait is None else wait.waited_text
     elif mark in {"ran", "late", "caught_up", "running"} and not run.cancel_requested:
         why = ""
     late_us, took = (

@@ -4,13 +4,14 @@ import logging
 
 import pytest
 from aiohttp import web
-from yarl import URL
+from msgspec.structs import replace
 
-from everbell.config.schema import Callbacks
+from everbell.config.schema import Callbacks, Settings
 from everbell.domain.job import HttpAction
-from everbell.domain.runs.waiting import NotStarted
-from everbell.executors.http import destinations
-from everbell.executors.http.destinations import Gate
+from everbell.domain.runs import admission, destinations
+from everbell.domain.runs.admission import Step
+from everbell.domain.runs.lanes import callback_lane, target_of
+from everbell.engine.admission import new_admission
 from everbell.executors.http.executor import HttpExecutor
 from everbell.telemetry.clock import SystemClock
 from support.executor_contract import ListSink, assignment
@@ -27,25 +28,47 @@ class HandClock(SystemClock):
         return self.now
 
 
+class Sender:
+    """An executor behind the limits of a node."""
+
+    def __init__(self, clock, callbacks):
+        self.clock = clock
+        self.executor = HttpExecutor(callbacks, clock, "everbell/test")
+        settings = Settings(callbacks=callbacks)
+        self.admission = new_admission(settings, is_contested=bool, stuck_threads=int)
+
+    def refusal(self, url):
+        refusal = self.admission.refusal((step_of(HttpAction(url=url)),), self.clock.monotonic())
+        return refusal and (refusal.wait.code, refusal.ask_again_s)
+
+    async def run(self, work, cancel, sink):
+        assert self.refusal(work.action.url) is None
+        permit = self.admission.admit(work.run.key, step_of(work.action), self.clock.monotonic())
+        try:
+            return await self.executor.run(replace(work, ticket=permit.ticket), cancel, sink)
+        finally:
+            self.admission.release(permit)
+
+    def destinations(self):
+        return list(reversed(self.admission.destinations.values()))
+
+
+def step_of(action):
+    lane = callback_lane(1, target_of(action))
+    return Step(lane, lane, target_of(action))
+
+
 @contextlib.asynccontextmanager
 async def executor(clock=None, **settings):
-    made = HttpExecutor(Callbacks(**settings), clock or SystemClock(), "everbell/test")
+    sender = Sender(clock or SystemClock(), Callbacks(**settings))
     try:
-        yield made
+        yield sender
     finally:
-        await made.close()
+        await sender.executor.close()
 
 
 async def go(http, url, **more):
     return await http.run(assignment(HttpAction(url=url), **more), asyncio.Event(), ListSink())
-
-
-async def refusal(http, url):
-    with pytest.raises(NotStarted):
-        http.require_room(HttpAction(url=url))
-    with pytest.raises(NotStarted) as raised:
-        await go(http, url)
-    return raised.value.obstacle, raised.value.wait_s
 
 
 async def test_it_is_left_alone_then_tried_once_then_called_again(server, caplog):
@@ -60,15 +83,15 @@ async def test_it_is_left_alone_then_tried_once_then_called_again(server, caplog
         for _ in range(3):
             assert (await go(http, server.url)).code == 500
         clock.now += 5
-        assert await refusal(http, server.url) == ("breaker", 15)
+        assert http.refusal(server.url) == ("breaker", 15)
         assert len(server.seen) == 3
-        assert http.destinations()[0].breaker == "open"
+        assert http.destinations()[0].state == "open"
         clock.now += 15
         status = 200
         assert (await go(http, server.url)).state == "succeeded"
-        assert http.destinations()[0].breaker == "closed"
+        assert http.destinations()[0].state == "closed"
         assert (await go(http, server.url)).state == "succeeded"
-    logged = [one.getMessage() for one in caplog.records if one.name.endswith("destinations")]
+    logged = [one.getMessage() for one in caplog.records if one.name.endswith("admission")]
     name = f"http://127.0.0.1:{server.port}"
     assert logged == [
         f"callbacks to {name} are paused for 20 s: 3 requests in a row failed",
@@ -94,8 +117,8 @@ async def test_only_one_probe_at_a_time(server):
         server.reply = reply
         probe = asyncio.ensure_future(http.run(hanging, cancel, sink))
         await gone.wait()
-        assert await refusal(http, server.url) == ("breaker", destinations.PROBE_WAIT_S)
-        assert http.destinations()[0].breaker == "half_open"
+        assert http.refusal(server.url) == ("breaker", destinations.PROBE_WAIT_S)
+        assert http.destinations()[0].state == "half_open"
         cancel.set()
         assert (await probe).state == "cancelled"
         server.reply = None
@@ -106,9 +129,9 @@ async def test_other_destinations_are_called(server):
     async with executor(HandClock(), breaker_failures=1) as http:
         refused = f"http://127.0.0.1:{free_port()}/"
         assert "refused" in (await go(http, refused)).error
-        assert await refusal(http, refused) == ("breaker", 30)
+        assert http.refusal(refused) == ("breaker", 30)
         assert (await go(http, server.url)).state == "succeeded"
-        assert [one.breaker for one in http.destinations()] == ["closed", "open"]
+        assert [one.state for one in http.destinations()] == ["closed", "open"]
 
 
 @pytest.mark.parametrize("status", [200, 301, 404, 408, 429])
@@ -143,21 +166,18 @@ async def test_no_answer_in_time_is_a_failure_of_the_destination(server):
 async def test_a_request_above_the_rate_is_not_started_and_blocks_no_other_destination(server):
     async with executor(HandClock(), rate=0.5, burst=1) as http:
         assert (await go(http, server.url)).state == "succeeded"
-        assert await refusal(http, server.url) == ("rate", 2)
+        assert http.refusal(server.url) == ("rate", 2)
         assert (await go(http, f"http://localhost:{server.port}/")).state == "succeeded"
     assert len(server.seen) == 2
 
 
 async def test_destinations_are_bounded(monkeypatch):
-    monkeypatch.setattr(destinations, "MAX_DESTINATIONS", 3)
-    gate = Gate(Callbacks(rate=1, burst=1), HandClock())
-    for number in range(10):
-        gate.enter(URL(f"http://h{number}/"))
-    assert [one.destination for one in gate.destinations()] == [
-        "http://h9:80",
-        "http://h8:80",
-        "http://h7:80",
-    ]
+    monkeypatch.setattr(admission, "DESTINATIONS_MAX", 3)
+    async with executor(HandClock(), rate=1) as http:
+        for number in range(10):
+            assert http.refusal(f"http://h{number}/") is None
+        names = [destination.name for destination in http.destinations()]
+    assert names == ["http://h9:80", "http://h8:80", "http://h7:80"]
 
 
 async def test_off_means_off(server):

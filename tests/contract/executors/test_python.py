@@ -14,10 +14,8 @@ from everbell.config.schema import Execution, Python, Settings
 from everbell.core.attempts.functions import Functions, describe
 from everbell.domain.errors import ValidationError
 from everbell.domain.job import PythonAction
-from everbell.domain.runs.waiting import NotStarted
 from everbell.executors.python.executor import PythonExecutor
 from everbell.ports.executor import LeaseInDoubt
-from support.contracts.queue_offers import until
 from support.executor_contract import (
     Claim,
     ExecutorContract,
@@ -272,23 +270,12 @@ async def test_a_thread_cannot_be_killed_and_its_late_result_is_refused(executor
     assert "late" not in sink.text()
 
 
-@pytest.fixture
-async def crowded(executor, targets):
-    """Both threads are kept busy until ``targets.GATE`` is set."""
-    held = [asyncio.ensure_future(perform(executor, of("gated"))) for _ in range(2)]
-    await until(lambda: targets.INSIDE == 2)
-    yield executor
-    targets.GATE.set()
-    await asyncio.gather(*held)
-
-
-async def test_without_a_free_thread_a_call_is_not_started(crowded, targets):
-    with pytest.raises(NotStarted):
-        crowded.require_room(of("count"))
-    with pytest.raises(NotStarted):
-        await perform(crowded, of("count"))
-    crowded.require_room(of("ashow"))
-    assert targets.COUNTED == []
+def test_only_synchronous_functions_in_the_node_use_a_thread(executor, targets):
+    assert executor.uses_thread(of("count"))
+    assert not executor.uses_thread(of("ashow"))
+    for mode in ("inline", "subprocess"):
+        assert not executor.uses_thread(of("count", mode=mode))
+    assert not executor.uses_thread(of("unknown"))
 
 
 async def test_a_call_whose_thread_is_late_needs_its_claim_again(executor, targets, monkeypatch):

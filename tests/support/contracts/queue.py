@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from everbell.domain.job import CommandAction, HttpAction, NotifyAction
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.lanes import ANY_LANE, Lane
 from everbell.ports.store import RunFilter, Store, Verdict
 from support.contracts.making import (
     NOW,
@@ -115,7 +116,7 @@ class QueueContract:
         for job, due in zip(jobs, (NOW - 1, NOW), strict=True):
             await store.enqueue(new_run(job, due=due), NOW)
         room = Capacity(workers=9, connections=9)
-        room.take((1, True, 0))
+        room.take(Lane(1, needs_worker=True, number=ANY_LANE))
         [taken] = await store.take_queued("n1", NOW, 1, room=room)
         assert taken.project_id == 2
 
@@ -123,7 +124,8 @@ class QueueContract:
         a, b = await add_jobs(store, new_job("a", overlap="allow"), new_job("b"))
         first = await store.enqueue(new_run(a, due=NOW - 1), NOW)
         await store.enqueue(new_run(b), NOW)
-        room = Capacity(workers=9, connections=9).without([a.id])
+        room = Capacity(workers=9, connections=9)
+        room.without_jobs = frozenset({a.id})
         assert await store.take_queued("n1", NOW, 1, [first.key], room=room) == []
         [taken] = await store.take_queued("n1", NOW, 9, room=room)
         assert taken.key.job_id == b.id
@@ -141,7 +143,7 @@ class QueueContract:
                 await store.enqueue(new_run(job, f"{job.name}{number}", due=NOW - 9), NOW)
         await store.enqueue(new_run(c, "c"), NOW)
         taken = await store.take_queued("n1", NOW, 10, room=Capacity(workers=1, connections=3))
-        assert [run.key.trigger_id for run in taken] == ["a0", "b0", "b1"]
+        assert [run.key.trigger_id for run in taken] == ["a0", "b0", "b1", "b2"]
         no_workers = Capacity(workers=0, connections=9)
         changed = replace(b, definition=definition("b", overlap="allow", action=command))
         await store.change_job(changed, b.version, NOW)

@@ -1,14 +1,28 @@
-"""The contract of lines, and of lingering work."""
+"""The contract of lanes, and of lingering work."""
 
 from msgspec.structs import replace
 
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.job import HttpAction, NotifyAction
-from everbell.domain.projects.sharing import Capacity, lane_of
-from everbell.domain.runs.waiting import BlockedLine, Lingering
-from support.contracts.making import NOW, add_job, claimed, decision, mark, new_run, node
+from everbell.domain.projects.sharing import Capacity
+from everbell.domain.runs.lanes import ALERTS, ANY_LANE, ANY_PROJECT, Lane, lane_of
+from everbell.domain.runs.waiting import BlockedLane, Lingering, Wait
+from everbell.ports.store import Finish, Verdict
+from support.contracts.making import (
+    NOW,
+    add_job,
+    claimed,
+    decision,
+    definition,
+    mark,
+    new_run,
+    node,
+)
 
 DOWN, UP = HttpAction(url="http://down/a"), HttpAction(url="http://up/a")
+
+SAME_LINE = [HttpAction(url=f"http://{host}:8000/") for host in ("127.1.1.10", "127.1.2.135")]
+"""Release 1.3 couldn't tell these destinations apart."""
 
 
 async def take(store, room=None):
@@ -23,7 +37,7 @@ class WaitingContract:
         assert [job.id for job in await store.due(NOW + 1, 1, among=[later.id])] == [later.id]
         assert await store.due(NOW, 1, among=[later.id]) == []
 
-    async def test_a_full_line_hides_no_other(self, store):
+    async def test_a_full_lane_hides_no_other(self, store):
         down = await add_job(store, "down", action=DOWN, overlap="allow")
         up = await add_job(store, "up", action=UP, overlap="allow")
         alert = await add_job(store, "alert", action=NotifyAction(to=("a@example.com",)))
@@ -51,14 +65,81 @@ class WaitingContract:
         )
         assert await take(store, room) == [moved.id]
 
-    async def test_a_line_is_blocked_while_its_node_lives_and_says_so(self, store):
+    async def test_destinations_in_the_same_line_have_different_lanes(self, store):
+        down = await add_job(store, "down", action=SAME_LINE[0], overlap="allow")
+        up = await add_job(store, "up", action=SAME_LINE[1])
+        assert lane_of(1, down.definition).line == lane_of(1, up.definition).line
+        backlog = tuple(mark(NOW - 1000 + number, "queued") for number in range(300))
+        await store.decide("n1", [decision(down, marks=backlog)], NOW)
+        await store.enqueue(new_run(up), NOW)
+        room = Capacity(0, 100)
+        room.ration(lane_of(1, down.definition), 0)
+        assert await take(store, room) == [up.id]
+
+    async def test_more_full_lanes_than_a_search_has_pages_hide_no_other(self, store):
+        room = Capacity(0, 100)
+        for number in range(22):
+            action = HttpAction(url=f"http://down{number}/")
+            down = await add_job(store, f"down{number}", action=action, overlap="allow")
+            first_us = NOW - 100_000 + 1000 * number
+            backlog = tuple(mark(first_us + offset, "queued") for offset in range(100))
+            await store.decide("n1", [decision(down, marks=backlog)], NOW)
+            room.ration(lane_of(1, down.definition), 0)
+        up = await add_job(store, "up", action=UP)
+        await store.enqueue(new_run(up), NOW)
+        assert await take(store, room) == [up.id]
+
+    async def test_a_lane_is_blocked_while_its_node_lives_and_says_so(self, store):
         await store.heartbeat(node())
-        await store.set_blocked_lines("n1", [BlockedLine(1, 4, "rate")])
-        await store.set_blocked_lines("n1", [BlockedLine(1, 6, "breaker")])
-        lines = [(1, 4), (1, 6), (2, 6)]
-        assert [await store.obstacle(*line) for line in lines] == ["", "breaker", ""]
+        down, up = (lane_of(1, definition(action=action)) for action in SAME_LINE)
+        await store.set_blocked_lanes("n1", [BlockedLane("n1", up, Wait.RATE)])
+        paused = BlockedLane("n1", down, Wait.BREAKER)
+        await store.set_blocked_lanes("n1", [paused])
+        assert await store.blocked_lanes(down) == [paused]
+        assert await store.blocked_lanes(up) == []
+        assert await store.blocked_lanes(down._replace(project_id=2)) == []
         await store.leave("n1", NOW)
-        assert await store.obstacle(1, 6) == ""
+        assert await store.blocked_lanes(down) == []
+
+    async def test_a_limit_of_the_project_or_the_node_blocks_all_lanes_of_its_kind(self, store):
+        await store.heartbeat(node())
+        lane = lane_of(1, definition(action=UP))
+        blocked = [
+            BlockedLane("n1", lane, Wait.RATE),
+            BlockedLane("n1", Lane(1, False, ANY_LANE), Wait.PROJECT_RUNS),
+            BlockedLane("n1", Lane(ANY_PROJECT, False, ANY_LANE), Wait.CONNECTIONS),
+        ]
+        await store.set_blocked_lanes("n1", blocked[::-1])
+        assert await store.blocked_lanes(lane) == blocked
+        assert await store.blocked_lanes(lane._replace(project_id=2)) == blocked[2:]
+        assert await store.blocked_lanes(Lane(1, True, 3)) == []
+        assert await store.blocked_lanes(Lane(1, False, ALERTS)) == []
+
+    async def test_a_run_keeps_what_it_waited_for_until_after_its_end(self, store):
+        job = await add_job(store)
+        slot = replace(mark(NOW, "queued"), waited_for="workers")
+        await store.decide("n1", [decision(job, marks=(slot,))], NOW)
+        [run] = await store.take_queued("n1", NOW, 1)
+        assert run.waited_for == "workers"
+        run = replace(run, waited_for="rate")
+        await store.set_waited_for([run, replace(run, token=run.token + 1, waited_for="cpu")])
+        await store.hand_back([run], NOW)
+        [run] = await store.take_queued("n1", NOW, 1)
+        await store.finish([Finish(run, "succeeded", NOW, NOW)], NOW)
+        assert (await store.get_run(run.key)).waited_for == "rate"
+
+    async def test_a_run_that_only_waited_is_recovered_with_the_same_attempt(self, store):
+        jobs = [await add_job(store, name) for name in ("waits", "starts", "disabled")]
+        runs = [await claimed(store, job) for job in jobs]
+        await store.set_waited_for([replace(runs[0], waited_for="rate")])
+        await store.mark_running([(runs[1], NOW)], NOW)
+        await store.change_job(replace(jobs[2], enabled=False), 1, NOW)
+        verdicts = [Verdict(run, "queued", "node_died", has_only_waited=True) for run in runs]
+        assert await store.recover(verdicts, NOW) == 2
+        after = [await store.get_run(run.key) for run in runs]
+        assert [run.state for run in after] == ["queued", "running", "skipped"]
+        assert (after[0].attempt, after[0].crashes, after[0].waited_for) == (1, 0, None)
+        assert await store.attempts(runs[0].key) == []
 
     async def test_a_thread_counts_for_overlap_while_its_node_lives(self, store):
         await store.heartbeat(node("n2"))

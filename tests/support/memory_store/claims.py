@@ -13,8 +13,9 @@ from everbell.domain.cluster.placement import shard_of
 from everbell.domain.errors import no_such
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Claim, Decision, DueJob, blocked
-from everbell.domain.projects.sharing import ALERTS, Capacity, lane_of, take_turns
+from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.lanes import ALERTS, lane_of
 from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
@@ -138,11 +139,11 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         for run, job in sorted(takeable, key=lambda pair: (pair[0].due_us, pair[0].key)):
             if run.due_us <= now_us and (keys is None or run.key in keys):
                 waiting.setdefault(job.project_id, []).append((run, job))
-        lines = [
-            (project_id, pairs[0][0].due_us, self._taking(node, now_us, pairs, left))
+        queues = [
+            ProjectQueue(project_id, pairs[0][0].due_us, self._taking(node, now_us, pairs, left))
             for project_id, pairs in waiting.items()
         ]
-        return list(islice(take_turns(lines, left), limit))
+        return list(islice(take_turns(queues, left), limit))
 
     def _taking(
         self, node: str, now_us: int, waiting: Iterable[tuple[Run, Job]], left: Capacity
@@ -155,14 +156,14 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             lane = lane_of(job.project_id, job.definition)
             is_plain = run.trigger == "manual" and not run.parent and run.key not in data.inputs
             bounded = job.definition.active_limit is not None and not (
-                is_plain and lane[2] == ALERTS
+                is_plain and lane.number == ALERTS
             )
             if bounded and data.busy(job.id) >= job.definition.max_running:
                 full.add(job.id)
                 continue
             if not has_room(data, job):
                 full.add(job.id)
-            if job.id in full or left.refusal(lane):
+            if job.id in full or left.waits_for(lane):
                 continue
             left.take(lane)
             yield data.put(

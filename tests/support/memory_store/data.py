@@ -14,7 +14,7 @@ from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecisio
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
 from everbell.domain.runs.run_rules import may_plan, may_start, never_starts
-from everbell.domain.runs.waiting import BlockedLine, Lingering
+from everbell.domain.runs.waiting import BlockedLane, Lingering
 from everbell.ports.cluster import ShardAssignment
 from everbell.ports.health import PendingReport
 from everbell.ports.store import NewRun, OutputChunk
@@ -52,7 +52,7 @@ class Data:
         self.expired: dict[int, int] = {}
         self.reports: dict[tuple[int, int], PendingReport] = {}
         self.nodes: dict[str, Node] = {}
-        self.blocked_lines: dict[str, list[BlockedLine]] = {}
+        self.blocked_lanes: dict[str, list[BlockedLane]] = {}
         self.lingering: dict[tuple[RunKey, int], tuple[Lingering, tuple[str, ...]]] = {}
         self.answers = {}
         self.signing = {}
@@ -210,6 +210,7 @@ class Data:
                 finished_us=None if mark.state == "queued" else now_us,
                 until_us=mark.until_us,
                 count=mark.count,
+                waited_for=mark.waited_for,
             )
         )
         if mark.until_us is not None:

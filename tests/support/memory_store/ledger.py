@@ -98,8 +98,11 @@ class MemoryLedger(MemoryWork):
                 self._data.put(replace(found, state="lost", reason=it.reason, finished_us=now_us))
                 self._data.follow(it.then, now_us)
                 list_failure(self._data, found.key, it.listing, renews=True)
+            elif it.has_only_waited:
+                self._data.put(replace(found, waited_for=None))
+                await self.hand_back([replace(found, reason=it.reason)], now_us)
             else:
-                _hand_over(self._data, found, it.reason, now_us)
+                _hand_over(self._data, replace(found, waited_for=None), it.reason, now_us)
         return count
 
     async def still_claimed(self, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:

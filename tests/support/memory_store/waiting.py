@@ -1,4 +1,4 @@
-"""Blocked lines and lingering work in memory."""
+"""Blocked lanes and lingering work in memory."""
 
 from msgspec.structs import replace
 
@@ -10,21 +10,25 @@ from support.memory_store.audit import noted
 class MemoryWaiting:
     """Implements WaitingStore."""
 
-    async def set_lines(self, lines):
-        """Do nothing: this store derives each line from the job."""
+    async def set_lanes(self, lanes):
+        """Do nothing: this store derives each lane from the job."""
 
-    async def set_blocked_lines(self, node, lines):
-        self._data.blocked_lines[node] = list(lines)
+    async def set_blocked_lanes(self, node, lanes):
+        self._data.blocked_lanes[node] = list(lanes)
 
-    async def obstacle(self, project_id, line):
-        obstacles = (
-            blocked.obstacle
-            for node, lines in self._data.blocked_lines.items()
-            for blocked in lines
-            if self._data.is_alive(node)
-            and (blocked.project_id, blocked.line) == (project_id, line)
-        )
-        return min(obstacles, default="")
+    async def blocked_lanes(self, lane):
+        return [
+            blocked
+            for wider in lane.with_wider_lanes()
+            for node, lanes in sorted(self._data.blocked_lanes.items())
+            for blocked in lanes
+            if self._data.is_alive(node) and blocked.lane == wider
+        ]
+
+    async def set_waited_for(self, runs):
+        for run in runs:
+            if stored := self._data.fenced(run, ACTIVE):
+                self._data.put(replace(stored, waited_for=run.waited_for))
 
     async def add_lingering(self, work):
         _keep(self._data, work)

@@ -28,7 +28,7 @@ READS = frozenset(
         "get_job", "get_jobs", "list_jobs", "job_versions", "list_holds", "due", "next_due_us",
         "has_several_projects", "read_input", "recall",
         "still_claimed", "cancel_flags", "read_output", "get_run", "attempts", "list_runs",
-        "suspects", "obstacle", "shard_uses", "sum_runs", "list_lingering",
+        "suspects", "blocked_lanes", "shard_uses", "sum_runs", "list_lingering",
         "count_future_runs",
         "last_runs", "orphans", "list_nodes", "list_limits", "get_assignment", "shard_loads",
         "ahead_jobs", "bound_queue", "waiting_runs", "named_jobs", "needing_jobs", "slot_runs",

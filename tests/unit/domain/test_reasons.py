@@ -5,6 +5,7 @@ import pytest
 from everbell.domain.health import health
 from everbell.domain.ledger import why
 from everbell.domain.reasons import CODES, Reason, of_function, read_reason
+from everbell.domain.runs.waiting import WAIT_BY_REASON
 
 NOTES = ["", "x", "a: b", "note: x", "note: ", "needs more", *sorted(CODES)]
 NOTES += [text for it in ("needs", "start URL") for text in (f"{it}: push", f"note: {it}")]
@@ -35,4 +36,4 @@ def test_a_function_can_only_give_the_code_for_nothing_to_do():
 
 
 def test_all_codes_that_are_explained_are_listed():
-    assert {*why._REASONS, *why._WAITS_FOR, *health.INTENDED} <= CODES
+    assert {*why._REASONS, *WAIT_BY_REASON, *health.INTENDED} <= CODES

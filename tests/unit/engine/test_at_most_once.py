@@ -31,7 +31,7 @@ def test_a_run_that_had_not_begun_is_taken_over(point):
         assert life.crashed
         small.boot()
         [row] = await small.ended(job, seconds=15)
-        assert (row.state, row.attempt, row.key.slot_us) == ("succeeded", 2, slot_us)
+        assert (row.state, row.attempt, row.key.slot_us) == ("succeeded", 1, slot_us)
         assert len(small.calls) == 1
 
     story(tell)

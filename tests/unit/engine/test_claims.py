@@ -141,7 +141,7 @@ def test_a_run_that_is_stopped_while_its_job_is_read_does_not_start(change):
         assert bench.executor.started == store.finished == bench.broken == []
         assert store.handed == ([run] if change == "disabled" else [])
         assert bench.inflight.tokens() == {}
-        assert bench.run_loop.capacity.taken(run.project_id) == 0
+        assert bench.run_loop.admission.capacity.taken(run.project_id) == 0
 
     virtually(story())
 

@@ -9,9 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import US
-from everbell.domain.projects.sharing import Capacity, Lane
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.admission import Admission, Limits, Step
+from everbell.domain.runs.lanes import Lane
 from everbell.domain.runs.run_rules import Moment, is_claim_certain
+from everbell.domain.runs.waiting import Wait
 from everbell.engine.inflight import BURST, InFlight
 from everbell.engine.lanes import LONG_US, STUCK_US, LocalRun, WorkerQueue
 from support.engine_bench import (
@@ -21,19 +24,26 @@ from support.engine_bench import (
     passes,
     virtually,
 )
+from support.hand_clock import HandClock
 
-A, B, A_CALLS = (1, True, 0), (2, True, 0), (1, False, 0)
+A, B, A_CALLS = Lane(1, True, 0), Lane(2, True, 0), Lane(1, False, 0)
 
 
 def queue(workers: int, connections: int) -> WorkerQueue:
-    return WorkerQueue(Capacity(workers=workers, connections=connections))
+    admission = Admission(Capacity(workers, connections), Limits(threads=1))
+    return WorkerQueue(HandClock(), admission)
+
+
+def start_next(ready: WorkerQueue, running=()) -> LocalRun | None:
+    admitted = ready.start_next(running)
+    return admitted and admitted.local
 
 
 def add(to: WorkerQueue, number: int, lane: Lane, due_us: int = 0, claimed_us: int = 0) -> LocalRun:
     local = LocalRun(
         Run(
-            key=RunKey(number, lane[0]),
-            project_id=lane[0],
+            key=RunKey(number, lane.project_id),
+            project_id=lane.project_id,
             version=1,
             state="claimed",
             due_us=due_us,
@@ -41,7 +51,8 @@ def add(to: WorkerQueue, number: int, lane: Lane, due_us: int = 0, claimed_us: i
         ),
         added_us=0,
     )
-    local.lane, local.phase = lane, "ready"
+    local.steps = (Step(lane, lane if lane.needs_connection else None),)
+    local.phase = "ready"
     to.add(local)
     return local
 
@@ -51,7 +62,7 @@ def test_projects_take_turns():
     for number in range(4):
         add(one, number, A)
     add(one, 0, B)
-    started = [one.start_next(()) for _ in range(6)]
+    started = [start_next(one) for _ in range(6)]
     assert [(it.run.key.job_id, it.run.key.slot_us) for it in started if it] == [
         (1, 0), (2, 0), (1, 1), (1, 2), (1, 3)
     ]  # fmt: skip
@@ -63,16 +74,16 @@ def test_a_lane_without_room_delays_no_other():
     add(one, 1, A)
     add(one, 2, A)
     add(one, 3, A_CALLS)
-    assert [one.start_next(()).lane for _ in range(2)] == [A, A_CALLS]
-    assert one.start_next(()) is None
+    assert [start_next(one).lane for _ in range(2)] == [A, A_CALLS]
+    assert start_next(one) is None
 
 
 def test_a_run_waits_for_the_end_of_its_earlier_attempt():
     one = queue(9, 9)
     first, second = add(one, 1, A), add(one, 2, A)
-    assert one.start_next({first.run.key}) is second
-    assert one.start_next({first.run.key}) is None
-    assert one.start_next(()) is first
+    assert start_next(one, {first.run.key}) is second
+    assert start_next(one, {first.run.key}) is None
+    assert start_next(one) is first
 
 
 def test_dropped_runs_do_not_start_and_take_no_room():
@@ -81,8 +92,8 @@ def test_dropped_runs_do_not_start_and_take_no_room():
     gone.phase = "gone"
     one.forget_dropped()
     assert one.room().taken(1) == 1
-    assert one.start_next(()) is kept
-    assert one.start_next(()) is None
+    assert start_next(one) is kept
+    assert start_next(one) is None
 
 
 def numbers(late: list[LocalRun]) -> list[int]:
@@ -95,13 +106,13 @@ def test_runs_of_a_lane_in_which_none_starts_should_start_elsewhere():
         add(one, number, A)
     add(one, 9, A_CALLS)
     assert one.late(0) == []
-    one.start_next(())
-    one.start_next(())
+    start_next(one)
+    start_next(one)
     assert one.late(STUCK_US) == []
     assert one.late(2 * STUCK_US - 1) == []
-    assert one.refusal(A) == ""
+    assert one.why_crowded(A) is None
     assert numbers(one.late(2 * STUCK_US)) == [1, 2]
-    assert one.refusal(A) == "worker"
+    assert one.why_crowded(A) is Wait.WORKERS
 
 
 def test_so_should_runs_that_wait_long_although_others_of_their_lane_start():
@@ -109,7 +120,7 @@ def test_so_should_runs_that_wait_long_although_others_of_their_lane_start():
     for number, times in enumerate([(0, 0), (10, 5), (5, 10), (20, 5)]):
         add(one, number, A, *times)
     assert one.late(9 + LONG_US - STUCK_US) == []
-    one.start_next(())
+    start_next(one)
     assert one.late(9 + LONG_US) == []
     assert numbers(one.late(10 + LONG_US)) == [1, 2]
 
@@ -117,8 +128,9 @@ def test_so_should_runs_that_wait_long_although_others_of_their_lane_start():
 def test_the_room_for_queued_runs_counts_what_waits_and_a_few_runs_ahead():
     one = queue(4, 2)
     add(one, 1, A)
-    assert (one.room().free, one.room().taken(1)) == ([2, 4], 1)
-    assert one.capacity.free == [2, 4]
+    room = one.room()
+    assert (room.free_connections, room.free_workers, room.taken(1)) == (2, 4, 1)
+    assert one.admission.capacity.taken(1) == 0
 
 
 def in_flight(clock, on_due, on_unverified=None) -> InFlight:
@@ -129,7 +141,7 @@ def in_flight(clock, on_due, on_unverified=None) -> InFlight:
 
     made = InFlight(
         clock,
-        Capacity(1, 1),
+        Admission(Capacity(1, 1), Limits(threads=1)),
         on_due=lambda due: on_due([local.run for local in due]),
         on_unverified=on_unverified or (lambda: asyncio.get_running_loop().call_soon(poll)),
     )

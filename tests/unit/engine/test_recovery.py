@@ -40,6 +40,9 @@ class Graves:
     async def get_jobs(self, _ids: Any) -> list[Any]:
         return []
 
+    async def list_nodes(self) -> list[Any]:
+        return []
+
     async def recover(self, verdicts: list[Verdict], _now_us: int) -> int:
         self.verdicts += verdicts
         self.left = self.left[len(verdicts) :]

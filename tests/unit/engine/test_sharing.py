@@ -71,7 +71,7 @@ def test_slow_callbacks_delay_neither_commands_nor_other_callbacks():
             small.script[f"slow{number}", "check"] = [(10_000, DONE)]
             await small.start(await add(small, f"slow{number}", action=CALL))
         await passes(10.5)
-        assert small.at_work == 81
+        assert small.at_work == 90
         for beat in beats:
             rows = await small.rows(beat)
             assert len(rows) >= 10

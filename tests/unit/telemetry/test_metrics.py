@@ -9,7 +9,6 @@ from everbell.domain.health.long_run import LongRun
 from everbell.domain.job import US, CommandAction, HttpAction
 from everbell.domain.ledger.decision import Decision, SlotDecision
 from everbell.domain.run import Outcome, Run, RunKey
-from everbell.ports.destinations import DestinationState
 from everbell.ports.store import Decided, Finish, Finished
 from everbell.telemetry.clock import SystemClock
 from everbell.telemetry.instruments import metered
@@ -29,7 +28,6 @@ STORED, STALE = Finished(outcome="stored"), Finished(outcome="stale")
 
 
 def reading():
-    place = DestinationState(destination="http://a:80", breaker="open", failures=5)
     return Reading(
         live=3,
         waiting=4,
@@ -41,7 +39,7 @@ def reading():
         lease_s=6.0,
         healthy={"firing": True, "finisher": False},
         throttled=False,
-        destinations=[place],
+        breakers=["open"],
     )
 
 

@@ -27,7 +27,7 @@ class Worker(NamedTuple):
     """How a node or an agent performs one attempt. ``call`` runs an action with its executor.
 
     A node also has two steps after a check. ``may_continue`` waits for its lease; False = the run
-    was stopped meanwhile. ``store_start`` comes before the action; False = it must not start.
+    was stopped meanwhile. ``after_check`` comes before the action; False = it has to wait.
     """
 
     call: Callable[[AttemptRequest, OutputSink], Awaitable[Outcome]]
@@ -36,13 +36,13 @@ class Worker(NamedTuple):
     clock: Clock
     cancel: asyncio.Event
     may_continue: Callable[[], Awaitable[bool]] | None = None
-    store_start: Callable[[], Awaitable[bool]] | None = None
+    after_check: Callable[[], Awaitable[bool]] | None = None
 
 
 async def perform(
     worker: Worker, work: AttemptRequest, check: Action | None, expect: Expect | None
 ) -> Outcome | None:
-    """Return the outcome of an attempt; None = ``store_start`` has refused it. Raises NotStarted.
+    """Return the outcome of an attempt; None = ``after_check`` has made its action wait.
 
     Without a check, nothing waits between this call and the executor.
     """
@@ -52,9 +52,9 @@ async def perform(
         checked = await with_lease(worker, request, worker.sink)
         if worker.cancel.is_set() or (worker.may_continue and not await worker.may_continue()):
             return Outcome(state="cancelled")
-        if (ended := _after_check(check, checked, worker.sink)) is not None:
+        if (ended := _end_by_check(check, checked, worker.sink)) is not None:
             return ended
-        if worker.store_start and not await worker.store_start():
+        if worker.after_check and not await worker.after_check():
             return None
     # 2. The action itself, judged by what the job expects.
     if worker.cancel.is_set():
@@ -120,7 +120,7 @@ class _Both:
         self._second.write(stream, data)
 
 
-def _after_check(check: Action, checked: Outcome, sink: OutputSink) -> Outcome | None:
+def _end_by_check(check: Action, checked: Outcome, sink: OutputSink) -> Outcome | None:
     """Return the outcome of a run after its check, or None if its action follows."""
     found = read_check(check, checked)
     if found == "nothing":

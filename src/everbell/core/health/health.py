@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from everbell.core.waiting import obstacle_text
+from everbell.core.waiting import wait_text
 from everbell.domain.errors import NotFoundError
 from everbell.domain.health.health import (
     OVERDUE_US,
@@ -72,11 +72,11 @@ async def read_record(store: Store, job_id: int) -> tuple[HealthRecord, bytes | 
 
 
 def _encoded(record: HealthRecord) -> bytes:
-    """Return a record without what its runs have used: 1.2 can't read a run with those fields."""
+    """Return a record without the newer fields of its runs, which 1.2 and 1.3 can't read."""
     fields = msgspec.to_builtins(record)
     for run in fields.get("runs", ()):
-        run.pop("cpu_ms", None)
-        run.pop("memory_bytes", None)
+        for name in ("cpu_ms", "memory_bytes", "waited_for"):
+            run.pop(name, None)
     return msgspec.msgpack.encode(fields)
 
 
@@ -227,7 +227,7 @@ class Examiner:
             is_paused=await self.is_paused(job),
             no_machine=await self._no_machine(job),
             has_busy_limit=bool(unfinished) and await self._has_busy_limit(job),
-            obstacle=await obstacle_text(store, job) if unfinished else "",
+            wait_text=await wait_text(store, job, now_us) if unfinished else "",
             threads=await self._threads(job),
         )
         return await with_record(store, facts, record)

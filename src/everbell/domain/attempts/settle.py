@@ -128,6 +128,30 @@ def settle(
     )
 
 
+STORES_STARTS_FORMAT = 5
+"""From this format on, a node stores the start of every run that has had a crash."""
+
+
+def stores_its_start(run: Run, definition: Definition) -> bool:
+    """Return whether the start of a run is stored before its action begins.
+
+    That costs a write, so a normal run doesn't. Recovery then can't tell whether such a run had
+    started, and counts a crash. From then on, the run stores each start, so it counts no more
+    crashes while it only waits.
+    """
+    return run.crashes > 0 or definition.delivery == "at_most_once"
+
+
+def has_only_waited(run: Run, definition: Definition, node_format: int) -> bool:
+    """Return whether a run of a dead node, which had this format, certainly didn't start."""
+    # A check begins before the start is stored, and may be what has crashed the node.
+    if run.state != "claimed" or wants_check(definition, run):
+        return False
+    if node_format < STORES_STARTS_FORMAT:
+        return definition.delivery == "at_most_once"
+    return stores_its_start(run, definition)
+
+
 def recover(
     run: Run, definition: Definition | None, defaults: Defaults, now_us: int
 ) -> tuple[Literal["queued", "lost"], str]:

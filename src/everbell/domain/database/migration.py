@@ -156,7 +156,15 @@ PARTS = (
 CARRIED_FROM = frozenset({"fence", "sqlite_sequence"})
 CARRIED_INTO = frozenset({"counters", "partitions", "schema_version"})
 RECREATED = frozenset(
-    {"assignment", "blocked_lines", "lingering", "lingering_limits", "shard_loads", "spare_leases"}
+    {
+        "assignment",
+        "blocked_lanes",
+        "blocked_lines",
+        "lingering",
+        "lingering_limits",
+        "shard_loads",
+        "spare_leases",
+    }
 )
 """Tables that nodes fill again after a migration."""
 UNSET = frozenset(
@@ -165,7 +173,9 @@ UNSET = frozenset(
         ("jobs", "release_policy"),
         ("jobs", "release_until_us"),
         ("runs", "line"),
+        ("runs", "lane_hash"),
         ("ended_runs", "line"),
+        ("ended_runs", "lane_hash"),
     }
 )
 """Columns of the target that aren't copied: only its nodes use them, or a trigger sets them."""

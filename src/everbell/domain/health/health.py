@@ -118,7 +118,7 @@ class Facts(Record, frozen=True):
     runs were last heard. ``undecided_us``: the first slot without a row. ``is_paused``: a person
     holds the job, or drains its machines. ``no_machine``: why nothing can take its runs.
     ``has_busy_limit``: a run within its usual duration uses one of its shared limits.
-    ``obstacle``: the full limit that its runs wait for. ``threads``: those past their timeout.
+    ``wait_text``: the full limit that its runs wait for. ``threads``: those past their timeout.
     ``remembered``: the runs that are only known from ``record``; ``deleted``: those of them that
     are known to have left the history.
     """
@@ -137,7 +137,7 @@ class Facts(Record, frozen=True):
     is_paused: bool = False
     no_machine: str = ""
     has_busy_limit: bool = False
-    obstacle: str = ""
+    wait_text: str = ""
     threads: Sequence[Lingering] = ()
 
 
@@ -352,7 +352,7 @@ def _undone(facts: Facts, now_us: int) -> Iterator[Problem]:
         for run in facts.unfinished
         if run.started_us is None and (job.enabled or not is_later(run.key))
     }
-    if facts.obstacle and waiting:
+    if facts.wait_text and waiting:
         # Attempts that fail and queue up again keep a full limit busy, and never give a result.
         running = [run for run in running if _start_us(run) < min(waiting) + OVERDUE_US]
     if is_usual(running, facts.results, now_us) or (facts.has_busy_limit and not running):
@@ -407,13 +407,13 @@ def _explained(
     if running:
         return _blocked(job, since_us, running[0])
     for run in sorted(facts.unfinished, key=lambda it: it.due_us)[:1]:
-        if run.state == "queued" or (facts.obstacle and run.attempt == 1):
+        if run.state == "queued" or (facts.wait_text and run.attempt == 1):
             limits = " or ".join(f"`{it}`" for it in job.definition.limits)
             usual = f"waiting for the shared limit {limits}" if limits else "no node takes its runs"
             cause, action = reason_text(run) or usual, job.definition.action
             if isinstance(action, PythonAction) and run.reason in {"", "worker"} and not limits:
                 cause = f"no node has both a free worker and the code for `{action.function}`"
-            cause = facts.no_machine or facts.obstacle or cause
+            cause = facts.no_machine or facts.wait_text or cause
             return _stall(job, _waiting_code(facts), since_us, cause, run)
         cause = f"run {run.id} is claimed, but its node doesn't start it"
         if run.attempt > 1:

@@ -44,7 +44,7 @@ class DueJob(Record, frozen=True, gc=False):
     whose slot isn't after the time that was asked for.
 
     ``releases``: the ends of holds on the job after its cursor, in order. ``waiting``: how many of
-    the active runs haven't started because the node has no free worker; the node fills it in.
+    the active runs haven't started because a limit of the node is full; the node fills it in.
     """
 
     id: int
@@ -80,7 +80,7 @@ class Claim(Record, frozen=True, gc=False):
 class SlotDecision(Record, frozen=True):
     """A slot, or a range of slots, that is ``skipped``, ``missed`` or queued.
 
-    ``due_us``: when a queued slot may start; None = at its time.
+    ``due_us``: when a queued slot may start; None = at its time. ``waited_for``: as in ``Run``.
     """
 
     slot_us: int
@@ -90,6 +90,7 @@ class SlotDecision(Record, frozen=True):
     until_us: int | None = None
     count: int = 1
     due_us: int | None = None
+    waited_for: str | None = None
 
 
 class ReplacementRun(Record, frozen=True):

@@ -19,8 +19,9 @@ from everbell.domain.ledger.decision import (
     Release,
     SlotDecision,
 )
-from everbell.domain.pipelines.needs import NEEDS, wait_us
+from everbell.domain.pipelines.needs import wait_us
 from everbell.domain.run import UNDECIDED_MAX, Trigger
+from everbell.domain.runs.waiting import WAIT_BY_REASON, Wait
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.zone_updates import zone_shift_us
 
@@ -40,15 +41,15 @@ class PlannerOptions(Record, frozen=True):
     """How far ahead slots are claimed, and how late they may be before the misfire policy decides.
 
     ``ranges`` False = one row for each slot, because the store has rows within a range. ``waits``:
-    why the node can't start the runs itself (such as ``worker``); slots are then queued when they
-    are due, for any node that can. Empty = they are claimed ahead. ``up_since_us``: from when
+    why the node can't start the runs itself; slots are then queued when they are due, for any node
+    that can. None = they are claimed ahead. ``up_since_us``: from when
     ``STALL_US`` applies; None = the user has chosen the grace.
     """
 
     look_ahead_us: int
     grace_us: int
     ranges: bool = True
-    waits: Literal["", "worker", "project_limit"] = ""
+    waits: Wait | None = None
     up_since_us: int | None = None
 
 
@@ -287,9 +288,12 @@ class _Overlap:
         self.due = due
         self.policy = definition.overlap
         self.limit = None if definition.overlap == "allow" else max(definition.max_running, 1)
-        self.shares = bool(definition.limits)
         self.needs = definition.needs
-        self.waits = NEEDS if self.needs else "limit" if self.shares else limits.waits
+        self.waits = limits.waits
+        if self.needs:
+            self.waits = Wait.NEEDED_JOBS
+        elif definition.limits:
+            self.waits = Wait.SHARED_LIMIT
         self.now_us = now_us
         self.active = due.active
         self.queued = due.queued
@@ -333,19 +337,20 @@ class _Overlap:
             return False
         if self._is_overlap(fire):
             is_running = self.active > self.due.waiting
-            self._mark(fire, "skipped", "overlap" if is_running else "backlog")
+            self._skip(fire, "overlap" if is_running else "backlog")
         elif self.queued >= QUEUE_MAX:
-            self._mark(fire, "skipped", "queue_full")
+            self._skip(fire, "queue_full")
         else:
-            waits: str = self.waits
-            if behind_queue or not room:
+            wait = self.waits
+            if wait is None or behind_queue or not room:
                 self.replace = self.replace or self.policy == "replace"
-                waits = "queue" if room else "overlap"
+                wait = Wait.QUEUE if room else Wait.OVERLAP
             due_us = None
             if self.needs is not None:
+                wait = Wait.NEEDED_JOBS
                 longest_us = wait_us(self.needs, fire.slot_us, schedule.next_us(fire.slot_us))
-                waits, due_us = NEEDS, max(fire.slot_us, self.now_us) + longest_us
-            self._mark(fire, "queued", waits, due_us)
+                due_us = max(fire.slot_us, self.now_us) + longest_us
+            self._queue(fire, wait, due_us)
             self.queued += 1
         return True
 
@@ -355,19 +360,20 @@ class _Overlap:
             return False
         return not self.waits or self.active + self.queued >= (self.limit or 0)
 
-    def _mark(
-        self,
-        fire: _Fire,
-        state: Literal["skipped", "queued"],
-        reason: str,
-        due_us: int | None = None,
-    ) -> None:
+    def _skip(self, fire: _Fire, reason: str) -> None:
+        self.marks.append(
+            SlotDecision(slot_us=fire.slot_us, state="skipped", reason=reason, trigger=fire.trigger)
+        )
+
+    def _queue(self, fire: _Fire, wait: Wait, due_us: int | None) -> None:
+        is_named_by_reason = WAIT_BY_REASON[wait.reason] is wait
         self.marks.append(
             SlotDecision(
                 slot_us=fire.slot_us,
-                state=state,
-                reason=reason,
+                state="queued",
+                reason=wait.reason,
                 trigger=fire.trigger,
                 due_us=due_us,
+                waited_for=None if is_named_by_reason else wait.code,
             )
         )

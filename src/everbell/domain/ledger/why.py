@@ -8,12 +8,13 @@ from typing import NamedTuple
 
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.job import US, Definition, Job, PythonAction
-from everbell.domain.ledger.marks import planned_us
+from everbell.domain.ledger.marks import LATE_US, planned_us
 from everbell.domain.pipelines.needs import has_waited
-from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, NO_CONTACT, START_URL
+from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, START_URL
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import PLANNED, UNFINISHED, Run
 from everbell.domain.runs.keys import is_later
+from everbell.domain.runs.waiting import WAIT_BY_CODE, WAIT_BY_REASON, Wait
 from everbell.domain.times import duration_text, time_text
 
 NO_NODE = "no node is up"
@@ -46,19 +47,6 @@ _REASONS = {
 }
 """Reason codes of runs that were skipped, cancelled or lost."""
 
-_WAITS_FOR = {
-    "limit": "capacity under a shared limit",
-    NEEDS: "the jobs that it needs",
-    NEEDS_MET: "the jobs that it needs",
-    "node_died": "another node, because its node died",
-    NO_CONTACT: "another machine, because there was no contact with its agent",
-    "overlap": "an earlier run of the job to end",
-    "project_limit": "another run of the project to end, because their number is limited",
-    "queue": "other runs of the job that are ahead of it",
-    "worker": "a free worker",
-}
-"""Reason codes of runs that wait, or that started late because they had to wait."""
-
 _ORIGIN = {
     "schedule": "",
     "catch_up": ", caught up",
@@ -86,11 +74,11 @@ def reason_text(run: Run) -> str:
         if run.skip_note:
             return f"{_REASONS[BY_HAND]}: {run.skip_note}"
         return _REASONS.get(run.reason, run.reason_parts.text)
-    if waited_for := _waited_for(run):
-        return f"waiting for {waited_for}" if run.state == "queued" else ""
+    if run.state == "queued" and (wait := stored_wait(run)):
+        return wait.waiting_text
     if run.attempt > 1 and run.started_us is None:
         return f"attempt {run.attempt} starts at {time_text(run.due_us)}"
-    return run.reason_parts.text
+    return "" if _wait_in_reason(run) else run.reason_parts.text
 
 
 class Summary(NamedTuple):
@@ -105,11 +93,12 @@ class Summary(NamedTuple):
         return self.state + self.detail
 
 
-def summarize(run: Run, definition: Definition) -> Summary:
-    """Return what happened to a run and why, based on the definition that it ran with."""
-    reason = (
-        _on_its_machine(reason_text(run), definition) if run.state == "queued" else reason_text(run)
-    )
+def summarize(run: Run, definition: Definition, waits_for: Wait | None = None) -> Summary:
+    """Return what happened to a run and why, based on the definition that it ran with.
+
+    ``waits_for``: what the run waits for now, which its row may not show.
+    """
+    reason = reason_text(run) if waits_for is None else waits_for.waiting_text
     slots = f" (one of {run.count} consecutive slots)" if run.count > 1 else ""
     if run.state == "missed":
         return Summary("missed", f": {reason}; {_misfire_text(definition)}{slots}")
@@ -118,7 +107,7 @@ def summarize(run: Run, definition: Definition) -> Summary:
     if run.trigger == "manual" and run.reason_parts.code == START_URL and definition.start_by_url:
         origin = ", started by its start URL"
     if run.state == "running" or (run.state == "claimed" and run.started_us):
-        return Summary("running", f"{origin}{_lateness_text(run, definition)}")
+        return Summary("running", f"{origin}{_lateness_text(run)}")
     because = f": {reason}" if reason and run.state != "succeeded" else ""
     if run.state in {*UNFINISHED, "skipped", "cancelled", "lost"}:
         return Summary(run.state, f"{origin}{because}{slots}")
@@ -126,7 +115,7 @@ def summarize(run: Run, definition: Definition) -> Summary:
     code = ""
     if run.state != "succeeded" and run.code is not None and str(run.code) not in reason:
         code = f" (code {run.code})"
-    return Summary(run.state, f"{attempts}{code}{origin}{_lateness_text(run, definition)}{because}")
+    return Summary(run.state, f"{attempts}{code}{origin}{_lateness_text(run)}{because}")
 
 
 def _misfire_text(definition: Definition) -> str:
@@ -140,7 +129,7 @@ def _misfire_text(definition: Definition) -> str:
     }[misfire.policy]
 
 
-def _lateness_text(run: Run, definition: Definition) -> str:
+def _lateness_text(run: Run) -> str:
     """Return how late a planned run started and why, if it was over a second late, or early."""
     if run.started_us is None or (run.key.trigger_id and not is_later(run.key)):
         return ""
@@ -151,32 +140,33 @@ def _lateness_text(run: Run, definition: Definition) -> str:
     if run.started_us - at_us <= US:
         waited_s = (at_us - run.key.slot_us) // US if has_needs and run.attempt == 1 else 0
         return f", after waiting {duration_text(waited_s)} for other jobs" if waited_s else ""
-    reason = f" ({delay})" if (delay := delay_text(run, definition)) else ""
+    reason = f" ({wait.waited_text})" if (wait := delay_of(run)) else ""
     late_s = (run.started_us - at_us) / US
     return f", {f'{late_s:.1f} s' if late_s < 60 else duration_text(int(late_s))} late{reason}"
 
 
-def delay_text(run: Run, definition: Definition) -> str:
-    """Return why a run started late; "" = unknown."""
-    waited_for = "" if run.reason in {NEEDS, NEEDS_MET} else _waited_for(run)
-    return _on_its_machine(f"waited for {waited_for}", definition) if waited_for else ""
+def delay_of(run: Run) -> Wait | None:
+    """Return why a run started late; None = it didn't, or the cause is unknown."""
+    if run.started_us is None or run.started_us - planned_us(run) <= LATE_US:
+        return None
+    wait = stored_wait(run)
+    # Such a run isn't due before the jobs that it needs have ended, so they can't make it late.
+    return None if wait is Wait.NEEDED_JOBS else wait
 
 
-def _on_its_machine(text: str, definition: Definition) -> str:
-    """Reword a wait for a worker: a bound run doesn't record whether its machine was absent."""
-    worker = _WAITS_FOR["worker"]
-    if getattr(definition.action, "app", "") and text.endswith(worker):
-        return f"{text} on a node that has its function"
-    is_bound = definition.run_on and text.endswith(worker)
-    return text.replace(worker, "its machine, or a free worker there") if is_bound else text
+def stored_wait(run: Run) -> Wait | None:
+    """Return what a run waits or waited for, according to its row; None = nothing is known."""
+    return WAIT_BY_CODE.get(run.waited_for or "") or _wait_in_reason(run)
 
 
-def _waited_for(run: Run) -> str:
-    """Return what a run waits or waited for; "" = nothing, or the reason is a user's text."""
+def _wait_in_reason(run: Run) -> Wait | None:
     if has_waited(run):
-        return _WAITS_FOR[NEEDS]
-    is_code = run.trigger in PLANNED or run.attempt > 1 or run.reason in {"worker", "project_limit"}
-    return _WAITS_FOR.get(run.reason, "") if is_code else ""
+        return Wait.NEEDED_JOBS
+    # Release 1.0.0 stored a user's note as it was, and `queue` or `limit` could be one.
+    may_be_note = run.trigger not in PLANNED and run.attempt == 1
+    if may_be_note and run.reason not in {"worker", "project_limit", "node_died"}:
+        return None
+    return WAIT_BY_REASON.get(run.reason)
 
 
 def is_retired(job: Job) -> bool:

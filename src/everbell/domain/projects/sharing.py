@@ -1,81 +1,95 @@
-"""Shares the capacity of a node between projects, and between destinations. Pure.
+"""Counts the workers and connections of a node, and shares them fairly. Pure.
 
-A line has the runs that wait for the same thing, such as one destination or one function. A lane is
-a project's part of a line. Its runs need a worker (commands, scripts, functions) or only a
-connection (callbacks and messages, which wait for a response).
+This is the part of ``Admission`` that the search of the database's queue needs too.
 """
 
 from __future__ import annotations
 
-import re
-import zlib
 from bisect import bisect_left
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from typing import Literal, TypeVar
+from collections import OrderedDict, deque
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from copy import copy
+from dataclasses import dataclass
+from typing import Generic, TypeVar
 
-from everbell.domain.job import Action, Definition
-from everbell.domain.jobs.kinds import kind_of, kinds_in
+from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
+from everbell.domain.runs.waiting import Wait
 
 T = TypeVar("T")
-Lane = tuple[int, bool, int]
-"""Project id, whether the run needs a worker, and its line."""
-Refusal = Literal["", "worker", "project_limit"]
+Key = TypeVar("Key", bound=Hashable)
 
 SHARE = 9
-"""A project, or a destination, may have up to this many times the capacity left for others."""
-NO_LINE, ALERTS = 0, 1
-"""The lines of jobs that an earlier release has stored, and of messages to people."""
-LINES = 16_384
-"""How many other lines there are. A search of a long queue costs one lookup for each."""
+"""A project may have up to this many times the capacity that it leaves for others."""
 ALERT_PLACES = 100
 """Messages to people that a node sends at once, besides all its other runs."""
-_ORIGIN = re.compile(r"[^/]*(?://[^/?#]*)?")
+RESERVED_PER_DESTINATION = 2
+"""One connection for the destination's first call, which may hang, and one that stays free."""
+CALLED_S = 600.0
+"""A destination counts for the reserve for this long after a call, which spans usual schedules."""
+ANSWERED_S = 5.0
+"""An answer counts for this long. A destination that begins to hang soon loses what it earned."""
+DESTINATIONS_MAX = 10_000
+"""How many destinations a node remembers; it forgets the least recently called one first."""
 
 
-def line_of(definition: Definition) -> int:
-    """Return the line in which the runs of a job wait. The number is stored, so keep it stable."""
-    if kind_of(definition.action).sends_messages and not needs_worker(definition):
-        return ALERTS
-    check = "" if definition.check is None else _target(definition.check)
-    name = f"{_target(definition.action)} {check}".encode(errors="replace")
-    # Even lines need a connection and odd ones a worker, so that no line has both kinds of run.
-    return 2 + zlib.crc32(name) % LINES * 2 + needs_worker(definition)
+class RecentCalls:
+    """How destinations have behaved lately. Each project's destinations count separately.
 
+    A destination is identified by its ``callback_lane``. Times are seconds of a monotonic clock.
+    """
 
-def _target(action: Action) -> str:
-    field = kind_of(action).target
-    origin = _ORIGIN.match(getattr(action, field)) if field else None
-    return origin[0].lower() if origin else ""
+    def __init__(self) -> None:
+        self._called_s: OrderedDict[Lane, float] = OrderedDict()
+        self._answers: deque[tuple[float, Lane]] = deque()
+        self.answer_counts: dict[Lane, int] = {}
+        self.timed_out: set[Lane] = set()
+        """The destinations that haven't answered since a call to them timed out."""
 
+    def __len__(self) -> int:
+        return len(self._called_s)
 
-def lane_of(project_id: int, definition: Definition) -> Lane:
-    """Return the lane of a job's runs."""
-    return project_id, needs_worker(definition), line_of(definition)
+    def on_called(self, destination: Lane, now_s: float) -> None:
+        """Note that a call begins."""
+        self._called_s[destination] = now_s
+        self._called_s.move_to_end(destination)
+        if len(self._called_s) > DESTINATIONS_MAX:
+            self._forget_oldest()
 
+    def on_answered(self, destination: Lane, now_s: float) -> None:
+        """Note a complete response, with any status."""
+        self._answers.append((now_s, destination))
+        _add(self.answer_counts, destination, 1)
+        self.timed_out.discard(destination)
 
-def needs_worker(definition: Definition) -> bool:
-    """Return whether a run of the job needs a process or a thread."""
-    return any(kind.needs_worker for kind in kinds_in(definition))
+    def on_timed_out(self, destination: Lane, now_s: float) -> None:
+        """Note that a call got no complete response in time."""
+        self.on_called(destination, now_s)  # the call may have taken longer than ``CALLED_S``
+        self.timed_out.add(destination)
+
+    def expire(self, now_s: float) -> None:
+        """Forget the answers and calls that no longer count."""
+        while self._answers and self._answers[0][0] <= now_s - ANSWERED_S:
+            _, destination = self._answers.popleft()
+            _add(self.answer_counts, destination, -1)
+        while self._called_s and next(iter(self._called_s.values())) <= now_s - CALLED_S:
+            self._forget_oldest()
+
+    def _forget_oldest(self) -> None:
+        destination, _ = self._called_s.popitem(last=False)
+        self.timed_out.discard(destination)
 
 
 class Capacity:
-    """How many runs a node can execute at once, and how many each lane has.
+    """The free workers and connections of a node, and who has the others.
 
-    One project alone may use everything. If the server has several projects (``is_contested``), a
-    project gets more only while it has fewer than ``SHARE`` times as many runs as there is free
-    capacity. So it gets nine tenths at most, and a project without runs can always start some, even
-    if others have endless runs. ``project_most``: maximum simultaneous runs of one project, 0 = no
-    other limit. The same rule divides a project's connections between its destinations. Messages to
-    people have places of their own, because they report what fills the others.
+    One project alone may use every worker. If the server has several projects (``is_contested``),
+    each gets nine tenths at most, so a project without runs can always start some. The same rule
+    divides the reserve of connections. Messages to people have their own places, because they
+    report what fills the others. ``project_most``: maximum runs of one project; 0 = no limit.
 
-    ``without_jobs``: ids of jobs that the node can't run at all.
+    The search of the queue gets a copy, and takes from it whatever it claims. A copy can also have
+    rations, and ``without_jobs``: the ids of the jobs that the node can't run at all.
     """
-
-    __slots__ = (
-        "_alerts", "_lane_most", "_of_lane", "_taken", "free", "is_contested", "project_most",
-        "size", "without_jobs",
-    )  # fmt: skip
 
     def __init__(
         self,
@@ -84,94 +98,193 @@ class Capacity:
         project_most: int = 0,
         is_contested: Callable[[], bool] = lambda: False,
     ) -> None:
-        self.size = (connections, workers)
-        self.free = [connections, workers]
-        self.project_most = project_most
-        self.is_contested = is_contested
+        self.workers = workers
+        self.connections = connections
+        self.free_workers = workers
+        self.free_connections = connections
+        self.recent = RecentCalls()
         self.without_jobs: frozenset[int] = frozenset()
-        self._taken: dict[tuple[int, bool], int] = {}
-        self._of_lane: dict[Lane, int] = {}
-        self._lane_most: dict[Lane, int] = {}
-        self._alerts = 0
+        self._project_most = project_most
+        self._is_contested = is_contested
+        self._free_alert_places = ALERT_PLACES
+        # What each project has, by its id.
+        self._runs_of: dict[int, int] = {}
+        self._workers_of: dict[int, int] = {}
+        self._reserved_of: dict[int, int] = {}
+        self._alerts_of: dict[int, int] = {}
+        self._open_calls: dict[Lane, int] = {}
+        self._rations: dict[Lane, int] = {}
 
-    def refusal(self, lane: Lane, ahead: int = 0) -> Refusal:
-        """Return why a run of the lane can't start after ``ahead`` others; empty = it can."""
-        project_id, is_worker, line = lane
-        own = self._of_lane.get(lane, 0) + ahead
-        if lane in self._lane_most and own >= self._lane_most[lane]:
-            return "worker"
-        if line == ALERTS:
-            free = ALERT_PLACES - self._alerts - ahead
-            return "worker" if free <= 0 or 0 < own >= SHARE * (free - 1) else ""
-        if self.project_most and self.taken(project_id) + ahead >= self.project_most:
-            return "project_limit"
-        if own and line and not is_worker:
-            ahead += 1 + own // SHARE  # what the destination leaves to the others of its project
-        taken = self._taken.get((project_id, is_worker), 0) + ahead
-        free = self.free[is_worker] - ahead
-        if free <= 0 or (0 < taken >= SHARE * (free - 1) and self.is_contested()):
-            return "worker"
-        return ""
+    # The rules. ``ahead``: as if that many runs of the same lane had started first. ---------------
+
+    def waits_for_place(self, lane: Lane, ahead: int = 0) -> Wait | None:
+        """Return the limit that keeps a run from starting, apart from connections; None = none."""
+        project_id = lane.project_id
+        if lane.number == ALERTS:
+            free = self._free_alert_places - ahead
+            used = self._alerts_of.get(project_id, 0) + ahead
+            return Wait.ALERT_PLACES if free <= 0 or _exceeds_share(used, free) else None
+        if self._project_most and self.taken(project_id) + ahead >= self._project_most:
+            return Wait.PROJECT_RUNS
+        if not lane.needs_worker:
+            return None
+        free = self.free_workers - ahead
+        if free <= 0:
+            return Wait.WORKERS
+        used = self._workers_of.get(project_id, 0) + ahead
+        if _exceeds_share(used, free) and self._is_contested():
+            return Wait.WORKER_SHARE
+        return None
+
+    def waits_for_connection(self, destination: Lane, ahead: int = 0) -> Wait | None:
+        """Return the limit that keeps a call from getting a connection; None = it gets one.
+
+        Until its timeout, a call that hangs looks like a slow one. So any call may use the
+        connections outside the reserve, and a destination earns those in it by answering.
+        """
+        free = self.free_connections - ahead
+        reserve = self.reserve()
+        if free > reserve:
+            return None
+        if free <= 0:
+            return Wait.CONNECTIONS
+        # Of the calls ahead, only those that found nothing else free have used the reserve.
+        reserved = self._reserved_of.get(destination.project_id, 0) + min(ahead, reserve - free)
+        if _exceeds_share(reserved, free) and self._is_contested():
+            return Wait.RESERVE
+        if destination.number == ANY_LANE:
+            return None
+        if destination in self.recent.timed_out:
+            # It needs a call to show that it is back, but such calls must not fill the reserve.
+            earned = 1 if free > reserve // 2 else 0
+        else:
+            earned = 1 + self.recent.answer_counts.get(destination, 0)
+        open_calls = self._open_calls.get(destination, 0) + ahead
+        # With more calls than there are free connections, a busy destination would take them all.
+        return None if open_calls < min(earned, free) else Wait.RESERVE
+
+    def reserve(self) -> int:
+        """Return the size of the reserve: at least a tenth of the connections, at most half."""
+        wanted = max(RESERVED_PER_DESTINATION * len(self.recent), self.connections // 10)
+        return min(wanted, self.connections // 2)
+
+    # Taking and giving back. A negative ``count`` gives back. -------------------------------------
+
+    def take_place(self, lane: Lane, count: int = 1) -> None:
+        """Count runs that start, and their workers."""
+        if lane.number == ALERTS:
+            self._free_alert_places -= count
+            _add(self._alerts_of, lane.project_id, count)
+            return
+        _add(self._runs_of, lane.project_id, count)
+        if lane.needs_worker:
+            self.free_workers -= count
+            _add(self._workers_of, lane.project_id, count)
+
+    def take_connections(self, destination: Lane, count: int = 1) -> int:
+        """Count calls that start; return how many of them use the reserve."""
+        self.free_connections -= count
+        _add(self._open_calls, destination, count)
+        missing = self.reserve() - self.free_connections
+        if missing <= 0:
+            return 0
+        reserved = min(count, missing)
+        _add(self._reserved_of, destination.project_id, reserved)
+        return reserved
+
+    def give_back_connection(self, destination: Lane, *, is_reserved: bool) -> None:
+        """Free the connection of a call that has ended."""
+        self.free_connections += 1
+        _add(self._open_calls, destination, -1)
+        if is_reserved:
+            _add(self._reserved_of, destination.project_id, -1)
+
+    def taken(self, project_id: int) -> int:
+        """Return how many active runs a project has, without its messages to people."""
+        return self._runs_of.get(project_id, 0)
+
+    # For the search of the queue, which only knows the lane of each run. --------------------------
+
+    def waits_for(self, lane: Lane, ahead: int = 0) -> Wait | None:
+        """Return the limit that keeps a run of the lane from starting; None = it can start."""
+        if lane in self._rations and ahead >= self._rations[lane]:
+            return Wait.NODE
+        wait = self.waits_for_place(lane, ahead)
+        if wait is None and lane.needs_connection:
+            return self.waits_for_connection(lane, ahead)
+        return wait
+
+    def take(self, lane: Lane, count: int = 1) -> None:
+        """Count runs of a lane that will start."""
+        self.take_place(lane, count)
+        if lane.needs_connection:
+            self.take_connections(lane, count)
+        if lane in self._rations:
+            self._rations[lane] -= count
 
     def fitting(self, lane: Lane, count: int) -> int:
         """Return how many of ``count`` runs of a lane can start."""
-        return bisect_left(range(count), True, key=lambda ahead: bool(self.refusal(lane, ahead)))
+        return bisect_left(range(count), True, key=lambda ahead: bool(self.waits_for(lane, ahead)))
 
     def is_full(self, project_id: int) -> bool:
         """Return whether no run of a project can start, except messages to people."""
-        return all(self.refusal((project_id, is_worker, NO_LINE)) for is_worker in (False, True))
+        lanes = (Lane(project_id, needs_worker, ANY_LANE) for needs_worker in (False, True))
+        return all(self.waits_for(lane) for lane in lanes)
 
-    def take(self, lane: Lane, count: int = 1) -> None:
-        """Reserve capacity for runs that start."""
-        if own := self._of_lane.pop(lane, 0) + count:
-            self._of_lane[lane] = own
-        if lane[2] == ALERTS:
-            self._alerts += count
-            return
-        self.free[lane[1]] -= count
-        of_project = lane[0], lane[1]
-        if taken := self._taken.pop(of_project, 0) + count:
-            self._taken[of_project] = taken
-
-    def give_back(self, lane: Lane) -> None:
-        """Release the capacity of a run that ended."""
-        self.take(lane, -1)
+    def full_lanes(self, project_id: int | None = None) -> dict[Lane, Wait]:
+        """Return the lanes that are known to have no room, each with its limit; None = of all."""
+        # A search may run in another thread than the node's, which changes ``recent``. So copy it.
+        known = (*self._open_calls, *self._rations, *self.recent.timed_out.copy())
+        wanted = (lane for lane in known if project_id in {None, lane.project_id})
+        return {lane: wait for lane in wanted if (wait := self.waits_for(lane))}
 
     def ration(self, lane: Lane, count: int) -> None:
         """Let a lane have at most ``count`` more runs."""
-        most = self._of_lane.get(lane, 0) + count
-        self._lane_most[lane] = min(most, self._lane_most.get(lane, most))
+        self._rations[lane] = min(count, self._rations.get(lane, count))
 
-    def taken(self, project_id: int) -> int:
-        """Return how many active runs a project has."""
-        return self._taken.get((project_id, True), 0) + self._taken.get((project_id, False), 0)
-
-    def copy(self, more: tuple[int, int] = (0, 0)) -> Capacity:
-        """Return a copy with ``more`` connections and workers."""
-        copied = Capacity(self.size[1], self.size[0], self.project_most, self.is_contested)
-        copied.free = [free + extra for free, extra in zip(self.free, more, strict=True)]
-        copied._taken, copied._of_lane = dict(self._taken), dict(self._of_lane)
-        copied._lane_most, copied._alerts = dict(self._lane_most), self._alerts
-        copied.without_jobs = self.without_jobs
-        return copied
-
-    def without(self, job_ids: Iterable[int]) -> Capacity:
-        """Return a copy that has no room for runs of these jobs."""
-        copied = self.copy()
-        copied.without_jobs = frozenset(job_ids)
+    def copy(self) -> Capacity:
+        """Return a copy, from which runs can be taken without changing this one."""
+        copied = copy(self)
+        for name, counts in vars(self).items():
+            if isinstance(counts, dict):
+                setattr(copied, name, dict(counts))
         return copied
 
 
-def take_turns(lines: Iterable[tuple[int, int, Iterator[T]]], room: Capacity) -> Iterator[T]:
-    """Return one item of each project in turn, until all lines have ended.
+def _exceeds_share(used: int, free: int) -> bool:
+    """Return whether one more run would leave the other projects less than a tenth."""
+    return used > 0 and used >= SHARE * (free - 1)
 
-    A line is a project, when it began to wait, and its items. The projects with the fewest
-    runs start, and among these the one that has waited longest.
+
+def _add(counts: dict[Key, int], key: Key, count: int) -> None:
+    """Change a count. Keys whose count is 0 are removed, or the dictionary would only grow."""
+    total = counts.pop(key, 0) + count
+    if total:
+        counts[key] = total
+
+
+@dataclass(frozen=True)
+class ProjectQueue(Generic[T]):
+    """The queued runs of a project that can start, and when the first of its runs was due."""
+
+    project_id: int
+    first_due_us: int
+    runs: Iterator[T]
+
+
+def take_turns(queues: Iterable[ProjectQueue[T]], room: Capacity) -> Iterator[T]:
+    """Return one run of each project in turn, until all queues have ended.
+
+    The projects with the fewest active runs start, and among these the one that has waited longest.
     """
-    waiting = deque(sorted(lines, key=lambda line: (room.taken(line[0]), line[1], line[0])))
+
+    def turn(queue: ProjectQueue[T]) -> tuple[int, int, int]:
+        return room.taken(queue.project_id), queue.first_due_us, queue.project_id
+
+    waiting = deque(sorted(queues, key=turn))
     while waiting:
-        line = waiting.popleft()
-        for item in line[2]:
-            yield item
-            waiting.append(line)
-            break
+        queue = waiting.popleft()
+        run = next(queue.runs, None)
+        if run is not None:
+            yield run
+            waiting.append(queue)

@@ -1,41 +1,106 @@
-"""What keeps a due run from starting, although the ledger doesn't show it. Pure."""
+"""What a due run can wait for: the one list of causes, and work that outlives its run. Pure."""
 
 from __future__ import annotations
 
-from typing import Literal
+from enum import Enum
+from typing import Literal, NamedTuple
 
 from everbell.domain.job import Record
+from everbell.domain.reasons import NEEDS, NEEDS_MET, NO_CONTACT
 from everbell.domain.run import Run, RunKey
-
-Obstacle = Literal["breaker", "connections", "rate", "threads"]
-
-WAITS_FOR: dict[str, str] = {
-    "breaker": "its destination, which is paused after failures (callbacks.breaker_failures)",
-    "connections": "a free connection to its destination (callbacks.max_connections)",
-    "rate": "the rate limit of its destination (callbacks.rate)",
-    "threads": "a free thread (python.threads)",
-}
+from everbell.domain.runs.lanes import Lane
 
 
-class NotStarted(Exception):
-    """The target wasn't contacted, because a limit is full. The run waits, and keeps its attempt.
+class _Cause(NamedTuple):
+    text: str
+    setting: str = ""
+    reason: str = "worker"
+    obstacle: str = ""
 
-    After ``wait_s`` seconds, there may be room for ``runs`` runs. None = when another run ends.
+
+class Wait(Enum):
+    """Everything that a due run can wait for. Messages, the API and the manual read this list.
+
+    ``code`` is stored and shown to programs, so never rename a member.
+    ``text`` continues "waiting for". ``setting`` raises the limit; "" = there is none.
+    ``reason``: the less exact code in the ``reason`` of a run, which programs and 1.3 read.
+    ``obstacle``: the name that 1.3 reads in its table ``blocked_lines``; "" = it has none.
     """
 
-    def __init__(self, obstacle: Obstacle, wait_s: float | None = None, runs: int = 1) -> None:
-        super().__init__(obstacle)
-        self.obstacle = obstacle
-        self.wait_s = wait_s
-        self.runs = runs
+    # The limits of a node, which ``Admission`` checks.
+    WORKERS = _Cause("a free worker", "engine.max_workers")
+    WORKER_SHARE = _Cause("a worker within its project's share", "engine.max_workers")
+    PROJECT_RUNS = _Cause(
+        "another run of the project to end", "engine.max_project_runs", reason="project_limit"
+    )
+    THREADS = _Cause("a free thread", "python.threads", obstacle="threads")
+    CONNECTIONS = _Cause("a free connection", "callbacks.max_connections", obstacle="connections")
+    RESERVE = _Cause(
+        "a connection that isn't reserved for others",
+        "callbacks.max_connections",
+        obstacle="connections",
+    )
+    RATE = _Cause("the rate limit of its destination", "callbacks.rate", obstacle="rate")
+    BREAKER = _Cause(
+        "its destination, which is paused after failures",
+        "callbacks.breaker_failures",
+        obstacle="breaker",
+    )
+    ALERT_PLACES = _Cause("the messages of other alerts to be sent")
+    # Why a node doesn't claim a run.
+    MEMORY = _Cause("its node to use less memory", "node.max_memory")
+    CPU = _Cause("its node's machine to use less CPU", "node.max_cpu")
+    NODE_QUEUE = _Cause("a place in its node's queue", "engine.max_queue")
+    MACHINE = _Cause("its machine, or a free worker there")
+    FUNCTION = _Cause("a node that has its function")
+    NODE = _Cause("a node that has room for it")
+    # The job's own policies.
+    OVERLAP = _Cause("an earlier run of the job to end", reason="overlap")
+    QUEUE = _Cause("other runs of the job that are ahead of it", reason="queue")
+    SHARED_LIMIT = _Cause("capacity under a shared limit", reason="limit")
+    NEEDED_JOBS = _Cause("the jobs that it needs", reason=NEEDS)
+    # Takeovers.
+    NODE_DIED = _Cause("another node, because its node died", reason="node_died")
+    AGENT_SILENT = _Cause(
+        "another machine, because there was no contact with its agent", reason=NO_CONTACT
+    )
+
+    _value_: _Cause
+
+    def __init__(self, *_: str) -> None:
+        self.code = self.name.lower()
+        self.text = self.value.text
+        self.setting = self.value.setting
+        self.reason = self.value.reason
+        self.obstacle = self.value.obstacle
+
+    @property
+    def waiting_text(self) -> str:
+        """What to say about a run that waits for this now."""
+        advice = f" ({self.setting})" if self.setting else ""
+        return f"waiting for {self.text}{advice}"
+
+    @property
+    def waited_text(self) -> str:
+        """What to say about a run that started late because of this."""
+        advice = f"; see {self.setting}" if self.setting else ""
+        return f"waited for {self.text}{advice}"
 
 
-class BlockedLine(Record, frozen=True):
-    """A line of a project whose runs a node can't start; see ``domain.projects.sharing``."""
+WAIT_BY_CODE = {wait.code: wait for wait in Wait}
+WAIT_BY_REASON = {wait.reason: wait for wait in Wait} | {
+    "worker": Wait.NODE,
+    NEEDS_MET: Wait.NEEDED_JOBS,
+}
+"""For runs without ``waited_for``. Many causes share the reason `worker`, so it names no limit."""
 
-    project_id: int
-    line: int
-    obstacle: Obstacle
+
+class BlockedLane(Record, frozen=True):
+    """A lane whose runs a node can't start now, or all such lanes (``Lane.with_wider_lanes``)."""
+
+    node: str
+    lane: Lane
+    wait: Wait
 
 
 class Lingering(Record, frozen=True):

@@ -20,9 +20,10 @@ from everbell.domain.cluster.formats import stored_form
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import US, Job
 from everbell.domain.machines.accounts import ends_with_account
-from everbell.domain.projects.sharing import NO_LINE, Capacity
+from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node, Project
 from everbell.domain.run import ACTIVE, Run
+from everbell.domain.runs.lanes import ANY_LANE, Lane
 from everbell.domain.runs.run_rules import kill_scope
 from everbell.engine.agents.hints import AgentHints, bound_runs, is_for
 from everbell.engine.agents.results import AgentResults
@@ -142,7 +143,7 @@ class Dispatcher:
         is_shared = agent.project_id is None and catalog.has_several_projects
         room = Capacity(free + len(held), 0, self._project_most, lambda: is_shared)
         for run in held:
-            room.take((run.project_id, True, NO_LINE))
+            room.take(Lane(run.project_id, needs_worker=True, number=ANY_LANE))
         runs = await self._store.take_queued(
             node.id, now_us, min(free, ORDERS_MAX), keys, room=room, labels=agent.labels
         )

@@ -20,7 +20,6 @@ from everbell.domain.job import US, HttpAction
 from everbell.domain.run import Outcome, Run
 from everbell.executors.deadline import Deadline, interrupted
 from everbell.executors.http import callback
-from everbell.executors.http.destinations import Admission
 from everbell.executors.http.error_messages import where
 from everbell.executors.http.exchange import Exchange, Request, Signed
 from everbell.ports.clock import Clock
@@ -28,6 +27,8 @@ from everbell.ports.executor import AttemptRequest, OutputSink
 
 BATCH_KEEP = 4 * 1024
 """Bytes of the response that each run of a chunk stores."""
+ABSENT_POLL_S = 0.005
+"""About the time of one write to the database, for which a run that is absent usually waits."""
 
 Key = tuple[object, ...]
 
@@ -59,12 +60,7 @@ class Chunk:
     """One request that collects runs or is being sent. It also receives the response."""
 
     def __init__(
-        self,
-        shared: Shared,
-        sign: Callable[[Chunk], Signed],
-        admission: Admission | None,
-        *,
-        runs_once: bool,
+        self, shared: Shared, sign: Callable[[Chunk], Signed], first: AttemptRequest
     ) -> None:
         self.shared = shared
         self.request = Request(
@@ -75,8 +71,9 @@ class Chunk:
             timed_out=lambda: self.timed_out,
             keep_bytes=BATCH_KEEP,
             holds=lambda: all(member.holds() for member in self.members),
-            admission=admission,
-            runs_once=runs_once,
+            ticket=first.ticket,
+            runs_once=first.runs_once,
+            timeout_s=first.timeout_s,
         )
         self.members: dict[BatchedRun, None] = {}
         self.size = 2
@@ -111,8 +108,6 @@ class Chunk:
 
     def end(self, task: asyncio.Task[Outcome]) -> None:
         """Pass the outcome to every run that waits for it."""
-        if self.request.admission is not None:
-            self.request.admission.report("dropped")  # in case it was never sent
         # An interrupted run has stopped waiting a turn before it leaves the chunk.
         members, self.members = [one for one in self.members if not one.ended.done()], {}
         closing = Outcome(state="cancelled", error="the node is shutting down")
@@ -176,13 +171,13 @@ class Batcher:
             self._close(key, chunk)
             chunk = None
         if chunk is None:
-            gate, most = self._exchange.gate, self._callbacks.batch_max
-            admission = gate.enter(shared.target, most) if gate.active else None
-            chunk = self._open[key] = Chunk(shared, self._sign, admission, runs_once=work.runs_once)
+            chunk = self._open[key] = Chunk(shared, self._sign, work)
             self._chunks.add(chunk)
             chunk.task = asyncio.ensure_future(self._drive(key, chunk))
             chunk.task.add_done_callback(chunk.end)
         chunk.add(member)
+        if work.ticket is not None:
+            work.ticket.absent.discard(work.run.key)
         if len(chunk.members) >= self._callbacks.batch_max:
             self._close(key, chunk)
         return chunk
@@ -195,6 +190,7 @@ class Batcher:
     async def _drive(self, key: Key, chunk: Chunk) -> Outcome:
         try:
             await self._gather(chunk)
+            await self._wait_for_absent_runs(chunk.request)
             self._close(key, chunk)
             return await self._exchange.send(chunk.request, chunk)
         except RefusedError as error:
@@ -218,6 +214,16 @@ class Batcher:
             except TimeoutError:
                 if len(chunk.members) == here:
                     return
+
+    async def _wait_for_absent_runs(self, request: Request) -> None:
+        """Wait for the runs that share the request's ticket, because it allows only one request."""
+        if request.ticket is None:
+            return
+        request.ticket.close()
+        # If the database takes longer, they follow in a second request. These runs keep their time.
+        until_s = self._clock.monotonic() + request.timeout_s / 4
+        while request.ticket.absent and request.holds() and self._clock.monotonic() < until_s:
+            await self._clock.sleep(ABSENT_POLL_S)
 
     def _sign(self, chunk: Chunk) -> Signed:
         chunk.sent = len(chunk.members)
@@ -249,6 +255,7 @@ def _key(work: AttemptRequest, shared: Shared) -> Key:
         work.old_webhook_secret,
         # All runs store the response, and each hides only its own secrets in it.
         work.secrets,
+        work.ticket,
     )
 
 

@@ -16,8 +16,11 @@ from aiohttp.streams import StreamReader
 from aiohttp.tracing import Trace
 
 from everbell.executors.http.error_messages import HEAD_MAX, EndlessAnswer, HeadTooLarge
-from everbell.ports.executor import LeaseInDoubt
+from everbell.ports.clock import Clock
+from everbell.ports.executor import LEASE_RECHECK_S, LeaseInDoubt
 
+LEASE_WAIT_S = 5.0
+"""How long a new connection waits for the lease. Servers soon close one without a request."""
 INTERIM_MAX = 20
 """Interim responses (1xx) accepted before the final one."""
 LARGE = 1024 * 1024
@@ -31,10 +34,11 @@ LARGE_BYTES_PER_S, TINY_BYTES_PER_S = 100e6, 1e6
 class Sending:
     """One request on its way. ``holds`` returns whether it may still be sent."""
 
-    __slots__ = ("holds", "reader")
+    __slots__ = ("holds", "reader", "timeout_s")
 
-    def __init__(self, holds: Callable[[], bool]) -> None:
+    def __init__(self, holds: Callable[[], bool], timeout_s: float) -> None:
         self.holds = holds
+        self.timeout_s = timeout_s
         self.reader: AnswerReader | None = None
 
 
@@ -150,8 +154,9 @@ class AnswerReader(ResponseHandler):
 class Connector(aiohttp.TCPConnector):
     """Checks, whenever a request gets a connection, whether it may be sent."""
 
-    def __init__(self, **options: Any) -> None:
+    def __init__(self, clock: Clock, **options: Any) -> None:
         super().__init__(**options)
+        self._clock = clock
         self._booked_s = 0.0
         reader: Callable[..., ResponseHandler] = AnswerReader
         self._factory = partial(reader, self._loop, self._book)
@@ -171,7 +176,25 @@ class Connector(aiohttp.TCPConnector):
             raise aiohttp.ServerDisconnectedError
         connection = await super().connect(req, traces, timeout)
         if not sending.holds():
-            connection.close()
-            raise LeaseInDoubt
+            try:
+                await self._wait_for_lease(connection, sending)
+            except BaseException:
+                connection.close()
+                raise
         sending.reader = cast("AnswerReader", connection.protocol)
         return connection
+
+    async def _wait_for_lease(self, connection: Connection, sending: Sending) -> None:
+        """Wait a while until the request may be sent. Raises LeaseInDoubt.
+
+        On an overloaded node, the handshakes themselves delay the poll that confirms its claims.
+        If it discarded the connections at once, their next handshakes would do the same.
+        """
+        # The request keeps most of its time. After LeaseInDoubt, it gets all of it again.
+        until_s = self._clock.monotonic() + min(LEASE_WAIT_S, sending.timeout_s / 4)
+        while not sending.holds():
+            if self._clock.monotonic() >= until_s:
+                raise LeaseInDoubt
+            await self._clock.sleep(LEASE_RECHECK_S)
+        if connection.closed:  # by the server, which isn't the fault of the run
+            raise LeaseInDoubt

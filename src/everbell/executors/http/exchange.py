@@ -20,10 +20,9 @@ from everbell.domain.errors import RefusedError
 from everbell.domain.job import US
 from everbell.domain.jobs.action_rules import is_plain_v4
 from everbell.domain.run import Outcome
-from everbell.domain.runs.waiting import NotStarted
+from everbell.domain.runs.destinations import Ticket
 from everbell.executors.http.addresses import AddressPolicy
 from everbell.executors.http.connections import SENDING, Connector, Sending
-from everbell.executors.http.destinations import Admission, Gate
 from everbell.executors.http.error_messages import (
     HEAD_MAX,
     error_text,
@@ -61,10 +60,10 @@ class Signed(Struct, frozen=True):
 
 
 class Request(Struct):
-    """One request, with its ``admission`` if its destination has limits.
+    """One request. ``holds``, ``ticket``, ``runs_once``, ``timeout_s``: as in ``AttemptRequest``.
 
     ``timed_out`` returns, after a cancellation, whether the reason was a timeout. ``keep_bytes`` of
-    the response are stored. ``holds``, ``runs_once``, ``is_alert``: as in ``AttemptRequest``.
+    the response are stored.
     ``settled`` becomes its outcome once so much of a stream has arrived that the end is irrelevant.
     """
 
@@ -75,9 +74,9 @@ class Request(Struct):
     timed_out: Callable[[], bool]
     keep_bytes: int
     holds: Callable[[], bool]
-    admission: Admission | None
+    ticket: Ticket | None
     runs_once: bool
-    is_alert: bool = False
+    timeout_s: float
     settled: Outcome | None = None
 
 
@@ -98,24 +97,7 @@ class Exchange:
         self._resolver = resolver
         self._user_agent = user_agent
         self._sessions: dict[tuple[bool, bool], aiohttp.ClientSession] = {}
-        self._open_requests = 0
         self._names: AbstractResolver | None = None
-        self.gate = Gate(callbacks, clock)
-
-    async def send(self, request: Request, sink: OutputSink) -> Outcome:
-        """Send the request. Raises RefusedError (its address), NotStarted and LeaseInDoubt."""
-        self._open_requests += not request.is_alert
-        try:
-            # The engine counts a job whose check is a program as a worker, not as a connection.
-            if self._open_requests > self._callbacks.max_connections and not request.is_alert:
-                raise NotStarted("connections")
-            if not request.holds():
-                raise LeaseInDoubt
-            return await self._exchange(request, sink)
-        finally:
-            self._open_requests -= not request.is_alert
-            if request.admission is not None:
-                request.admission.report("dropped")  # without effect after another report
 
     async def close(self) -> None:
         """Close all connections. May be called twice."""
@@ -126,9 +108,14 @@ class Exchange:
         if names is not None:
             await names.close()
 
-    async def _exchange(self, request: Request, sink: OutputSink) -> Outcome:
-        """Send the request, store the response, and report the result to the gate."""
-        sending, admission = Sending(request.holds), request.admission
+    async def send(self, request: Request, sink: OutputSink) -> Outcome:
+        """Send the request and store the response. Raises RefusedError and LeaseInDoubt."""
+        if not request.holds():
+            raise LeaseInDoubt
+        ticket = request.ticket
+        if ticket is not None:
+            ticket.on_sent(self._clock.monotonic())
+        sending = Sending(request.holds, request.timeout_s)
         before = SENDING.set(sending)
         proxy = proxy_for(self._callbacks, request.target) if self._callbacks.proxy else None
         try:
@@ -147,8 +134,8 @@ class Exchange:
         except BaseException as error:
             failed = isinstance(error, Exception) or request.timed_out()
             ours = isinstance(error, RefusedError | LeaseInDoubt)  # the target was not called
-            if admission is not None and failed and not ours:
-                admission.report("failed")
+            if ticket is not None and failed and not ours:
+                ticket.on_result(self._clock.monotonic(), has_failed=True)
             if ours or not isinstance(error, Exception):
                 raise
             if proxy is not None and (text := proxy_error_text(error, request.target, proxy)):
@@ -156,8 +143,8 @@ class Exchange:
             return _failure(error, request.target)
         finally:
             SENDING.reset(before)
-        if admission is not None:
-            admission.report("failed" if response.status >= 500 else "succeeded")
+        if ticket is not None:
+            ticket.on_result(self._clock.monotonic(), has_failed=response.status >= 500)
         outcome = self._outcome(request, response)
         try:
             await _read_response(request, sending, response, outcome, sink)
@@ -231,6 +218,7 @@ class Exchange:
         if (to_proxy, is_fresh) not in self._sessions:
             names = self._resolver_of_names()
             connector = Connector(
+                self._clock,
                 limit=0,  # waiting for a connection would use up the timeout
                 resolver=names if to_proxy else GuardedResolver(self._policy, names),
                 use_dns_cache=False,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable
 from functools import lru_cache
 
@@ -27,7 +26,6 @@ from everbell.executors.http.batch import Batcher, Shared
 from everbell.executors.http.error_messages import where
 from everbell.executors.http.exchange import Exchange, Request, Signed
 from everbell.ports.clock import Clock
-from everbell.ports.destinations import DestinationState
 from everbell.ports.executor import AttemptRequest, OutputSink
 
 BODY_LIMIT = 64 * 1024
@@ -37,7 +35,7 @@ BODY_LIMIT = 64 * 1024
 class HttpExecutor:
     """Sends callbacks through one pool of connections. Cookies and redirects are off.
 
-    Implements ``ports.executor.Executor`` and ``ports.destinations.DestinationMeter``.
+    Implements ``ports.executor.Executor``.
     ``resolver`` looks up names; None = the system's resolver. Every address is checked.
     Raises ConfigError for an invalid network in ``callbacks.allow``.
     """
@@ -82,7 +80,6 @@ class HttpExecutor:
                 action, target, is_success, work.webhook_secret, work.old_webhook_secret
             )
             return await self._batcher.run(work, shared, deadline, sink)
-        gate = self._exchange.gate
         request = Request(
             method=action.method,
             target=target,
@@ -91,27 +88,15 @@ class HttpExecutor:
             timed_out=lambda: deadline.timed_out,
             keep_bytes=BODY_LIMIT,
             holds=work.holds,
-            admission=gate.enter(target) if gate.active and not work.is_alert else None,
+            ticket=work.ticket,
             runs_once=work.runs_once,
-            is_alert=work.is_alert,
+            timeout_s=work.timeout_s,
         )
         outcome = await deadline.run(self._exchange.send(request, sink))
         if outcome is not None:
             return outcome
         settled = request.settled if deadline.timed_out else None
         return settled or interrupted(deadline, where(target), work.timeout_s)
-
-    def require_room(self, action: Action) -> None:
-        """See ``ports.executor.Limited``. A run may still fit into a batch that was admitted."""
-        if self._exchange.gate.active:
-            with contextlib.suppress(RefusedError, ValidationError):  # the attempt reports these
-                action, target, _ = self._read(action)
-                if not action.batch:
-                    self._exchange.gate.require_room(target)
-
-    def destinations(self) -> list[DestinationState]:
-        """Return the state of each destination: circuit breaker and rate limit."""
-        return self._exchange.gate.destinations()
 
     async def close(self) -> None:
         """Close all connections."""

@@ -338,7 +338,7 @@ class NotifyExecutor:
         }
         if message.node is not None:
             data["node"] = message.node._asdict()
-        request = replace(work, action=HttpAction(url=url), data=data, parent=None, is_alert=True)
+        request = replace(work, action=HttpAction(url=url), data=data, parent=None)
         if chat.TEAMS.match(url):
             # Other workflows have the same URLs, and read the usual fields.
             body = json.decode(callback.body_of(request)) | chat.teams_card(message)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import difflib
 import importlib
 import inspect
@@ -101,12 +100,14 @@ class PythonExecutor:
         with sentry_scope(work.run, work.job_name):
             return await self._run_in_process(function, action, work, cancel, sink)
 
-    def require_room(self, action: Action) -> None:
-        """See ``ports.executor.Limited``."""
-        python = _python(action)
-        with contextlib.suppress(RefusedError, ValidationError):  # the attempt reports these
-            if python.mode in {"auto", "thread"} and not self._find(python).is_async:
-                self._threads.require_room()
+    def uses_thread(self, action: Action) -> bool:
+        """See ``ports.executor.UsesThreads``."""
+        if not isinstance(action, PythonAction) or action.mode not in {"auto", "thread"}:
+            return False
+        try:
+            return not self._find(action).is_async
+        except (Exception, SystemExit):  # noqa: BLE001  (an import runs the program's code)
+            return False  # this node can't run it, and ``can_run`` has said why
 
     def still_running(self) -> set[tuple[RunKey, int]]:
         """See ``ports.executor.LeavesWork``."""

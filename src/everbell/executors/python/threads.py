@@ -11,7 +11,6 @@ from collections.abc import Callable
 from typing import Any
 
 from everbell.domain.run import RunKey
-from everbell.domain.runs.waiting import NotStarted
 from everbell.ports.executor import LEASE_RECHECK_S
 
 IDLE_END = None
@@ -53,7 +52,7 @@ class Call:
 
 
 class Threads:
-    """At most ``limit`` threads for the calls of one event loop.
+    """At most ``limit`` threads for the calls of one event loop. ``Admission`` limits the calls.
 
     Python can't kill a thread. If a call is abandoned, its thread runs until the function returns,
     and a new thread replaces it, up to twice the limit in total. They are daemon threads, because
@@ -71,17 +70,11 @@ class Threads:
         self._busy = 0
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    def require_room(self) -> None:
-        """Raise NotStarted unless a thread is free."""
-        if self._busy >= min(self._limit, 2 * self._limit - len(self.stuck)):
-            raise NotStarted("threads")
-
     def submit(self, work: Callable[[], Any], holds: Callable[[], bool]) -> Call:
         """Run ``work``, which must not raise, in a thread. Call this in the event loop's thread.
 
-        Raises NotStarted. If the thread is late, the call is dropped unless ``holds`` returns True.
+        If the thread is late, the call is dropped unless ``holds`` returns True.
         """
-        self.require_room()
         loop = asyncio.get_running_loop()
         self._loop = loop
         call = Call(work, holds, loop)

@@ -14,7 +14,7 @@ _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"'})
 _RUN = RUN.split(", ")
 _KINDS = dict.fromkeys(_RUN, "bigint")
 _KINDS |= dict.fromkeys(
-    ("trigger_id", "state", "cause", "reason", "node", "error", "parent"), "text"
+    ("trigger_id", "state", "cause", "reason", "node", "error", "parent", "waited_for"), "text"
 )
 _KINDS |= dict.fromkeys(("truncated", "cancel_requested"), "boolean")
 RUN_OF = ", ".join(f"r.{name}" for name in _RUN)

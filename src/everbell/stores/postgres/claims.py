@@ -66,7 +66,7 @@ _NEXT_SHARED = f"SELECT least(({_FIRST_SHARED}), ({_QUEUED}))".format("$1")
 _BOUND = bound.query(TAKEABLE, "run_on = ANY ($1::text[])", "$2")
 _CLAIMS = arrays.from_literals("int8 int8 int8 int8 int8 int8 text int8", first=3)
 _DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
-_DECIDE_FULL = f"SELECT * FROM decide_5({arrays.numbered(21)})"
+_DECIDE_FULL = f"SELECT * FROM decide_6({arrays.numbered(22)})"
 INSIDE = (
     "SELECT DISTINCT a.job FROM unnest($1::bigint[], $2::bigint[], $3::bigint[])"
     " AS a (job, low, high) CROSS JOIN LATERAL (SELECT 1 FROM ledger r WHERE r.job_id = a.job"
@@ -246,6 +246,7 @@ async def _decide_full(
             mark.trigger,
             mark.reason,
             mark.due_us,
+            mark.waited_for,
         )
         for it in decisions
         for mark in (() if it.quarantine else it.marks)
@@ -256,7 +257,7 @@ async def _decide_full(
         now_us,
         *arrays.columns(jobs, 6),
         *arrays.columns(claims, 5),
-        *arrays.columns(marks, 8),
+        *arrays.columns(marks, 9),
     )
     refused = dict.fromkeys(stale, STALE) | dict.fromkeys(blocked, BLOCKED)
     refused |= dict.fromkeys(overlapping, OVERLAPS)

@@ -12,7 +12,7 @@ from everbell.domain.records import Node
 from everbell.ports.cluster import HeartbeatReply, ShardAssignment
 from everbell.stores import rows
 from everbell.stores.leases import EXTEND_LEASE
-from everbell.stores.postgres import arrays, lines
+from everbell.stores.postgres import arrays, lanes
 from everbell.stores.postgres.session import Session, Sql
 from everbell.stores.shards import packed, unpacked
 
@@ -135,7 +135,7 @@ async def list_nodes(sql: Sql) -> list[Node]:
 
 async def prune_nodes(sql: Sql, before_us: int) -> int:
     """See ClusterStore.prune_nodes."""
-    await lines.forget_ended_nodes(sql)
+    await lanes.forget_ended_nodes(sql)
     count = await sql.change(
         "DELETE FROM nodes WHERE state IN ('dead', 'left') AND heartbeat_us < $1"
         " AND (EXISTS (SELECT 1 FROM nodes n WHERE n.host = nodes.host"

@@ -72,6 +72,8 @@ class Target(NamedTuple):
     """The name of the client, shown in pg_stat_activity after the program's name."""
     outdated: DatabaseOutdated | None = None
     """Set if the tables are older: sessions only read, and raise this for what they can't do."""
+    missing_columns: tuple[str, ...] = ()
+    """The columns of runs that those older tables lack."""
 
     @property
     def where(self) -> str:

@@ -26,14 +26,14 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.ledger.decision import UndecidedSlots
-from everbell.domain.projects.sharing import line_of, needs_worker
 from everbell.domain.records import EarlierAction
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.lanes import lane_of, needs_worker
 from everbell.ports.store import JobFilter, JobOrder, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.dialect import POSTGRES
 from everbell.stores.finished import finished_terms
-from everbell.stores.postgres import arrays, limits, lines, locks, queue, run_tables, secrets
+from everbell.stores.postgres import arrays, lanes, limits, locks, queue, run_tables, secrets
 from everbell.stores.postgres.claims import jobs_with_overlaps, marked, reach
 from everbell.stores.postgres.projects import find
 from everbell.stores.postgres.session import Sql
@@ -42,11 +42,11 @@ from everbell.stores.postgres.work import add_links
 _SELECT = f"SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id"
 _ADD = (
     "INSERT INTO jobs (id, project_id, version, enabled, max_active, needs_worker,"
-    " run_on, copy_of, next_slot_us, line, created_us, updated_us)"
-    " SELECT id, project, 1, enabled, most, needs, place, copied, next_us, line, $10, $10 FROM"
-    " unnest($1::bigint[], $2::bigint[], $3::boolean[], $4::bigint[], $5::boolean[], $6::text[],"
-    " $7::bigint[], $8::bigint[], $9::bigint[])"
-    " AS a (id, project, enabled, most, needs, place, copied, next_us, line)"
+    " run_on, copy_of, next_slot_us, line, lane_hash, created_us, updated_us)"
+    " SELECT id, project, 1, enabled, most, needs, place, copied, next_us, line, hash, $11, $11"
+    " FROM unnest($1::bigint[], $2::bigint[], $3::boolean[], $4::bigint[], $5::boolean[],"
+    " $6::text[], $7::bigint[], $8::bigint[], $9::bigint[], $10::bigint[])"
+    " AS a (id, project, enabled, most, needs, place, copied, next_us, line, hash)"
 )
 _DEFINE = (
     "INSERT INTO definitions (job_id, owner_id, uuid, name, folded_name, definition)"
@@ -118,21 +118,23 @@ async def _check_new(sql: Sql, jobs: Sequence[NewJob], owners: Sequence[int]) ->
 
 
 async def _insert(sql: Sql, jobs: Sequence[NewJob], ids: Sequence[int], now_us: int) -> None:
+    job_lanes = (lane_of(job.project_id, job.definition) for job in jobs)
     values = (
         (
             job_id,
             job.project_id,
             job.enabled,
             job.definition.active_limit,
-            needs_worker(job.definition),
+            lane.needs_worker,
             job.definition.run_on,
             job.copy_of,
             job.next_slot_us,
-            line_of(job.definition),
+            lane.line,
+            lane.lane_hash,
         )
-        for job_id, job in zip(ids, jobs, strict=True)
+        for job_id, job, lane in zip(ids, jobs, job_lanes, strict=True)
     )
-    await sql.change(_ADD, *arrays.columns(values, 9), now_us)
+    await sql.change(_ADD, *arrays.columns(values, 10), now_us)
     older = await sql.value(rows.HAS_OLDER_NODE)
     texts = (
         (
@@ -308,7 +310,7 @@ async def change_job(
         await secrets.keep_action(sql, replaced)
     await queue.skip_of_disabled(sql, [job.id], now_us)
     if text != stored:
-        await lines.set_lines(sql, {job.id: line_of(job.definition)})
+        await lanes.set_lanes(sql, {job.id: lane_of(job.project_id, job.definition)})
         await limits.name_limits(sql, [(job.id, job.project_id, job.definition.limits)])
     sql.affects_claims = True
     return await get_job(sql, job.id)
@@ -381,7 +383,7 @@ async def delete_job(sql: Sql, job_id: int, expected_version: int | None = None)
     if version is None:
         raise no_such("job", job_id)
     _check_version(job_id, version, expected_version)
-    await lines.keep_active_runs(sql, job_id)
+    await lanes.keep_active_runs(sql, job_id)
     # Active runs first: those that end meanwhile are moved to the next table.
     for table in ("runs", "ended_runs", "output", "attempts"):
         await sql.change(f"DELETE FROM {table} WHERE job_id = $1", job_id)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from everbell.domain.errors import NotFoundError, no_such
 from everbell.domain.records import Limit
 from everbell.stores import rows, waiting
-from everbell.stores.postgres import lines, locks
+from everbell.stores.postgres import lanes, locks
 from everbell.stores.postgres.session import Sql
 
 _ACTIVE = (
@@ -29,7 +29,8 @@ _LIST = (
 
 
 async def _list(sql: Sql) -> str:
-    return _LIST.format(waiting.OF_LIMIT.format("n") if await lines.has_tables(sql) else 0)
+    has_lingering = await lanes.has_table(sql, "lingering")
+    return _LIST.format(waiting.OF_LIMIT.format("n") if has_lingering else 0)
 
 
 async def set_limit(sql: Sql, limit: Limit) -> Limit:

@@ -142,5 +142,6 @@ def _rows_of(shape: Shape) -> str:
     if shape.part.table != "runs":
         return shape.part.name
     named = ", ".join(f'"{name}"' for name in shape.columns)
-    named += ", coalesce(line, 0) AS line"  # SQLite's table has it, but its trigger sets it again
+    # SQLite's table has these, but its trigger sets them again.
+    named += ", coalesce(line, 0) AS line, coalesce(lane_hash, 0) AS lane_hash"
     return f"(SELECT {named} FROM runs UNION ALL SELECT {named} FROM ended_runs) AS every_run"

@@ -20,6 +20,7 @@ gives up first."""
 PASS_S = 0.5
 TRIES = 60
 OLDEST = 14
+_OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for")
 _MIGRATING = 0x45564231
 # Roles that may use the jobs table may also use new tables.
 _SAME_RIGHTS = """
@@ -112,6 +113,15 @@ async def check_schema(con: Any, where: str) -> int:
     """
     await _check_server(con, where)
     return await _version(con, where)
+
+
+async def missing_run_columns(con: Any) -> tuple[str, ...]:
+    """Return the columns of runs that older tables lack, and that a reader can do without."""
+    stored = await con.fetch(
+        "SELECT attname::text FROM pg_attribute WHERE attrelid = to_regclass('everbell.runs')"
+    )
+    names = {row[0] for row in stored}
+    return tuple(name for name in _OPTIONAL_RUN_COLUMNS if name not in names)
 
 
 def _not_allowed(message: str, role: str) -> StoreUnavailable:

@@ -156,6 +156,21 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION decide_6(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor bigint[], p_next bigint[], p_quarantine text[], p_ranged bigint[], c_job bigint[], c_slot bigint[], c_due bigint[], c_cause text[], c_most bigint[], m_job bigint[], m_slot bigint[], m_until bigint[], m_count bigint[], m_state text[], m_cause text[], m_reason text[], m_due bigint[], m_waited_for text[], OUT stale bigint[], OUT blocked bigint[], OUT met bigint[], OUT won_jobs bigint[], OUT won_slots bigint[], OUT tokens bigint[]) RETURNS record
+    LANGUAGE plpgsql
+    AS $$
+BEGIN
+    SELECT * INTO stale, blocked, met, won_jobs, won_slots, tokens FROM decide_3(p_node, p_now,
+        p_job, p_version, p_cursor, p_next, p_quarantine, p_ranged, c_job, c_slot, c_due, c_cause,
+        c_most, m_job, m_slot, m_until, m_count, m_state, m_cause, m_reason);
+    UPDATE runs r SET due_us = coalesce(m.due, r.due_us), waited_for = m.waited_for
+    FROM unnest(m_job, m_slot, m_due, m_waited_for) AS m (job, slot, due, waited_for)
+    WHERE (m.due IS NOT NULL OR m.waited_for IS NOT NULL)
+        AND r.slot_us = ANY (ARRAY[m.slot]) AND r.job_id = ANY (ARRAY[m.job]) AND r.trigger_id = ''
+        AND r.xmin = pg_current_xact_id()::xid;  -- only rows that this transaction has inserted
+END
+$$;
+
 CREATE FUNCTION decide_fast_5(p_node text, p_now bigint, p_job bigint[], p_version bigint[], p_cursor bigint[], p_next bigint[], p_slot bigint[], p_due bigint[], p_cause text[], p_most bigint[], OUT won_jobs bigint[], OUT tokens bigint[]) RETURNS record
     LANGUAGE plpgsql
     AS $$
@@ -487,12 +502,12 @@ BEGIN
         RETURNING r.slot_us, r.job_id, r.trigger_id, r.project_id, r.version, a.state, r.cause,
             a.reason, r.attempt, r.token, r.node, r.due_us, r.claimed_us, a.started, a.finished,
             a.code, a.error, a.bytes, a.truncated, r.until_us, r.slots, r.cancel_requested,
-            r.crashes, r.parent, r.input, a.cpu, a.memory
+            r.crashes, r.parent, r.input, a.cpu, a.memory, r.waited_for
     )
     INSERT INTO ended_runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
         attempt, token, node, due_us, claimed_us, started_us, finished_us, code, error,
         output_bytes, truncated, until_us, slots, cancel_requested, crashes, parent, input,
-        cpu_ms, memory_bytes)
+        cpu_ms, memory_bytes, waited_for)
     SELECT * FROM gone;
     GET DIAGNOSTICS ended = ROW_COUNT;
     IF ended <> cardinality(p_slot) THEN
@@ -617,7 +632,8 @@ CREATE FUNCTION join_line() RETURNS trigger
     LANGUAGE plpgsql
     AS $$
 BEGIN
-    NEW.line := coalesce((SELECT line FROM jobs WHERE id = NEW.job_id), 0);
+    SELECT coalesce(max(line), 0), coalesce(max(lane_hash), 0) INTO NEW.line, NEW.lane_hash
+    FROM jobs WHERE id = NEW.job_id;
     RETURN NEW;
 END
 $$;
@@ -770,7 +786,8 @@ CREATE TABLE jobs (
     needs_worker boolean DEFAULT true NOT NULL,
     run_on text DEFAULT ''::text NOT NULL,
     copy_of bigint DEFAULT 0 NOT NULL,
-    line bigint DEFAULT 0 NOT NULL
+    line bigint DEFAULT 0 NOT NULL,
+    lane_hash bigint DEFAULT 0 NOT NULL
 )
 WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
 
@@ -802,7 +819,9 @@ CREATE TABLE runs (
     input text,
     line bigint DEFAULT 0 NOT NULL,
     cpu_ms bigint,
-    memory_bytes bigint
+    memory_bytes bigint,
+    lane_hash bigint DEFAULT 0 NOT NULL,
+    waited_for text
 )
 WITH (autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
 
@@ -846,7 +865,7 @@ DECLARE
     count bigint := 0;
 BEGIN
     FOR v IN SELECT * FROM jsonb_to_recordset(p_verdicts) AS x (run jsonb, state text, reason text,
-        "then" jsonb)
+        "then" jsonb, has_only_waited boolean)
     LOOP
         was := jsonb_populate_record(NULL::runs, v.run || (v.run -> 'key'));
         locked := lock_jobs_3(was.job_id || ARRAY(
@@ -861,6 +880,11 @@ BEGIN
             UPDATE runs SET state = 'lost', reason = v.reason, finished_us = p_now
             WHERE slot_us = was.slot_us AND job_id = was.job_id AND trigger_id = was.trigger_id;
             PERFORM queue_followers_3(locked, v."then", p_now);
+        ELSIF v.has_only_waited THEN
+            UPDATE runs SET waited_for = NULL
+            WHERE slot_us = was.slot_us AND job_id = was.job_id AND trigger_id = was.trigger_id;
+            PERFORM hand_back_3(p_now, ARRAY[was.slot_us], ARRAY[was.job_id], ARRAY[was.trigger_id],
+                ARRAY[was.attempt], ARRAY[was.token], ARRAY[v.reason]);
         ELSE
             INSERT INTO attempts (slot_us, job_id, trigger_id, attempt, token, node, state,
                 started_us, finished_us, code, error)
@@ -871,7 +895,8 @@ BEGIN
                 started_us = excluded.started_us, finished_us = excluded.finished_us,
                 code = excluded.code, error = excluded.error;
             UPDATE runs SET state = 'queued', attempt = attempt + 1, crashes = crashes + 1,
-                reason = v.reason, node = '', claimed_us = NULL, started_us = NULL
+                reason = v.reason, node = '', claimed_us = NULL, started_us = NULL,
+                waited_for = NULL
             WHERE slot_us = was.slot_us AND job_id = was.job_id AND trigger_id = was.trigger_id;
         END IF;
         count := count + 1;
@@ -1132,6 +1157,14 @@ ALTER TABLE audit ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     CACHE 1
 );
 
+CREATE TABLE blocked_lanes (
+    project_id bigint NOT NULL,
+    needs_worker boolean NOT NULL,
+    lane bigint NOT NULL,
+    node text NOT NULL,
+    cause text NOT NULL
+);
+
 CREATE TABLE blocked_lines (
     project_id bigint NOT NULL,
     line bigint NOT NULL,
@@ -1211,7 +1244,9 @@ CREATE TABLE ended_runs (
     input text,
     line bigint,
     cpu_ms bigint,
-    memory_bytes bigint
+    memory_bytes bigint,
+    lane_hash bigint,
+    waited_for text
 )
 PARTITION BY RANGE (slot_us);
 
@@ -1243,7 +1278,9 @@ CREATE TABLE ended_runs_rest (
     input text,
     line bigint,
     cpu_ms bigint,
-    memory_bytes bigint
+    memory_bytes bigint,
+    lane_hash bigint,
+    waited_for text
 );
 
 CREATE TABLE expired_work (
@@ -1324,7 +1361,9 @@ CREATE VIEW ledger AS
     runs.input,
     runs.line,
     runs.cpu_ms,
-    runs.memory_bytes
+    runs.memory_bytes,
+    runs.lane_hash,
+    runs.waited_for
    FROM runs
 UNION ALL
  SELECT ended_runs.slot_us,
@@ -1354,7 +1393,9 @@ UNION ALL
     ended_runs.input,
     ended_runs.line,
     ended_runs.cpu_ms,
-    ended_runs.memory_bytes
+    ended_runs.memory_bytes,
+    ended_runs.lane_hash,
+    ended_runs.waited_for
    FROM ended_runs;
 
 CREATE TABLE limits (
@@ -1553,6 +1594,9 @@ ALTER TABLE ONLY attempts_rest
 ALTER TABLE ONLY audit
     ADD CONSTRAINT audit_pkey PRIMARY KEY (id);
 
+ALTER TABLE ONLY blocked_lanes
+    ADD CONSTRAINT blocked_lanes_pkey PRIMARY KEY (project_id, needs_worker, lane, node);
+
 ALTER TABLE ONLY blocked_lines
     ADD CONSTRAINT blocked_lines_pkey PRIMARY KEY (project_id, line, node);
 
@@ -1735,6 +1779,8 @@ CREATE INDEX request_answers_by_time ON request_answers USING btree (at_us);
 CREATE INDEX run_links_of_work ON run_links USING btree (job_id, work_slot_us, work_trigger_id);
 
 CREATE INDEX runs_active ON runs USING btree (job_id) WHERE (state = ANY (ARRAY['claimed'::text, 'running'::text]));
+
+CREATE INDEX runs_in_lane ON runs USING btree (project_id, (((lane_hash * 65536) + line)), due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
 
 CREATE INDEX runs_in_line ON runs USING btree (project_id, line, due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
 

@@ -89,15 +89,17 @@ class Sql:
 
 
 class _OlderSql(Sql):
-    """Reads the runs of an earlier release, whose tables lack what a run has used."""
+    """Reads the runs of an earlier release. The ``missing`` columns are NULL."""
 
-    _NEWER = re.compile(r"\b(r\.)?(cpu_ms|memory_bytes)\b")
+    def __init__(self, con: Any, timeout_s: float | None, missing: tuple[str, ...]) -> None:
+        super().__init__(con, timeout_s)
+        self._missing = re.compile(rf"\b(r\.)?({'|'.join(missing)})\b")
 
     async def rows(self, query: str, *values: Any) -> list[Any]:
-        return await super().rows(self._NEWER.sub("NULL::bigint", query), *values)
+        return await super().rows(self._missing.sub("NULL::bigint", query), *values)
 
     async def row(self, query: str, *values: Any) -> Any:
-        return await super().row(self._NEWER.sub("NULL::bigint", query), *values)
+        return await super().row(self._missing.sub("NULL::bigint", query), *values)
 
 
 class Pool:
@@ -276,8 +278,9 @@ class Session:
     async def _read(self, operation: Operation[T], timeout_s: float | None) -> T:
         con = await self._pool.take()
         try:
-            kind = Sql if self._pool.target.outdated is None else _OlderSql
-            return await operation(kind(con, timeout_s))
+            missing = self._pool.target.missing_columns
+            sql = _OlderSql(con, timeout_s, missing) if missing else Sql(con, timeout_s)
+            return await operation(sql)
         except FAILURES as error:
             if is_lost(error, closed=con.is_closed()):
                 self._pool.lost(con)

@@ -26,9 +26,9 @@ from everbell.stores.postgres import (
     history,
     holds,
     jobs,
+    lanes,
     ledger,
     limits,
-    lines,
     needs,
     output,
     projects,
@@ -45,7 +45,7 @@ from everbell.stores.postgres.errors import translate
 from everbell.stores.postgres.migration_session import read_mark
 from everbell.stores.postgres.operations import Connected, calls, reads, reads_new_table, writes
 from everbell.stores.postgres.presence import LivenessCheck, Presence
-from everbell.stores.postgres.schema import prepare
+from everbell.stores.postgres.schema import missing_run_columns, prepare
 from everbell.stores.postgres.session import Pool, Session
 from everbell.stores.postgres.wakeups import PostgresWakeUps
 
@@ -98,7 +98,8 @@ class PostgresStore(Connected):
             try:
                 await prepare(con, target.where, create=create, upgrade=upgrade)
             except DatabaseOutdated as outdated:
-                target = target._replace(outdated=outdated)
+                missing = await missing_run_columns(con)
+                target = target._replace(outdated=outdated, missing_columns=missing)
             refuse_marked(await read_mark(con), target.where)
         except (OSError, asyncpg.PostgresError, asyncpg.InterfaceError) as error:
             con.terminate()
@@ -265,13 +266,14 @@ class PostgresStore(Connected):
 
     # --- waiting ---
 
-    set_lines = writes(lines.set_lines)
-    set_blocked_lines = writes(lines.set_blocked_lines)
-    obstacle = reads(lines.obstacle)
-    add_lingering = writes(lines.add_lingering)
-    list_lingering = reads(lines.list_lingering)
-    cancel_lingering = writes(lines.cancel_lingering)
-    end_lingering = writes(lines.end_lingering)
+    set_lanes = writes(lanes.set_lanes)
+    set_blocked_lanes = writes(lanes.set_blocked_lanes)
+    blocked_lanes = reads(lanes.blocked_lanes)
+    set_waited_for = writes(lanes.set_waited_for)
+    add_lingering = writes(lanes.add_lingering)
+    list_lingering = reads(lanes.list_lingering)
+    cancel_lingering = writes(lanes.cancel_lingering)
+    end_lingering = writes(lanes.end_lingering)
 
     # --- after a restore ---
 

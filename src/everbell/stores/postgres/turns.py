@@ -10,8 +10,9 @@ from itertools import islice
 from typing import Any
 
 from everbell.domain.errors import StoreUnavailable
-from everbell.domain.projects.sharing import ALERTS, Capacity, Lane, take_turns
+from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.lanes import ALERTS, Lane
 from everbell.stores import rows, waiting
 from everbell.stores.postgres import arrays, queue
 from everbell.stores.postgres.claims import MATCHES_LABELS, TAKEABLE
@@ -19,7 +20,7 @@ from everbell.stores.postgres.session import Session, Sql
 
 _COLUMNS = (
     "r.slot_us, r.job_id, r.trigger_id, r.due_us, r.project_id, needs_worker,"
-    f" {rows.MAX_ACTIVE}, jobs.line"
+    f" {rows.MAX_ACTIVE}, {waiting.LANE.format('jobs')}"
 )
 _ORDER = "r.due_us, r.slot_us, r.job_id, r.trigger_id"
 _FIRST_RUNS = (
@@ -27,15 +28,18 @@ _FIRST_RUNS = (
     f" AND r.due_us <= $1 AND r.job_id <> ALL ($2::bigint[]) AND {TAKEABLE}"
     f" AND {MATCHES_LABELS.format('$3')} ORDER BY {{}}{_ORDER} LIMIT $4"
 )
-# With a range and in this order, only the index of lines can serve it. With an equality, the plan
-# may read the project's whole queue to find the runs of one line.
-_OF_LINE = _FIRST_RUNS.format("r.project_id = $5 AND r.line BETWEEN number AND number", "r.line, ")
-_OF_LINES = (
-    "SELECT r.* FROM ({} AND number <> ALL ($6::bigint[])) l"
-    f" CROSS JOIN LATERAL ({_OF_LINE}) r ORDER BY {_ORDER} LIMIT $4"
+_LANE = waiting.LANE.format("r")
+# With a range and in this order, only the index of lanes can serve it. With an equality, the plan
+# may read the project's whole queue to find the runs of one lane.
+_OF_LANE = _FIRST_RUNS.format(
+    f"r.project_id = $5 AND {_LANE} BETWEEN number AND number", f"{_LANE}, "
 )
-_OPEN_LINES = _OF_LINES.format(waiting.lines_of("$5"))
-_ALERTS = _OF_LINES.format(f"SELECT number FROM (VALUES ({ALERTS}::bigint)) v (number) WHERE true")
+_OF_LANES = (
+    "SELECT r.* FROM ({} AND number <> ALL ($6::bigint[])) l"
+    f" CROSS JOIN LATERAL ({_OF_LANE}) r ORDER BY {_ORDER} LIMIT $4"
+)
+_OPEN_LANES = _OF_LANES.format(waiting.lanes_of("$5"))
+_ALERTS = _OF_LANES.format(f"SELECT number FROM (VALUES ({ALERTS}::bigint)) v (number) WHERE true")
 # Find the projects with queued runs first, with one index lookup for each.
 _WAITING = (
     "WITH RECURSIVE p (project) AS ("
@@ -59,7 +63,7 @@ CONFLICT_RETRIES = 20
 LOCKED_RETRIES = 3
 """How many times runs that another session has locked are retried."""
 PAGES_MAX = 20
-"""How many pages of a project are read to get past its full lines."""
+"""How many pages of a project are read to get past its full lanes."""
 PAGE = 100
 """Minimum number of queued runs of each project that are considered for a claim."""
 
@@ -133,11 +137,11 @@ class QueueClaimer:
             for row in await self._find(sql, limit):
                 of_project.setdefault(row[4], []).append(row)
             room = self._capacity.copy()
-            lines = [
-                (project, page[0][3], self._line(await self._past_full(sql, page, limit), room))
-                for project, page in of_project.items()
-            ]
-            chosen = list(islice(take_turns(lines, room), limit))
+            queues = []
+            for project_id, page in of_project.items():
+                runs = self._taking(await self._past_full(sql, page, limit), room)
+                queues.append(ProjectQueue(project_id, page[0][3], runs))
+            chosen = list(islice(take_turns(queues, room), limit))
             if chosen or len(self._full) == full:
                 return chosen
 
@@ -148,39 +152,52 @@ class QueueClaimer:
         return await sql.rows(_WAITING, *at, max(limit, PAGE))
 
     async def _past_full(self, sql: Sql, page: list[Any], limit: int) -> list[Any]:
-        """Return the first page of a project's runs, and the runs that full lines hide in it."""
-        size, project_id, room = max(limit, PAGE), page[0][4], self._capacity.copy()
-        known, full = dict[Any, Any](), set[int]()
+        """Return the first page of a project's runs, and the runs that full lanes hide in it."""
+        size = max(limit, PAGE)
+        if len(page) < size or self._key_columns:
+            return page
+        project_id = page[0][4]
+        room = self._capacity.copy()
+        known: dict[Any, Any] = {}
+        full: set[int] = set()
         for _ in range(PAGES_MAX):
             new = {row[:3]: row for row in page if row[:3] not in known}
             known |= new
-            if len(page) < size or self._key_columns:
+            if len(page) < size:
                 break
-            before = len(full)
-            for lane, count in Counter(
-                (project_id, row[5], row[7]) for row in new.values()
-            ).items():
-                fitting = room.fitting(lane, count)
-                room.take(lane, fitting)
-                full |= {lane[2]} if fitting < count else set()
-            if len(full) == before:
+            filled = _fill(room, (Lane(project_id, row[5], row[7]) for row in new.values()))
+            if filled <= full:
                 break
-            query = _ALERTS if room.is_full(project_id) else _OPEN_LINES
+            # Leave out all lanes that are known to be full, or each of them would cost a page.
+            full |= filled | {lane.number for lane in room.full_lanes(project_id)}
+            query = _ALERTS if room.is_full(project_id) else _OPEN_LANES
             at = (self._now_us, list(self._full), self._labels)
             page = await sql.rows(query, *at, size, project_id, list(full))
         return list(known.values())
 
-    def _line(self, found: Iterable[Any], room: Capacity) -> Iterator[RunKey]:
+    def _taking(self, found: Iterable[Any], room: Capacity) -> Iterator[RunKey]:
         """Return runs of a project, and of each job no more than can be active."""
         chosen: Counter[int] = Counter()
-        for slot_us, job_id, trigger_id, _, project_id, needs_worker, most, line in found:
-            key, lane = RunKey(slot_us, job_id, trigger_id), (project_id, needs_worker, line)
+        for slot_us, job_id, trigger_id, _, project_id, needs_worker, most, number in found:
+            key = RunKey(slot_us, job_id, trigger_id)
+            lane = Lane(project_id, needs_worker, number)
             if key in self._lanes:
                 # It couldn't be claimed and is still queued, so its job or a limit is full.
                 self._full.add(job_id)
-            if job_id in self._full or room.refusal(lane) or chosen[job_id] == most:
+            if job_id in self._full or room.waits_for(lane) or chosen[job_id] == most:
                 continue
             room.take(lane)
             chosen[job_id] += 1
             self._lanes[key] = lane
             yield key
+
+
+def _fill(room: Capacity, lanes: Iterable[Lane]) -> set[int]:
+    """Take room for one run for each of ``lanes``; return the numbers of the lanes that filled."""
+    filled: set[int] = set()
+    for lane, count in Counter(lanes).items():
+        fitting = room.fitting(lane, count)
+        room.take(lane, fitting)
+        if fitting < count:
+            filled.add(lane.number)
+    return filled

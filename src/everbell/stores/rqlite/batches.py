@@ -89,7 +89,8 @@ def _refused(text: str) -> dict[int, str]:
 _DECISIONS = _table("decisions", "place job version cursor next quarantine ranged")
 _CLAIMS = _table("claims", "place decision job slot cause due most is_new project version")
 _MARKS = _table(
-    "marks", "decision job slot state cause reason finished until count project version due"
+    "marks",
+    "decision job slot state cause reason finished until count project version due waited_for",
 )
 _JUDGE_DECISIONS = _REFUSE.format(
     # Claims above the limit of simultaneous runs; slots that already have a row don't count.
@@ -118,9 +119,9 @@ _QUARANTINE = (
 )
 _MARK = (
     "INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,"
-    " due_us, finished_us, until_us, slots) SELECT slot, job, '', project, version, state, cause,"
-    f" reason, due, finished, until, count FROM {_MARKS} WHERE {_ALLOWED.format('decision')}"
-    " ON CONFLICT DO NOTHING"
+    " due_us, finished_us, until_us, slots, waited_for) SELECT slot, job, '', project, version,"
+    f" state, cause, reason, due, finished, until, count, waited_for FROM {_MARKS}"
+    f" WHERE {_ALLOWED.format('decision')} ON CONFLICT DO NOTHING"
 )
 _CLAIM = (
     "INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, token, node,"
@@ -155,7 +156,7 @@ async def decide(
         for mark in it.marks:
             what = (mark.slot_us, mark.state, mark.trigger, mark.reason)
             ended_us = None if mark.state == "queued" else now_us
-            rest = (it.project_id, it.version, mark.due_us or mark.slot_us)
+            rest = (it.project_id, it.version, mark.due_us or mark.slot_us, mark.waited_for)
             decided.append((place, it.job_id, *what, ended_us, mark.until_us, mark.count, *rest))
         for claim in it.claims:
             when = (claim.slot_us, claim.trigger, claim.due_us, claim.max_active)

@@ -45,7 +45,7 @@ class _Step:
     def __init__(self, sql: str, values: Iterable[Any]) -> None:
         self.sql = sql
         self.statement = statement(sql, values)
-        self.is_write = not sql.startswith(("SELECT", "WITH", "PRAGMA"))
+        self.is_write = not sql.lstrip().startswith(("SELECT", "WITH", "PRAGMA"))
         self.result: Result | None = None
         self.error = ""
         self.guards: list[Statement] = []

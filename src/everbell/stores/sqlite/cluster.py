@@ -15,7 +15,7 @@ from everbell.ports.cluster import HeartbeatReply, ShardAssignment
 from everbell.stores import rows
 from everbell.stores.leases import EXTEND_LEASE
 from everbell.stores.shards import packed, unpacked
-from everbell.stores.sqlite import lines
+from everbell.stores.sqlite import lanes
 from everbell.stores.sqlite.presence import Presence
 
 _NAMES = rows.NODE.split(", ")
@@ -102,7 +102,7 @@ def list_nodes(sql: apsw.Cursor) -> list[Node]:
 
 def prune_nodes(sql: apsw.Cursor, before_us: int, *, keeps_names: bool = False) -> int:
     """See ClusterStore.prune_nodes. With ``keeps_names``, the newest node of each name stays."""
-    lines.forget_ended_nodes(sql)
+    lanes.forget_ended_nodes(sql)
     sql.execute(
         "DELETE FROM nodes WHERE state IN ('dead', 'left') AND heartbeat_us < ?"
         " AND (EXISTS (SELECT 1 FROM nodes n WHERE n.host = nodes.host"

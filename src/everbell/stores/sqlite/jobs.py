@@ -20,13 +20,13 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import Job, JobVersion
 from everbell.domain.ledger.decision import UndecidedSlots
-from everbell.domain.projects.sharing import line_of, needs_worker
 from everbell.domain.records import EarlierAction, Hold, ReleaseChoice
+from everbell.domain.runs.lanes import lane_of, needs_worker
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.dialect import SQLITE
 from everbell.stores.finished import finished_terms
-from everbell.stores.sqlite import limits, lines, marks, secrets
+from everbell.stores.sqlite import lanes, limits, marks, secrets
 from everbell.stores.sqlite.work import add_links
 
 _SELECT = f"SELECT {rows.JOB} FROM jobs LEFT JOIN definitions ON job_id = id"
@@ -64,11 +64,12 @@ def add_jobs(
 def _add_job(sql: apsw.Cursor, job: NewJob, now_us: int, job_id: int, *, older: bool) -> Job:
     text = encode(job.definition, for_older=older)
     name = job.definition.name
+    lane = lane_of(job.project_id, job.definition)
     try:
         sql.execute(
             "INSERT INTO jobs (id, uuid, project_id, name, folded_name, version, enabled,"
             " max_active, needs_worker, run_on, copy_of, next_slot_us, created_us, updated_us,"
-            " line) VALUES (?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            " line, lane_hash) VALUES (?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
                 job_id,
                 job.uuid,
@@ -77,13 +78,14 @@ def _add_job(sql: apsw.Cursor, job: NewJob, now_us: int, job_id: int, *, older: 
                 name.casefold(),
                 job.enabled,
                 job.definition.active_limit,
-                needs_worker(job.definition),
+                lane.needs_worker,
                 job.definition.run_on,
                 job.copy_of,
                 job.next_slot_us,
                 now_us,
                 now_us,
-                line_of(job.definition),
+                lane.line,
+                lane.lane_hash,
             ),
         )
     except apsw.ConstraintError as error:
@@ -211,7 +213,7 @@ def change_job(
     text = encode(job.definition, for_older=older)
     if text != stored and job.definition == placeholder(name):
         raise unreadable_definition()
-    lines.set_lines(sql, {job.id: line_of(job.definition)})
+    lanes.set_lanes(sql, {job.id: lane_of(job.project_id, job.definition)})
     earlier = encode_outline(stored, name, for_older=older)
     sql.execute(rows.KEEP_VERSIONS.format(job="?1", text="?2"), (job.id, earlier))
     _store_change(sql, job, (text, encode_outline(text, name, for_older=older)), now_us)
@@ -261,7 +263,7 @@ def delete_job(sql: apsw.Cursor, job_id: int, expected_version: int | None = Non
         raise no_such("job", job_id)
     if expected_version is not None and version != expected_version:
         raise job_changed(job_id, version, expected_version)
-    lines.keep_active_runs(sql, job_id)
+    lanes.keep_active_runs(sql, job_id)
     for table in ("output", "attempts", "runs"):
         sql.execute(f"DELETE FROM {table} WHERE job_id = ?", (job_id,))
     sql.execute("DELETE FROM holds WHERE scope = 'job' AND target_id = ?", (job_id,))

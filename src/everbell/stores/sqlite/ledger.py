@@ -36,7 +36,7 @@ _END_IF = (
 )
 _REQUEUE = (
     "UPDATE runs SET state = 'queued', node = '', claimed_us = NULL, started_us = NULL,"
-    " line = (SELECT line FROM jobs WHERE id = job_id), reason = ?"
+    " (line, lane_hash) = (SELECT line, lane_hash FROM jobs WHERE id = job_id), reason = ?"
 )
 _MAY_START = f" AND EXISTS (SELECT 1 FROM jobs WHERE id = job_id AND {TAKEABLE})"
 STALE = Finished(outcome="stale")
@@ -198,7 +198,7 @@ def _end_without_row(sql: apsw.Cursor, it: Finish) -> Run | None:
         memory_bytes=it.memory_bytes,
     )
     sql.execute(
-        f"INSERT INTO runs ({rows.RUN}) VALUES ({rows.question_marks(26)})", rows.run_values(ended)
+        f"INSERT INTO runs ({rows.RUN}) VALUES ({rows.question_marks(27)})", rows.run_values(ended)
     )
     return ended
 
@@ -349,9 +349,14 @@ def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
             )
             follow(sql, it.then, now_us)
             continue
+        requeue = f"{_REQUEUE}, waited_for = NULL"  # from now on, it waits for another node
+        if it.has_only_waited:
+            sql.execute(f"{requeue} WHERE {_KEY}", (reason, *key_of(run)))
+            marks.skip_of_disabled(sql, run.key.job_id, now_us)
+            continue
         _keep_attempt(sql, found, ("lost", found.started_us, now_us, None, reason))
         sql.execute(
-            f"{_REQUEUE}, attempt = attempt + 1, crashes = crashes + 1 WHERE {_KEY}",
+            f"{requeue}, attempt = attempt + 1, crashes = crashes + 1 WHERE {_KEY}",
             (reason, *key_of(run)),
         )
     list_failures(sql, verdicts)

@@ -11,8 +11,8 @@ from everbell.domain.ledger.decision import ReplacementRun, SlotDecision
 
 _MARK = (
     "INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,"
-    " due_us, finished_us, until_us, slots) VALUES (?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-    " ON CONFLICT DO NOTHING"
+    " due_us, finished_us, until_us, slots, waited_for)"
+    " VALUES (?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING"
 )
 _INSIDE = (
     "SELECT 1 FROM runs WHERE job_id = ? AND slot_us BETWEEN ? AND ? AND trigger_id = '' LIMIT 1"
@@ -48,6 +48,7 @@ def store(
             None if mark.state == "queued" else now_us,
             mark.until_us,
             mark.count,
+            mark.waited_for,
         ),
     )
     if mark.until_us is not None:

@@ -10,12 +10,13 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.projects.sharing import ALERTS, NO_LINE, Capacity, take_turns
+from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import RunKey
+from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
 from everbell.stores import rows, waiting
 from everbell.stores.sqlite import limits
 
-Line = tuple[int, int, Iterator[tuple[int, int, str]]]
+Key = tuple[int, int, str]
 Position = tuple[int, int, int, str]
 """The position of a queued run in its project's queue: due, slot, job, trigger."""
 
@@ -23,7 +24,8 @@ _ORDER = "due_us, slot_us, job_id, trigger_id"
 _ROWS = (
     f"SELECT {_ORDER}, runs.project_id, needs_worker, {rows.MAX_ACTIVE}, limited,"
     f" {rows.MAY_START} AND quarantined = '', run_on,"
-    f" {rows.IGNORES_STOP} OR (enabled = 1 AND parked = ''), jobs.line FROM ({{}})"
+    f" {rows.IGNORES_STOP} OR (enabled = 1 AND parked = ''), {waiting.LANE.format('jobs')}"
+    " FROM ({})"
     " CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = what"
     f" CROSS JOIN jobs ON id = job_id WHERE state = 'queued' AND due_us <= ?1 ORDER BY {_ORDER}"
 )
@@ -79,29 +81,31 @@ class RunSelector:
         self._without = frozenset(self._room.without_jobs)
         self._limits = limits.SharedLimits(sql)
         self._skips: Counter[int] = Counter()
-        self._full_lines: dict[int, set[int]] = {}
+        self._full_lanes: set[Lane] = set()
 
-    def startable(self, limit: int, keys: Sequence[RunKey] | None) -> list[tuple[int, int, str]]:
+    def startable(self, limit: int, keys: Sequence[RunKey] | None) -> list[Key]:
         """Return the keys of queued runs that can start, in the order of their turns."""
-        lines = self._all() if keys is None else self._by_keys(keys)
-        return list(islice(take_turns(lines, self._room), limit))
+        queues = self._all() if keys is None else self._by_keys(keys)
+        return list(islice(take_turns(queues, self._room), limit))
 
-    def _all(self) -> Iterator[Line]:
+    def _all(self) -> Iterator[ProjectQueue[Key]]:
         found = self._sql.execute(_NEXT_PROJECT, (0,)).fetchone()
         while found is not None:
             project_id, due_us = found
-            yield project_id, due_us, self._line(project_id, self._queue(project_id))
+            yield ProjectQueue(
+                project_id, due_us, self._taking(project_id, self._queue(project_id))
+            )
             found = self._sql.execute(_NEXT_PROJECT, (project_id,)).fetchone()
 
-    def _by_keys(self, keys: Iterable[RunKey]) -> Iterator[Line]:
+    def _by_keys(self, keys: Iterable[RunKey]) -> Iterator[ProjectQueue[Key]]:
         wanted = rows.json_list((it.slot_us, it.job_id, it.trigger_id) for it in keys)
         of_project: dict[int, list[Any]] = {}
         found: list[Any] = self._sql.execute(_WANTED, (self._now_us, wanted)).fetchall()
         self._load_capacity(found)
         for row in found:
             of_project.setdefault(row[4], []).append(row)
-        for project_id, line in of_project.items():
-            yield project_id, line[0][0], self._line(project_id, line)
+        for project_id, queued in of_project.items():
+            yield ProjectQueue(project_id, queued[0][0], self._taking(project_id, queued))
 
     def _queue(self, project_id: int) -> Iterator[Any]:
         """Return due runs of a project, oldest first; of long queues, another part at each call."""
@@ -118,7 +122,7 @@ class RunSelector:
         often: list[int] = []
         for _ in range(0, SCAN_MAX, PAGE):
             at = (self._now_us, project_id, *after, SCAN_MAX if often else PAGE)
-            full, queue = rows.json_list(often), self._open_lines(project_id)
+            full, queue = rows.json_list(often), self._open_lanes(project_id)
             page: list[Any] = self._sql.execute(_PAGE.format(queue), (*at, full, PAGE)).fetchall()
             self._load_capacity(page)
             yield from page
@@ -129,19 +133,21 @@ class RunSelector:
             often = [job_id for job_id, times in self._skips.items() if times >= SKIPS_MAX]
         return after
 
-    def _open_lines(self, project_id: int) -> str:
-        """Return the query for a project's queue, without the lines that are known to be full."""
-        full = self._full_lines.get(project_id, set())
+    def _open_lanes(self, project_id: int) -> str:
+        """Return the query for a project's queue, without the lanes that are known to be full."""
+        full = {lane.number for lane in self._full_lanes if lane.project_id == project_id}
         if self._room.is_full(project_id):
-            lines = "-1" if ALERTS in full else str(ALERTS)
+            lanes = "-1" if ALERTS in full else str(ALERTS)
         elif full:
-            numbers = ", ".join(f"{line:d}" for line in sorted(full))
-            lines = f"{waiting.lines_of('?2')} AND number NOT IN ({numbers})"
+            # One full lane was in the way. Otherwise, each of the others would cost a page.
+            full |= {lane.number for lane in self._room.full_lanes(project_id)} - {ANY_LANE}
+            numbers = ", ".join(f"{number:d}" for number in sorted(full))
+            lanes = f"{waiting.lanes_of('?2')} AND number NOT IN ({numbers})"
         else:
             return _QUEUE.format("runs_queued_of", "")
-        return _QUEUE.format("runs_in_line", f" AND line IN ({lines})")
+        return _QUEUE.format("runs_in_lane", f" AND {waiting.LANE.format('runs')} IN ({lanes})")
 
-    def _line(self, project_id: int, found: Iterable[Any]) -> Iterator[tuple[int, int, str]]:
+    def _taking(self, project_id: int, found: Iterable[Any]) -> Iterator[Key]:
         """Yield the runs that can start, and reserve capacity for them."""
         for (
             _,
@@ -155,12 +161,12 @@ class RunSelector:
             is_open,
             run_on,
             serves,
-            line,
+            lane_number,
         ) in found:
-            lane = (project_id, bool(needs_worker), line)
-            if self._room.refusal(lane):
-                if line != NO_LINE:
-                    self._full_lines.setdefault(project_id, set()).add(line)
+            lane = Lane(project_id, bool(needs_worker), lane_number)
+            if self._room.waits_for(lane):
+                if lane_number != ANY_LANE:
+                    self._full_lanes.add(lane)
             elif (
                 not is_open
                 or (run_on and self._labels is not None and run_on not in self._labels)

@@ -15,9 +15,9 @@ from everbell.stores.sqlite import (
     health,
     history,
     jobs,
+    lanes,
     ledger,
     limits,
-    lines,
     needs,
     output,
     projects,
@@ -145,13 +145,14 @@ class SqlStore(Connected):
 
     # --- waiting ---
 
-    set_lines = writes(lines.set_lines)
-    set_blocked_lines = writes(lines.set_blocked_lines)
-    obstacle = reads(lines.obstacle)
-    add_lingering = writes(lines.add_lingering)
-    list_lingering = reads(lines.list_lingering)
-    cancel_lingering = writes(lines.cancel_lingering, affects_claims=True)
-    end_lingering = writes(lines.end_lingering)
+    set_lanes = writes(lanes.set_lanes)
+    set_blocked_lanes = writes(lanes.set_blocked_lanes)
+    blocked_lanes = reads(lanes.blocked_lanes)
+    set_waited_for = writes(lanes.set_waited_for)
+    add_lingering = writes(lanes.add_lingering)
+    list_lingering = reads(lanes.list_lingering)
+    cancel_lingering = writes(lanes.cancel_lingering, affects_claims=True)
+    end_lingering = writes(lanes.end_lingering)
 
     # --- cluster ---
 

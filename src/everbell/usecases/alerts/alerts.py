@@ -33,7 +33,7 @@ from everbell.usecases.alerts.undelivered import report_again
 from everbell.usecases.context import MACHINES, Actor, Services
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.explain_run import last_error
+from everbell.usecases.ledger.run_state import last_error
 from everbell.usecases.projects import projects
 
 log = logging.getLogger(__name__)

@@ -19,7 +19,7 @@ from everbell.domain.ledger.marks import STATES
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.ports.store import RunFilter
 from everbell.usecases.context import Actor, Services, require_on
-from everbell.usecases.ledger.explain_run import last_error
+from everbell.usecases.ledger.run_state import last_error
 
 SEARCHED = 10
 """How many of an alert's newest runs are searched for a message; others had nothing to report."""

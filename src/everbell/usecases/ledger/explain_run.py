@@ -10,9 +10,8 @@ from everbell.core.health.failures import Comparison, compare, last_line, with_l
 from everbell.core.health.health import Examiner
 from everbell.core.pipelines.repair import blocked_by, repair_for, repair_of
 from everbell.core.runs import read_work
-from everbell.core.waiting import obstacle_text
+from everbell.core.waiting import full_limit, lingering_text
 from everbell.domain.agents.agents import is_online
-from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.errors import ScheduleError
 from everbell.domain.job import (
     US,
@@ -27,24 +26,25 @@ from everbell.domain.ledger.why import (
     NO_NODE,
     Summary,
     blocked_text,
+    delay_of,
     is_retired,
     no_node_text,
-    reason_text,
     summarize,
 )
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
 from everbell.domain.run import ACTIVE, Run
 from everbell.domain.runs.keys import is_later, is_replacement
-from everbell.domain.runs.run_rules import ignores_stop
+from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.days_off import moved_note, no_slot_note
 from everbell.domain.times import duration_text, time_text
-from everbell.ports.store import RunFilter, Store
+from everbell.ports.store import RunFilter
 from everbell.ports.work import WorkFilter
 from everbell.usecases.cluster import nodes
 from everbell.usecases.context import LOCAL, Actor, Services, require_on
+from everbell.usecases.ledger.run_state import Explanation, explain_state, is_unstarted
 from everbell.usecases.machines.machines import without_machine
-from everbell.usecases.pipelines.slot_graph import repair_hint, waits_text
+from everbell.usecases.pipelines.slot_graph import repair_hint
 from everbell.usecases.rights.control import stopped_links
 from everbell.usecases.urls.refusals import last_refusal
 
@@ -53,8 +53,6 @@ NAMED_MAX = 3
 """How many of the other active runs the facts name."""
 SLACK_US = 1 * US
 """A time in whole seconds means the slot within that second."""
-SOON_US = 2 * US
-"""A run that is due within this time isn't described as waiting for its time."""
 
 
 class SlotOutcome(Record, frozen=True):
@@ -72,7 +70,7 @@ class Why(Record, frozen=True):
     ``version`` is the job's version at that time; None = the job did not exist. ``beside`` holds
     other runs of the job that were active then. The verdict ends with ``last_line``: that of a
     failed run's error output, or of the check that skipped the run. If the run failed,
-    ``comparison`` has the last success.
+    ``comparison`` has the last success. ``wait``: what the run waits for, or what made it late.
     """
 
     at_us: int
@@ -87,6 +85,7 @@ class Why(Record, frozen=True):
     beside: tuple[Run, ...] = ()
     last_line: str = ""
     comparison: Comparison | None = None
+    wait: Wait | None = None
 
     @property
     def events(self) -> list[str]:
@@ -97,43 +96,7 @@ class Why(Record, frozen=True):
 
 async def why_run(services: Services, run: Run, job: Job) -> str:
     """Return why a run is in its state; for one that has not started, what it waits for now."""
-    now_us, store = services.clock.now_us(), services.store
-    is_unstarted = run.state == "queued" or (run.state == "claimed" and run.started_us is None)
-    if run.cancel_requested or not is_unstarted:
-        return reason_text(run)
-    if is_waiting(run, now_us):
-        return await waits_text(store, job, run, now_us)
-    if run.due_us > now_us + SOON_US:
-        attempt = f"attempt {run.attempt} " if run.attempt > 1 else ""
-        error = await last_error(store, run) if attempt else ""
-        cause = f"; last error: {error}" if error else ""
-        if is_later(run.key) and not attempt:
-            blocked = blocked_text(job, await store.list_holds())
-            cause = f", but {blocked}" if blocked else ""
-        return f"{attempt}starts at {time_text(run.due_us)}{cause}"
-    if run.state == "claimed":
-        return await obstacle_text(store, job) if run.due_us <= now_us else ""
-    if blocked := blocked_text(job, await store.list_holds(), planned=not ignores_stop(run)):
-        return blocked
-    is_test = is_alert(job) and run.trigger == "manual" and not await store.read_input(run.key)
-    if job.definition.active_limit is not None and not is_test:
-        where = RunFilter(job_id=job.id, states=ACTIVE)
-        others = await store.list_runs(where, job.definition.active_limit + 1)
-        # One that is claimed ahead of its time may have ended before anyone has read this.
-        active = [it.id for it in others if it.key != run.key and it.due_us <= now_us]
-        if len(active) >= job.definition.active_limit:
-            return f"waiting for an earlier run of the job to end ({', '.join(active[:3])})"
-    no_node = no_node_text(await store.list_nodes(), now_us)
-    no_machine = await without_machine(store, [job.definition], now_us, job.project_id)
-    return (
-        no_node or no_machine.get(job.name) or await obstacle_text(store, job) or reason_text(run)
-    )
-
-
-async def last_error(store: Store, run: Run) -> str:
-    """Return the error of the last earlier attempt that has a result; "" = there is none."""
-    earlier = reversed(await store.attempts(run.key))
-    return next((one.error for one in earlier if one.state != "lost"), "")
+    return (await explain_state(services, run, job)).text
 
 
 async def why(services: Services, job: Job, at_us: int | None = None, actor: Actor = LOCAL) -> Why:
@@ -186,18 +149,12 @@ class _Explainer:
         before = await self._unscheduled((before_us or 0) + 1, at_us - 1)
         run = None if slot is None else slot.run
         beside = [it for it in await self._active(at_us) if run is None or it.key != run.key]
-        now = blocked
-        if run is not None and run.state == "queued":
-            now = await why_run(self._services, run, self._job)
-        elif not now and (slot is None or run is not None):  # otherwise the outcome says it
-            no_machine = await without_machine(
-                self._store, [self._job.definition], self._now_us, self._job.project_id
-            )
-            now = no_machine.get(self._job.name) or await obstacle_text(self._store, self._job)
         verdict = Summary("", self._no_slot(at_us, version)) if slot is None else slot.summary
-        verdict = await self._with_obstacle(verdict, run)
-        if run is not None and now and is_waiting(run, self._now_us):
+        now, wait = await self._what_waits(slot, blocked)
+        if run is not None and is_waiting(run, self._now_us):
             verdict, now = Summary(run.state, f": it {now}"), blocked
+        elif run is not None and is_unstarted(run) and wait is not None:
+            verdict = summarize(run, self._definition_of(run), wait)
         facts = [f"now: {now}"] if now not in verdict.detail else []
         hint = await self._hint(verdict.state, run, is_blocked=bool(blocked))
         if waiting := await blocked_by(self._store, self._job):
@@ -237,17 +194,42 @@ class _Explainer:
             after=await self._requested(at_us, after_us) or await self._outcome(after_us, blocked),
             beside=tuple(beside),
             last_line=line,
+            wait=wait,
             comparison=await compare(
                 self._store, run, shows_machines=self._actor.project_id is None
             ),
         )
 
-    async def _with_obstacle(self, verdict: Summary, run: Run | None) -> Summary:
-        """Name the limit for which a run waits: its row only says that it waits for a place."""
-        if run is None or (run.state, run.reason) != ("queued", "worker"):
-            return verdict
-        obstacle = await obstacle_text(self._store, self._job)
-        return Summary(verdict.state, f": {obstacle}") if obstacle else verdict
+    async def _what_waits(self, slot: SlotOutcome | None, blocked: str) -> Explanation:
+        """Return what keeps the job from running now, and what the slot waits or waited for."""
+        if slot is None:
+            return Explanation(blocked or await self._why_others_wait())
+        if slot.run is None:  # its summary says why
+            is_due = slot.summary.state == "undecided" and not blocked
+            wait = await full_limit(self._store, self._job, self._now_us) if is_due else None
+            return Explanation(blocked, wait)
+        if is_unstarted(slot.run):
+            state = await explain_state(self._services, slot.run, self._job)
+            if slot.run.state == "queued" or state.wait is not None:
+                return state
+        return Explanation(blocked or await self._why_others_wait(), delay_of(slot.run))
+
+    async def _why_others_wait(self) -> str:
+        """Return what keeps the job's other runs from starting now; "" = nothing does."""
+        job = self._job
+        no_machine = await without_machine(
+            self._store, [job.definition], self._now_us, job.project_id
+        )
+        if text := no_machine.get(job.name) or await lingering_text(self._store, job):
+            return text
+        where = RunFilter(
+            job_id=job.id, states=("queued", "claimed"), to_us=self._now_us, future=None
+        )
+        for run in await self._store.list_runs(where, 1):
+            wait = (await explain_state(self._services, run, job)).wait
+            if wait is not None and wait.setting:
+                return wait.waiting_text
+        return ""
 
     # --- slots, from the schedules of all versions ---
 
@@ -404,7 +386,7 @@ class _Explainer:
         if retry := await self._retry_of(run):
             how = "replaced by" if is_replacement(retry.key) else "retried as"
             facts.append(f"it was {how} run {retry.id} ({retry.state})")
-        if run.reason == "project_limit":
+        if run.reason == Wait.PROJECT_RUNS.reason:
             most = self._services.settings.engine.max_project_runs
             facts.append(f"a node runs at most {most} runs of one project at the same time")
         return facts

@@ -19,6 +19,7 @@ from everbell.domain.ledger.planner import (
     plan,
     skip_marks,
 )
+from everbell.domain.runs.waiting import Wait
 from everbell.domain.schedule import parse_schedule
 from support.cpu import cpu_cost
 
@@ -267,7 +268,7 @@ def test_a_slot_is_skipped_as_backlog_while_the_run_before_it_has_not_started():
 
 
 def hand_on(now_s: float, job: Definition | None = None, **of_due) -> Plan:
-    limits = replace(LIMITS, waits="worker")
+    limits = replace(LIMITS, waits=Wait.NODE)
     return plan(due(**of_due), job or definition(), EVERY_S, T0 + round(now_s * US), limits)
 
 

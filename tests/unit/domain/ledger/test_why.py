@@ -28,11 +28,11 @@ LATE = Run(
         ({"reason": ""}, "succeeded, 7.0 s late"),
         (
             {"state": "failed", "reason": "worker", "code": 1, "error": "disk full"},
-            "failed (code 1), 7.0 s late (waited for a free worker): disk full",
+            "failed (code 1), 7.0 s late (waited for a node that has room for it): disk full",
         ),
         (
-            {"state": "running", "reason": "worker", "node": "n1"},
-            "running, 7.0 s late (waited for a free worker)",
+            {"state": "running", "reason": "worker", "waited_for": "workers", "node": "n1"},
+            "running, 7.0 s late (waited for a free worker; see engine.max_workers)",
         ),
         ({"started_us": SLOT}, "succeeded"),
         (
@@ -58,7 +58,11 @@ def test_the_outcome_of_a_run(changes, words):
         ({"state": "skipped"}, "previous run still active"),
         ({"state": "skipped", "reason": "by_hand: deploy"}, "by a person: deploy"),
         ({"state": "missed", "reason": ""}, "no node started it in time"),
-        ({"state": "queued", "started_us": None, "reason": "worker"}, "waiting for a free worker"),
+        ({"state": "queued", "reason": "worker"}, "waiting for a node that has room for it"),
+        (
+            {"state": "queued", "reason": "worker", "waited_for": "a_later_cause"},
+            "waiting for a node that has room for it",
+        ),
         (
             {"state": "queued", "started_us": None, "reason": "", "attempt": 2},
             "attempt 2 starts at 2027-01-15T08:00:00Z",

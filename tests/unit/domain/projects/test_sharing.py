@@ -5,18 +5,20 @@ import pytest
 from everbell.domain.job import CommandAction, Definition, HttpAction, PythonAction, QueueAction
 from everbell.domain.projects.sharing import (
     Capacity,
-    needs_worker,
+    ProjectQueue,
     take_turns,
 )
+from everbell.domain.runs.lanes import Lane, needs_worker
+from everbell.domain.runs.waiting import Wait
 
 CALL, COMMAND = HttpAction(url="http://x/"), CommandAction(argv=("true",))
-A, B, A_CALLS = (1, True, 0), (2, True, 0), (1, False, 0)
+A, B, A_CALLS = Lane(1, True, 0), Lane(2, True, 0), Lane(1, False, 0)
 
 
-def fill(room: Capacity, lane: tuple[int, bool, int]) -> int:
+def fill(room: Capacity, lane: Lane) -> int:
     """Start runs of a lane until one is refused; return how many were started."""
     count = 0
-    while not room.refusal(lane):
+    while not room.waits_for(lane):
         room.take(lane)
         count += 1
     return count
@@ -51,27 +53,27 @@ def test_beside_others_a_project_leaves_some_workers_free(workers, first, second
 
 def test_ten_greedy_projects_still_leave_a_worker_for_a_new_one():
     room = Capacity(workers=100, connections=0, is_contested=lambda: True)
-    lanes = [(project, True, 0) for project in range(10)]
-    while any(not room.refusal(lane) for lane in lanes):
+    lanes = [Lane(project, True, 0) for project in range(10)]
+    while any(not room.waits_for(lane) for lane in lanes):
         for lane in lanes:
-            if not room.refusal(lane):
+            if not room.waits_for(lane):
                 room.take(lane)
-    assert room.free[True] > 0
-    assert not room.refusal((99, True, 0))
+    assert room.free_workers > 0
+    assert not room.waits_for(Lane(99, True, 0))
 
 
 def test_a_limit_counts_all_runs_of_a_project():
     room = Capacity(workers=9, connections=9, project_most=3)
     room.take(A)
     assert fill(room, A_CALLS) == 2
-    assert room.refusal(A) == "project_limit"
-    assert not room.refusal(B)
-    room.give_back(A)
-    assert not room.refusal(A)
+    assert room.waits_for(A) is Wait.PROJECT_RUNS
+    assert not room.waits_for(B)
+    room.take_place(A, -1)
+    assert not room.waits_for(A)
 
 
 def test_projects_with_the_fewest_runs_begin_then_those_that_wait_longest():
     room = Capacity(workers=9, connections=9)
     room.take(A)
-    lines = [(1, 0, iter("abc")), (2, 7, iter("x")), (3, 5, iter("yz")), (4, 1, iter(""))]
-    assert "".join(take_turns(lines, room)) == "yxazbc"
+    queues = [(1, 0, iter("abc")), (2, 7, iter("x")), (3, 5, iter("yz")), (4, 1, iter(""))]
+    assert "".join(take_turns([ProjectQueue(*queue) for queue in queues], room)) == "yxazbc"

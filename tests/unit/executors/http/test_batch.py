@@ -14,7 +14,7 @@ from support.executor_contract import ListSink, assignment
 
 async def test_a_run_that_is_interrupted_as_the_response_arrives_does_not_affect_the_others():
     action, done = HttpAction(url="http://example.com", batch=True), Outcome(state="succeeded")
-    chunk = Chunk(Shared(action, URL(action.url), bool, b""), None, None, runs_once=False)
+    chunk = Chunk(Shared(action, URL(action.url), bool, b""), None, assignment(action))
     first, second = (BatchedRun(assignment(action), b"{}", ListSink()) for _ in range(2))
     chunk.add(first)
     chunk.add(second)

@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from everbell.executors.http.destinations import CircuitBreaker
+from everbell.domain.runs.destinations import CircuitBreaker
 
 
 def begin(breaker, now_s):

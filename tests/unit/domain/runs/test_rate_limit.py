@@ -1,13 +1,13 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from everbell.executors.http.destinations import RateLimit
+from everbell.domain.runs.destinations import RateLimit
 
 
 def take(limit, now_s):
     if limit.wait_s(now_s):
         return False
-    limit.take()
+    limit.spend(now_s)
     return True
 
 

@@ -1,0 +1,265 @@
+"""Decides when a node may begin a step of a run. A step is a check or an action. Pure.
+
+The node asks before it stores any start, and a step gets all that it needs at once, or nothing:
+
+- a place: a worker if its job needs one, and in any case one of its project's runs;
+- a connection, if it waits for a response (``Capacity`` shares places and connections);
+- a ticket, if it is a request and destinations have a rate limit or a breaker;
+- a thread, if it is a synchronous function.
+
+A refusal names the limit. Executors have no limits of their own, so an admitted step begins.
+Memory and CPU aren't checked here: they stop a node from claiming runs, not from starting them.
+Times are seconds of a monotonic clock.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+
+from everbell.domain.job import Action, HttpAction, Job, Record
+from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.projects.sharing import DESTINATIONS_MAX, Capacity
+from everbell.domain.run import Outcome, RunKey
+from everbell.domain.runs.destinations import (
+    CircuitBreaker,
+    Destination,
+    RateLimit,
+    Ticket,
+    destination_name,
+)
+from everbell.domain.runs.lanes import Lane, callback_lane, lane_of, target_of
+from everbell.domain.runs.waiting import Wait
+from everbell.domain.secrets.references import names_in
+
+SOON_S = 0.5
+"""A node claims the runs that a rate limit or a breaker lets through within this time. That spans
+two searches of the queue, and ends before the node would return the runs as stuck."""
+
+
+class Step(Record, frozen=True, gc=False):
+    """What a check or an action needs.
+
+    ``lane``: that of its job, in which it waits and takes its place.
+    ``connection``: the destination for which its connection counts; None = it needs none.
+    ``origin``: the URL of its request, without the path; "" = it is no HTTP request.
+    ``batch``: steps with the same value can share a request; None = it needs its own.
+    """
+
+    lane: Lane
+    connection: Lane | None = None
+    origin: str = ""
+    batch: Hashable | None = None
+    needs_thread: bool = False
+
+
+Steps = tuple[Step, ...]
+"""The steps that a run still has to take: its check, if that is to come, and its action."""
+
+
+def steps_of(job: Job, uses_thread: Callable[[Action], bool]) -> Steps:
+    """Return what the check of a job needs, if it has one, and what its action needs."""
+    definition = job.definition
+    lane = lane_of(job.project_id, definition)
+
+    def step(action: Action) -> Step:
+        kind = kind_of(action)
+        if kind.needs_worker:
+            return Step(lane=lane, needs_thread=uses_thread(action))
+        if kind.sends_messages or kind.runs_elsewhere:
+            return Step(lane=lane)
+        target = target_of(action)
+        connection = lane if definition.check is None else callback_lane(job.project_id, target)
+        if not isinstance(action, HttpAction):
+            return Step(lane=lane, connection=connection)
+        batch = _batch_of(job, action) if action.batch else None
+        return Step(lane=lane, connection=connection, origin=target, batch=batch)
+
+    if definition.check is None:
+        return (step(definition.action),)
+    return step(definition.check), step(definition.action)
+
+
+def _batch_of(job: Job, action: HttpAction) -> Hashable:
+    """Return what runs have in common if the executor can send them in one request."""
+    request = (action.url, action.method, tuple(sorted(action.headers.items())), action.format)
+    rules = (action.success, job.definition.delivery)
+    return job.project_id, request, rules, names_in(job.definition)
+
+
+class Refusal(Record, frozen=True):
+    """Why a run has to wait, and after how many seconds to ask again; None = when a step ends."""
+
+    wait: Wait
+    ask_again_s: float | None = None
+
+
+class Permit(Record, frozen=True, gc=False):
+    """All that a step of a run has taken. ``is_reserved``: its connection is in the reserve."""
+
+    key: RunKey
+    step: Step
+    is_reserved: bool
+    ticket: Ticket | None
+
+
+class Limits(Record, frozen=True):
+    """The settings that ``Capacity`` doesn't have: ``python.threads``, and those of callbacks."""
+
+    threads: int
+    rate: float = 0.0
+    burst: int = 1
+    batch_max: int = 1
+    breaker_failures: int = 0
+    breaker_open_s: float = 0.0
+
+
+class Admission:
+    """Knows every limit on starting a run on one node.
+
+    ``stuck_threads`` counts the threads that have outlived their run.
+    ``on_breaker_changed`` is called when a destination is paused, tested or resumed.
+    ``destinations``: those with a rate limit or a breaker, by name, the least recently used first.
+    """
+
+    def __init__(
+        self,
+        capacity: Capacity,
+        limits: Limits,
+        *,
+        stuck_threads: Callable[[], int] = lambda: 0,
+        on_breaker_changed: Callable[[Destination], None] = lambda _: None,
+    ) -> None:
+        self.capacity = capacity
+        self.destinations: OrderedDict[str, Destination] = OrderedDict()
+        self._limits = limits
+        self._has_tickets = limits.rate > 0 or limits.breaker_failures > 0
+        self._stuck_threads = stuck_threads
+        self._on_breaker_changed = on_breaker_changed
+        self._busy_threads = 0
+
+    def refusal(self, steps: Steps, now_s: float) -> Refusal | None:
+        """Return why the first of a run's steps can't begin; None = it can. This takes nothing.
+
+        A check only begins if its action could too, so that its result is still true then.
+        """
+        self.capacity.recent.expire(now_s)
+        for step in steps:
+            if self._has_tickets and step.origin:
+                refusal = self._destination_refusal(step, now_s)
+                if refusal is not None:
+                    return refusal
+            wait = self.capacity.waits_for_place(step.lane)
+            if wait is None and step.connection is not None:
+                wait = self.capacity.waits_for_connection(step.connection)
+            if wait is None and step.needs_thread and self._free_threads() <= 0:
+                wait = Wait.THREADS
+            if wait is not None:
+                return Refusal(wait=wait)
+        return None
+
+    def admit(self, key: RunKey, step: Step, now_s: float) -> Permit:
+        """Take all that a step needs. Call this right after ``refusal`` has returned None."""
+        self.capacity.take_place(step.lane)
+        is_reserved = False
+        if step.connection is not None:
+            is_reserved = self.capacity.take_connections(step.connection) > 0
+            self.capacity.recent.on_called(step.connection, now_s)
+        if step.needs_thread:
+            self._busy_threads += 1
+        ticket = None
+        if self._has_tickets and step.origin:
+            ticket = self._ticket(step, now_s)
+            ticket.add_holder(key)
+        return Permit(key=key, step=step, is_reserved=is_reserved, ticket=ticket)
+
+    def on_outcome(self, permit: Permit, outcome: Outcome, now_s: float) -> None:
+        """Note how a step has ended. That decides how much of the reserve its destination gets."""
+        destination = permit.step.connection
+        if destination is None:
+            return
+        if outcome.state == "timed_out":
+            self.capacity.recent.on_timed_out(destination, now_s)
+        elif outcome.code is not None or outcome.state == "succeeded":
+            self.capacity.recent.on_answered(destination, now_s)
+
+    def release(self, permit: Permit) -> None:
+        """Give back all that a step has taken."""
+        step = permit.step
+        self.capacity.take_place(step.lane, -1)
+        if step.connection is not None:
+            self.capacity.give_back_connection(step.connection, is_reserved=permit.is_reserved)
+        if step.needs_thread:
+            self._busy_threads -= 1
+        if permit.ticket is not None:
+            permit.ticket.remove_holder(permit.key)
+
+    def startable_soon(self, steps: Steps, now_s: float) -> int | None:
+        """Return how many runs with these steps are worth claiming; None = as many as fit.
+
+        The search of the queue asks ``capacity`` about the runs' lane. This adds the other limits.
+        """
+        counts = (self._startable_soon(step, now_s) for step in steps)
+        return min((count for count in counts if count is not None), default=None)
+
+    def _startable_soon(self, step: Step, now_s: float) -> int | None:
+        # The connections of a job with a check don't count for its lane, so the search misses them.
+        connection = None if step.connection == step.lane else step.connection
+        if connection is not None and self.capacity.waits_for_connection(connection):
+            return 0
+        if step.needs_thread:
+            free = self._free_threads()
+            # A few more than are free, so that a thread never waits for the database.
+            return free + self._limits.threads // 4 + 1 if free > 0 else 0
+        if not (self._has_tickets and step.origin):
+            return None
+        destination = self._destination(step, now_s)
+        if destination.breaker is not None and destination.state != "closed":
+            return 1 if destination.breaker.wait_s(now_s) <= SOON_S else 0
+        if destination.rate is None:
+            return None
+        runs_per_request = 1 if step.batch is None else self._limits.batch_max
+        return destination.rate.tokens_within(SOON_S, now_s) * runs_per_request
+
+    def _free_threads(self) -> int:
+        # Python can't kill a thread. New ones replace those that are stuck, up to twice the limit.
+        most = self._limits.threads
+        return min(most, 2 * most - self._stuck_threads()) - self._busy_threads
+
+    def _destination_refusal(self, step: Step, now_s: float) -> Refusal | None:
+        destination = self._destination(step, now_s)
+        if self._open_ticket(destination, step) is not None:
+            return None
+        if destination.breaker is not None and (wait_s := destination.breaker.wait_s(now_s)):
+            return Refusal(wait=Wait.BREAKER, ask_again_s=wait_s)
+        if destination.rate is not None and (wait_s := destination.rate.wait_s(now_s)):
+            return Refusal(wait=Wait.RATE, ask_again_s=wait_s)
+        return None
+
+    def _ticket(self, step: Step, now_s: float) -> Ticket:
+        destination = self._destination(step, now_s)
+        shared = self._open_ticket(destination, step)
+        return shared or Ticket(destination, step.batch, self._on_breaker_changed)
+
+    def _open_ticket(self, destination: Destination, step: Step) -> Ticket | None:
+        """Return the ticket of a batch that isn't sent yet, and has room for one more run."""
+        ticket = destination.open_batches.get(step.batch)
+        has_room = ticket is not None and len(ticket.holders) < self._limits.batch_max
+        return ticket if has_room else None
+
+    def _destination(self, step: Step, now_s: float) -> Destination:
+        name = destination_name(step.origin)
+        if name not in self.destinations:
+            self.destinations[name] = self._new_destination(name, now_s)
+            if len(self.destinations) > DESTINATIONS_MAX:
+                self.destinations.popitem(last=False)
+        self.destinations.move_to_end(name)
+        return self.destinations[name]
+
+    def _new_destination(self, name: str, now_s: float) -> Destination:
+        limits = self._limits
+        breaker = None
+        if limits.breaker_failures:
+            breaker = CircuitBreaker(limits.breaker_failures, limits.breaker_open_s)
+        rate = RateLimit(limits.rate, limits.burst, now_s) if limits.rate else None
+        return Destination(name, breaker, rate)

@@ -1,0 +1,47 @@
+"""Builds the ``Admission`` of a node from its settings, and logs what its breakers do."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+
+from everbell.config.schema import Settings
+from everbell.domain.projects.sharing import Capacity
+from everbell.domain.runs.admission import Admission, Limits
+from everbell.domain.runs.destinations import Destination
+
+log = logging.getLogger(__name__)
+
+
+def new_admission(
+    settings: Settings, *, is_contested: Callable[[], bool], stuck_threads: Callable[[], int]
+) -> Admission:
+    """Return the limits of a node. ``is_contested`` says whether there are several projects."""
+    callbacks = settings.callbacks
+    capacity = Capacity(
+        workers=settings.engine.max_workers,
+        connections=callbacks.max_connections,
+        project_most=settings.engine.max_project_runs,
+        is_contested=is_contested,
+    )
+    limits = Limits(
+        threads=settings.python.threads,
+        rate=callbacks.rate,
+        burst=callbacks.burst,
+        batch_max=callbacks.batch_max,
+        breaker_failures=callbacks.breaker_failures,
+        breaker_open_s=callbacks.breaker_open,
+    )
+    log_change = partial(_log_breaker, open_s=callbacks.breaker_open)
+    return Admission(capacity, limits, stuck_threads=stuck_threads, on_breaker_changed=log_change)
+
+
+def _log_breaker(destination: Destination, open_s: float) -> None:
+    if destination.state == "open":
+        text = "callbacks to %s are paused for %g s: %d requests in a row failed"
+        log.warning(text, destination.name, open_s, destination.failures)
+    elif destination.state == "half_open":
+        log.info("sending one callback to %s to check whether it responds again", destination.name)
+    else:
+        log.info("callbacks to %s resume: it responds again", destination.name)
