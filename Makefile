@@ -127,7 +127,7 @@ bench-region: setup ## 10,000,000 stored jobs and 1,000 callbacks each second: t
 bench-redis: test-setup ## three nodes on PostgreSQL, with and without Redis: ten minutes
 	$(BIN)/python bench/redis_bench.py $(ARGS)
 
-bench-outage: test-setup ## 100,000 callbacks to a service that is down (ARGS=--postgres, or --one-time)
+bench-outage: test-setup ## callbacks beside services that are down or hang, and on a slow node (ARGS=--postgres, or --one-time)
 	$(BIN)/python bench/outage.py $(ARGS)
 
 bench-attacks: setup ## lateness of a quiet project's jobs under attack (ARGS=--quick: five minutes)

@@ -353,7 +353,20 @@ def http_api_page() -> str:
     return ROUTES.sub(lambda found: f"{found[1]}\n{routes}\n{found[2]}", page)
 
 
+CAUSES = re.compile(r"(<!-- causes -->\n).*?(<!-- end of causes -->)", re.DOTALL)
+
+
+def waiting_page() -> str:
+    """Return the page about waiting with a current table of causes."""
+    waits = import_module("everbell.domain.runs.waiting").Wait
+    rows = [[f"`{wait.code}`", wait.text, wait.setting and f"`{wait.setting}`"] for wait in waits]
+    causes = table(["code", "the run waits for", "setting"], rows)
+    page = (DOCS / "explanation" / "waiting.md").read_text()
+    return CAUSES.sub(lambda found: f"{found[1]}\n{causes}\n{found[2]}", page)
+
+
 PAGES = {
+    "explanation/waiting.md": waiting_page,
     "reference/config.md": config_page,
     "reference/cli.md": cli_page,
     "reference/http-api.md": http_api_page,

@@ -1,16 +1,17 @@
 """Whichever limit of a node is full, other jobs run, alerts arrive, and no work is lost."""
 
+import asyncio
 from itertools import pairwise
 
 import msgspec
 import pytest
 
 from everbell.config.schema import Settings
-from everbell.domain.job import NotifyAction, Retry
+from everbell.domain.job import US, HttpAction, NotifyAction, Retry
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects
 from support.effort import EFFORT
-from support.receivers import HEALTHY, SICK, THREAD, call, play
+from support.receivers import HEALTHY, OTHERS, SICK, THREAD, call, play
 
 LIMITS = {
     "engine.max_queue": 1,
@@ -87,3 +88,100 @@ def test_a_full_limit_stops_nothing_else_and_loses_no_work(limit, mix):
             assert all(b - a > 2 / LIMITS[limit] - 0.05 for a, b in pairwise(thirds))
 
     play(story, {limit: LIMITS[limit], **WITH_EACH})
+
+
+SAME_LINE = [("127.1.1.10", "fails"), ("127.1.2.135", "ok")]
+SOON = "@at 2027-01-15T08:00:05Z"
+WAITING = {
+    "plain": {"action": call(SICK, "plain")},
+    "once": {"action": call(SICK, "once"), "delivery": "at_most_once"},
+    "batch": {"action": call(SICK, "batch", batch=True), "delivery": "at_most_once"},
+    "checked": {"action": call(SICK, "checked"), "check": call(HEALTHY, "check")},
+}
+"""Kinds of one-time work, all for one destination."""
+
+
+async def pause(world):
+    asyncio.get_running_loop().block(8)
+
+
+async def kill(world):
+    await world.kill()
+
+
+@pytest.mark.parametrize("fault", [kill, pause])
+@pytest.mark.parametrize("kind", WAITING)
+def test_runs_that_only_wait_survive_any_number_of_kills_and_pauses(kind, fault):
+    async def story(world):
+        jobs = [await world.job(f"job{n}", schedule=SOON, **WAITING[kind]) for n in range(24)]
+        await world.clock.sleep(5)
+        for _ in range(world.settings.engine.max_crashes + 2):
+            # Just after a request, the node has claims that wait, and none is in flight.
+            await world.until_next_request(SICK)
+            await world.clock.sleep(0.2)
+            await fault(world)
+        await world.until(lambda: len(world.done[kind]) >= len(jobs), 90)
+        await world.clock.sleep(2)
+        ledger = [run for job in jobs for run in await world.ledger(job)]
+        assert sorted(world.arrived[kind]) == sorted(run.id for run in ledger)
+        assert {run.state for run in ledger} == {"succeeded"}
+        is_certain = WAITING[kind].get("delivery") == "at_most_once"
+        assert max(run.crashes for run in ledger) <= (0 if is_certain else 1)
+        assert all(b - a > 0.45 for a, b in pairwise(world.requests[SICK]))
+
+    play(story, {"callbacks.rate": 2, "callbacks.burst": 1, "callbacks.batch_max": 2})
+
+
+@pytest.mark.parametrize("has_many_projects", [False, True])
+def test_destinations_that_hang_take_no_connection_from_those_that_answer(has_many_projects):
+    async def story(world):
+        async def add(name, port, path, **fields):
+            project = (
+                await projects.create(world.services, LOCAL, name) if has_many_projects else None
+            )
+            return await world.job(name, call(port, path), project and project.name, **fields)
+
+        for port in OTHERS[:6]:
+            job = await add(f"hangs{port}", port, "hangs", overlap="allow", timeout_s=10)
+            await world.request(job, 120)
+            await world.clock.sleep(0.1)
+        customers = [
+            await add(f"ok{port}", port, "ok", schedule="*/5 * * * * *") for port in OTHERS[6:16]
+        ]
+        await world.clock.sleep(25)
+        assert len(world.done["ok"]) == 5 * len(customers)
+        for job in customers:
+            runs = await world.ledger(job)
+            assert max(run.finished_us - run.key.slot_us for run in runs) < US // 10
+        assert 90 <= world.most_hanging <= 100
+
+    play(story, {"callbacks.max_connections": 100})
+
+
+def test_a_paused_destination_stops_no_other_although_release_1_3_gave_them_one_line():
+    async def story(world):
+        dead, healthy = (HttpAction(url=f"http://{host}:8000/{path}") for host, path in SAME_LINE)
+        asyncio.get_running_loop().servers[8000] = asyncio.get_running_loop().servers[SICK]
+        await world.request(await world.job("dead", dead, overlap="allow"), 300)
+        await world.clock.sleep(3)
+        await world.request(await world.job("healthy", healthy, overlap="allow"), 12)
+        await world.clock.sleep(1)
+        assert len(world.done["ok"]) == 12
+
+    play(story, {"callbacks.breaker_failures": 1, "callbacks.max_connections": 10})
+
+
+def test_a_node_whose_handshakes_delay_its_polls_sends_slowly():
+    async def story(world):
+        async def poll_slowly():
+            await world.clock.sleep(0.05)
+            return await world.store.change_counter()
+
+        world.database.change_counter = poll_slowly
+        asyncio.get_running_loop().handshake_s = 0.1
+        for number in range(100):
+            await world.job(f"job{number}", call(SICK, "ok"), schedule=SOON)
+        await world.until(lambda: len(world.done["ok"]) >= 100, 25)
+        assert len(set(world.done["ok"])) == len(world.done["ok"]) == 100
+
+    play(story)

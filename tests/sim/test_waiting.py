@@ -11,35 +11,11 @@ from everbell.shapes.job import Draft
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status
 from everbell.usecases.jobs import jobs
-from everbell.usecases.ledger.explain_run import why, why_run
 from everbell.usecases.projects import projects
 from everbell.usecases.runs import runs
 from support.contracts.making import new_run
 from support.effort import EFFORT
 from support.receivers import HEALTHY, SICK, THREAD, call, play
-
-
-@pytest.mark.parametrize(
-    ("setting", "value", "action"),
-    [
-        ("callbacks.rate", 0.1, call(SICK, "ok")),
-        ("callbacks.breaker_failures", 1, call(SICK, "fails")),
-        ("callbacks.max_connections", 2, call(SICK, "hangs")),
-        ("python.threads", 1, THREAD),
-    ],
-)
-def test_why_names_the_setting_that_a_run_waits_for(setting, value, action):
-    async def story(world):
-        job = await world.job("job", action, overlap="allow")
-        for _ in range(2):
-            [run] = await world.request(job)
-            await world.clock.sleep(4)
-        assert setting in await why_run(world.services, await world.store.get_run(run.key), job)
-        assert setting in (await why(world.services, job)).blocked
-        examiner = Examiner(world.store, world.clock.now_us())
-        assert setting in (await examiner.facts(job)).wait_text
-
-    play(story, {setting: value, "callbacks.burst": 1})
 
 
 def test_many_retries_wait_in_the_database_unless_their_claim_protects_something(monkeypatch):

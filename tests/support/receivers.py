@@ -29,6 +29,8 @@ from support.virtual_network import NetworkLoop
 
 BASE_US = 1_800_000_000_000_000
 SICK, HEALTHY = 8001, 8002
+OTHERS = range(9000, 9200)
+"""The ports of further destinations."""
 THREAD = PythonAction(function="receivers:work", app="test")
 
 
@@ -78,17 +80,23 @@ class World:
         for key, value in settings.items():
             section, name = key.split(".")
             sections[section][name] = value
-        self.settings = settings = msgspec.convert(sections, Settings)
+        self.settings = msgspec.convert(sections, Settings)
         self.clock, self.load, self.store = SimClock(BASE_US), Load(), SqliteStore.in_memory()
-        self.database = Database(self.store)
         self.arrived, self.done, self.requests = (defaultdict(list) for _ in range(3))
         self._recovered, self._threads_may_end = asyncio.Event(), threading.Event()
         self.about_node = []
+        self.most_hanging = self._hanging = 0
+        self._entropy = SimEntropy("x")
+        self._new_node()
+
+    def _new_node(self):
+        settings = self.settings
+        self.database = Database(self.store)
         functions = Functions()
         functions.add("test", describe(THREAD.function, self._work))
         executors = build_executors(settings, self.clock, "1", functions, store=self.database)
         self._threads = executors["python"]._threads
-        shared = {"clock": self.clock, "entropy": SimEntropy("x"), "secret_key": b"k" * 32}
+        shared = {"clock": self.clock, "entropy": self._entropy, "secret_key": b"k" * 32}
         parts = NodeDependencies(
             store=self.database,
             load=self.load,
@@ -122,9 +130,25 @@ class World:
         if path == "fails" and not self._recovered.is_set():
             return web.Response(status=503)
         if path == "hangs":
-            await self._recovered.wait()
+            self._hanging += 1
+            self.most_hanging = max(self.most_hanging, self._hanging)
+            try:
+                await self._recovered.wait()
+            finally:
+                self._hanging -= 1
         self.done[path] += ids
         return web.Response()
+
+    async def kill(self):
+        """Kill the node, which stores nothing more, and start a new one."""
+        self.database.is_down = True
+        for service in self.node.services():
+            await service.stop()
+        self.node.run_loop.abandon()
+        for executor in self.node.dependencies.executors.values():
+            await executor.close()
+        self._new_node()
+        await self.node.start()
 
     def recover(self):
         self.load.is_high = False
@@ -141,6 +165,12 @@ class World:
     async def ledger(self, job):
         return await self.store.list_runs(RunFilter(job_id=job.id), 10_000)
 
+    async def until_next_request(self, port):
+        count = len(self.requests[port])
+        async with asyncio.timeout(60):
+            while len(self.requests[port]) == count:
+                await self.clock.sleep(0.05)
+
     async def until(self, condition, seconds):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -154,7 +184,7 @@ def play(story, settings=None):
     async def whole():
         loop, world = asyncio.get_running_loop(), World(settings or {})
         server = web.Server(world.receive, handler_cancellation=True, access_log=None)
-        loop.servers = dict.fromkeys((SICK, HEALTHY), server)
+        loop.servers = dict.fromkeys((SICK, HEALTHY, *OTHERS), server)
         loop.threads_are_busy = world.threads_are_busy
         await world.node.start()
         try:

@@ -24,17 +24,23 @@ class NetworkLoop(asyncio.SelectorEventLoop):
     """Jumps to the next timer when no socket has data, unless ``threads_are_busy``.
 
     ``servers`` has a protocol factory for each port that accepts connections.
+    ``handshake_s``: how long each new connection blocks the loop, as TLS does on a slow machine.
     """
 
     def __init__(self):
         self.threads_are_busy = bool
         self._clock = _Selector(lambda: self.threads_are_busy())
         self.servers = {}
+        self.handshake_s = 0.0
         self._called = {}
         super().__init__(self._clock)
 
     def time(self):
         return self._clock.now
+
+    def block(self, seconds):
+        """Let time pass in which nothing runs."""
+        self._clock.now += seconds
 
     async def sock_connect(self, sock, address):
         if address[1] not in self.servers:
@@ -42,6 +48,7 @@ class NetworkLoop(asyncio.SelectorEventLoop):
         self._called[sock] = self.servers[address[1]]
 
     async def create_connection(self, protocol_factory, *, sock, **options):
+        self.block(self.handshake_s)
         server = self._called.pop(sock)
         sock.close()
         near, far = socket.socketpair()

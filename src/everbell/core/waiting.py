@@ -14,13 +14,16 @@ async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> 
 
     ``node_id``: the machine that has claimed the run; "" = any that can run the job.
     """
+    blocked_lanes = await store.blocked_lanes(lane_of(job.project_id, job.definition))
+    if not blocked_lanes and not job.definition.run_on:  # agents only run bound jobs
+        return None
     machines = {
         node.id: node
         for node in await store.list_nodes()
         if is_online(node, now_us) and can_run(node, job.definition, job.project_id)
-        if node_id in {"", node.id}
+        if node.id == node_id or (not node_id and node.state != "draining")
     }
-    for blocked in await store.blocked_lanes(lane_of(job.project_id, job.definition)):
+    for blocked in blocked_lanes:
         if blocked.node in machines:
             return blocked.wait
     # An agent reports its workers with each sync, and has no other limit.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from everbell.domain.runs.lanes import ANY_LANE, ANY_PROJECT, Lane
+from everbell.domain.runs.lanes import ALERTS, ANY_LANE, ANY_PROJECT, Lane
 from everbell.domain.runs.waiting import BlockedLane, Wait
 from everbell.engine.inflight import InFlight
 from everbell.ports.clock import Clock
@@ -18,6 +18,12 @@ LASTS_S = 2.0
 has room for a moment again and again, and it is still what the runs wait for."""
 STORED_MAX = 200
 """Each change writes all rows of the node again."""
+_KINDS = (
+    Lane(ANY_PROJECT, needs_worker=True, number=ANY_LANE),
+    Lane(ANY_PROJECT, needs_worker=False, number=ANY_LANE),
+    Lane(ANY_PROJECT, needs_worker=False, number=ALERTS),
+)
+"""All runs that need a worker, all that need a connection, and all messages to people."""
 
 
 class _Seen(NamedTuple):
@@ -48,8 +54,10 @@ class BlockedLanes:
 
     def wait_of(self, lane: Lane) -> Wait | None:
         """Return the limit that has blocked a lane until just now; None = there was none."""
+        # The last check may be old: the database was unavailable, or the process was suspended.
+        since_s = self._clock.monotonic() - LASTS_S
         for blocked in lane.with_wider_lanes():
-            if blocked in self._seen:
+            if blocked in self._seen and self._seen[blocked].last_s > since_s:
                 return self._seen[blocked].wait
         return None
 
@@ -78,14 +86,13 @@ class BlockedLanes:
         # The search of the queue passes over full lanes, so this node may have none of their runs.
         blocked = capacity.full_lanes() | ready.blocked()
         busy_projects = {attempt.run.project_id for attempt in self._inflight.running.values()}
-        for needs_worker in (False, True):
-            everything = Lane(ANY_PROJECT, needs_worker, ANY_LANE)
-            wait = self._overload() or capacity.waits_for(everything)
-            if wait is not None:
+        for everything in _KINDS:
+            overload = None if everything.number == ALERTS else self._overload()
+            if wait := overload or capacity.waits_for(everything):
                 blocked[everything] = wait
                 continue
             for project_id in busy_projects:
-                of_project = Lane(project_id, needs_worker, ANY_LANE)
+                of_project = everything._replace(project_id=project_id)
                 if wait := capacity.waits_for(of_project):
                     blocked[of_project] = wait
         return blocked

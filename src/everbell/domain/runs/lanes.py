@@ -60,8 +60,8 @@ class Lane(NamedTuple):
 
     def with_wider_lanes(self) -> tuple[Lane, ...]:
         """Return this lane, then the ones that stand for its project and for all projects."""
-        if self.number == ALERTS:
-            return (self,)  # messages to people pass the limits of other runs
+        if self.number == ALERTS:  # messages to people pass the limits of other runs
+            return self, self._replace(project_id=ANY_PROJECT)
         of_project = self._replace(number=ANY_LANE)
         return self, of_project, of_project._replace(project_id=ANY_PROJECT)
 

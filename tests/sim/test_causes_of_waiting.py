@@ -1,0 +1,221 @@
+"""Each cause of waiting is named while a run waits for it, and after the run has started late."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import pytest
+from msgspec.structs import replace
+
+from everbell.core.health.health import Examiner
+from everbell.domain.job import Action, Needs, NotifyAction, PythonAction
+from everbell.domain.ledger.why import summarize
+from everbell.domain.projects import sharing
+from everbell.domain.runs.waiting import Wait
+from everbell.usecases import views
+from everbell.usecases.context import LOCAL
+from everbell.usecases.health.status import status
+from everbell.usecases.ledger.explain_run import why
+from everbell.usecases.projects import projects
+from support.contracts.making import claimed, node
+from support.receivers import HEALTHY, SICK, THREAD, call, play
+
+SLOT = "@at 2027-01-15T08:00:06Z"
+HANGS, OK = call(SICK, "hangs"), call(SICK, "ok")
+
+
+class Case(NamedTuple):
+    """With these settings, ``count`` runs of ``filler`` leave no room for a run of ``action``."""
+
+    settings: dict
+    filler: Action
+    action: Action
+    count: int = 1
+    has_other_project: bool = False
+
+
+LIMITS = {
+    Wait.WORKERS: Case({"engine.max_workers": 1}, THREAD, THREAD),
+    Wait.WORKER_SHARE: Case({"engine.max_workers": 2}, THREAD, THREAD, has_other_project=True),
+    Wait.PROJECT_RUNS: Case({"engine.max_project_runs": 1}, HANGS, THREAD),
+    Wait.THREADS: Case({"python.threads": 1}, THREAD, THREAD),
+    Wait.CONNECTIONS: Case({"callbacks.max_connections": 1}, HANGS, call(HEALTHY, "ok")),
+    Wait.RESERVE: Case({"callbacks.max_connections": 4}, HANGS, OK, count=2),
+    Wait.RATE: Case({"callbacks.rate": 0.05, "callbacks.burst": 1}, OK, OK),
+    Wait.BREAKER: Case({"callbacks.breaker_failures": 1}, call(SICK, "fails"), OK),
+    Wait.MEMORY: Case({"node.max_memory": 100}, OK, OK),
+    Wait.CPU: Case({"node.max_cpu": 50}, OK, OK),
+}
+
+
+async def explained(world, job):
+    """Return the answer of `why`, as the API gives it."""
+    return views.why(await why(world.services, await world.store.get_job(job.id)), job)
+
+
+@pytest.mark.parametrize("is_manual", [False, True], ids=["scheduled", "manual"])
+@pytest.mark.parametrize("wait", LIMITS, ids=lambda wait: wait.code)
+def test_the_setting_is_named_while_a_run_waits_and_after_a_late_start(wait, is_manual):
+    case = LIMITS[wait]
+
+    async def story(world):
+        await projects.create(world.services, LOCAL, "own")
+        if case.has_other_project:
+            await projects.create(world.services, LOCAL, "other")
+            await world.request(await world.job("other", call(HEALTHY, "other"), "other"))
+        filler = await world.job("filler", case.filler, "own", overlap="allow", timeout_s=99)
+        await world.request(filler, case.count)
+        world.load.is_high = True
+        job = await world.job("job", case.action, "own", schedule=None if is_manual else SLOT)
+        await world.clock.sleep(6)
+        if is_manual:
+            await world.request(job)
+        await world.clock.sleep(3)
+
+        answer = await explained(world, job)
+        assert (answer.wait.code, answer.wait.setting) == (wait.code, wait.setting)
+        assert wait.setting in answer.verdict
+        for run in await world.ledger(job):
+            assert (run.started_us, run.attempt) == (None, 1)
+            waiting = (await status(world.services, LOCAL)).waiting
+            [shown] = [listed for listed in waiting if listed.id == run.id]
+            assert wait.setting in shown.why
+            facts = await Examiner(world.store, world.clock.now_us()).facts(job)
+            assert facts.wait_text == wait.waiting_text
+
+        world.recover()
+        await world.clock.sleep(40)
+        answer = await explained(world, job)
+        assert answer.state == "succeeded"
+        if not is_manual:
+            assert answer.verdict.endswith(f"late ({wait.waited_text})")
+            assert answer.wait.code == wait.code
+            assert answer.slot.run.reason in {"", wait.reason}
+
+    play(story, case.settings)
+
+
+@pytest.mark.parametrize("limit", [Wait.WORKERS, Wait.RESERVE], ids=lambda wait: wait.code)
+def test_a_full_limit_is_not_blamed_if_no_run_waits_for_it(limit):
+    case = LIMITS[limit]
+
+    async def story(world):
+        job = await world.job("job", case.filler, overlap="allow")
+        await world.request(job, case.count)
+        await world.clock.sleep(5)
+        answer = await explained(world, job)
+        assert (answer.state, answer.blocked, answer.wait) == ("running", "", None)
+
+    play(story, case.settings)
+
+
+async def behind_other_alerts(world):
+    hanging = NotifyAction(to=(HANGS.url,))
+    for number in range(sharing.ALERT_PLACES):
+        await world.request(await world.job(f"alert{number}", hanging))
+    job = await world.job("job", hanging)
+    await world.request(job)
+    return job
+
+
+async def beyond_the_queue_of_the_node(world):
+    async def claim_nothing(*_, **__):
+        return []
+
+    world.database.take_queued = claim_nothing
+    await world.job("first", OK, schedule=SLOT)
+    await world.job("second", OK, schedule=SLOT)
+    return await world.job("job", OK, schedule=SLOT)
+
+
+async def bound_to_a_machine_that_is_off(world):
+    job = await world.job("job", OK, run_on="backup")
+    await world.request(job)
+    return job
+
+
+async def without_its_function(world):
+    world.services.checks["python"] = lambda _: None
+    return await world.job("job", PythonAction(function="other:work", app="other"), schedule=SLOT)
+
+
+async def beside_a_node_that_only_schedules(world):
+    return await world.job("job", OK, schedule=SLOT)
+
+
+async def behind_its_earlier_run(world):
+    job = await world.job("job", HANGS, overlap="queue", schedule=SLOT)
+    await world.request(job)
+    return job
+
+
+async def behind_its_queued_run(world):
+    return await world.job("job", OK, overlap="queue", schedule="5,6 0 8 * * *")
+
+
+async def under_a_full_shared_limit(world):
+    await world.request(await world.job("other", HANGS, limits=("db",)))
+    job = await world.job("job", OK, limits=("db",))
+    await world.clock.sleep(1)
+    await world.request(job)
+    return job
+
+
+async def after_a_job_that_hangs(world):
+    await world.job("first", HANGS, schedule="6 0 8 * * *")
+    return await world.job("job", OK, schedule="6 0 8 * * *", needs=Needs(jobs=("first",)))
+
+
+async def on_a_node_that_died(world):
+    await world.store.heartbeat(node("dead"))
+    await world.store.leave("dead", world.clock.now_us())
+    job = await world.job("job", OK, schedule=SLOT)
+    await claimed(world.store, job, "dead")
+    await world.clock.sleep(8)
+    return job
+
+
+class Story(NamedTuple):
+    """``make_wait`` returns a job whose latest run waits ten seconds later."""
+
+    make_wait: Callable
+    settings: dict | None = None
+
+
+ONLY_SCHEDULES = {"node.roles": ["scheduler"]}
+OTHER_CAUSES = {
+    Wait.ALERT_PLACES: Story(behind_other_alerts),
+    Wait.NODE_QUEUE: Story(beyond_the_queue_of_the_node, {"engine.max_queue": 1}),
+    Wait.MACHINE: Story(bound_to_a_machine_that_is_off),
+    Wait.FUNCTION: Story(without_its_function),
+    Wait.NODE: Story(beside_a_node_that_only_schedules, ONLY_SCHEDULES),
+    Wait.OVERLAP: Story(behind_its_earlier_run),
+    Wait.QUEUE: Story(behind_its_queued_run, ONLY_SCHEDULES),
+    Wait.SHARED_LIMIT: Story(under_a_full_shared_limit),
+    Wait.NEEDED_JOBS: Story(after_a_job_that_hangs),
+    Wait.NODE_DIED: Story(on_a_node_that_died, ONLY_SCHEDULES),
+}
+
+
+@pytest.mark.parametrize("wait", OTHER_CAUSES, ids=lambda wait: wait.code)
+def test_each_other_cause_is_named_while_a_run_waits(wait):
+    async def story(world):
+        job = await OTHER_CAUSES[wait].make_wait(world)
+        await world.clock.sleep(10)
+        answer = await explained(world, job)
+        assert (answer.state, answer.wait.code) == ("queued", wait.code)
+
+    play(story, OTHER_CAUSES[wait].settings)
+
+
+def test_a_run_that_leaves_a_silent_agent_says_so():
+    async def story(world):
+        job = await world.job("job", OK)
+        [run] = await world.request(job)
+        moved = replace(run, attempt=2, reason=Wait.AGENT_SILENT.reason)
+        assert Wait.AGENT_SILENT.waiting_text in summarize(moved, job.definition).text
+
+    play(story)
+
+
+def test_every_cause_has_a_test():
+    assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT} == set(Wait)
