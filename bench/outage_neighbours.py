@@ -152,7 +152,7 @@ def on_an_eighth_of_a_core(node: psutil.Process) -> Iterator[None]:
 
 
 async def starved(site: Installation) -> dict[str, Any]:
-    """Count the HTTPS calls that arrive within 40 seconds, and within five minutes."""
+    """Count the HTTPS calls that arrive within 40 seconds, and within two minutes."""
     arrived_s: dict[str, float] = {}
 
     async def receive(request: web.BaseRequest) -> web.Response:
@@ -173,7 +173,7 @@ async def starved(site: Installation) -> dict[str, Any]:
             )
             await sleep_until(due_s - 1)
             with on_an_eighth_of_a_core(node):
-                while len(arrived_s) < CALLS and time.time() < due_s + 300:
+                while len(arrived_s) < CALLS and time.time() < due_s + 120:
                     await asyncio.sleep(0.5)
             await asyncio.sleep(1)
     return {

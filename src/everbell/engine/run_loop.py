@@ -45,6 +45,7 @@ from everbell.engine.lanes import LocalRun
 from everbell.engine.lingering import LingeringWork
 from everbell.engine.loads import Loads
 from everbell.engine.needs import WaitingRuns
+from everbell.engine.pacing import Pacer
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.quarantine import Quarantine
 from everbell.engine.queued_runs import NEVER_US, QueuedRuns
@@ -60,9 +61,6 @@ SLOTS_PER_PASS = 20_000
 """How many slots to decide before other services get their turn; an outage leaves many."""
 FAIR_SHARE_DIVISOR = 10
 """A project with more than a tenth of the due jobs must not delay the others."""
-CALLBACKS_PER_GROUP = 50
-TURNS_PER_GROUP = 4
-"""After a group of callbacks, turns of the event loop pass, so the next reuses its connections."""
 NO_SLOTS = Share(shards=(), behind_us=1 << 60)
 """The share of a node that decides no slots."""
 
@@ -140,7 +138,7 @@ class RunLoop(Service):
         self.lingering = LingeringWork(clock, dependencies, self.inflight, self.claims, events)
         self._share: Share | None = None
         self._can_start = True
-        self._will_start = False
+        self._pacer = Pacer(clock, self.start_ready)
         self.deciding = asyncio.Lock()
         """Held while this loop decides slots or claims runs, until the database has answered."""
         self._nothing_runs = asyncio.Event()
@@ -404,7 +402,7 @@ class RunLoop(Service):
             self._events.on_active()  # the reporter says what they wait for, and returns them
 
     def _on_room(self) -> None:
-        self._start_after(1)
+        self._start_soon()
         if self._has_overdue:
             self.poll_now()
 
@@ -412,9 +410,12 @@ class RunLoop(Service):
 
     def start_ready(self) -> None:
         """Start due runs while their limits have room and the lease holds."""
-        inflight, callbacks = self.inflight, 0
-        if not self._can_start or not inflight.count("ready") or not self._events.may_start():
+        inflight = self.inflight
+        if not self._can_start or not inflight.count("ready") or self._pacer.is_pausing:
             return
+        if not self._events.may_start():
+            return
+        callbacks_left = self._pacer.group_size()
         loop = asyncio.get_running_loop()
         may_be_late = self.blocked_lanes.has_any()
         while admitted := inflight.ready.start_next(inflight.running):
@@ -426,9 +427,10 @@ class RunLoop(Service):
                 self._nothing_runs.clear()
                 self._events.on_active()
             attempt.task = loop.create_task(self._execute(attempt))
-            callbacks += not local.lane.needs_worker
-            if callbacks == CALLBACKS_PER_GROUP:
-                self._start_after(TURNS_PER_GROUP)
+            if not local.lane.needs_worker:
+                callbacks_left -= 1
+            if not callbacks_left:
+                self._pacer.pause_after_group()
                 break
 
     def _note_wait(self, local: LocalRun) -> None:
@@ -440,18 +442,9 @@ class RunLoop(Service):
             local.run = replace(local.run, waited_for=wait.code)
             self.finisher.waited(local.run)
 
-    def _start_after(self, turns: int) -> None:
-        """Call ``start_ready`` after turns of the event loop: once, however many runs end."""
-        if not self._will_start and self.inflight.count("ready"):
-            self._will_start = True
-            asyncio.get_running_loop().call_soon(self._next_turn, turns - 1)
-
-    def _next_turn(self, turns_left: int) -> None:
-        self._will_start = False
-        if turns_left:
-            self._start_after(turns_left)
-        else:
-            self.start_ready()
+    def _start_soon(self) -> None:
+        if self.inflight.count("ready"):
+            self._pacer.start_soon()
 
     async def _execute(self, attempt: Attempt) -> None:
         """Execute one attempt. Runs as a separate task."""
@@ -490,7 +483,7 @@ class RunLoop(Service):
             self._events.on_failure("execution", error)
         finally:
             self._end_attempt(attempt)
-            self._start_after(1)
+            self._start_soon()
 
     def _end_attempt(self, attempt: Attempt) -> None:
         """Remove an attempt that has ended, and give back its permit."""

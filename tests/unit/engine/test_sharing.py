@@ -162,4 +162,4 @@ def test_a_burst_of_callbacks_starts_in_small_groups_so_that_connections_are_reu
 
     monkeypatch.setattr(InFlight, "begin", counted)
     story(tell, callbacks=1000)
-    assert list(starts.values()) == [50, 50, 20]
+    assert list(starts.values()) == [8, 9, 10, 11, 12, 13, 14, 15, 16, 12]

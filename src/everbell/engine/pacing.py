@@ -1,0 +1,65 @@
+"""Starts a burst of callbacks in groups, and in smaller groups while the node is short of CPU."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from everbell.ports.clock import Clock
+
+GROUP_MIN = 8
+"""A burst begins with this many callbacks, which then open the connections that others reuse."""
+GROUP_MAX = 50
+GROWTH = 1.125
+"""The cost of a handshake only shows a few groups later, so groups must not grow too fast."""
+BURST_GAP_S = 1.0
+"""After this long without a whole group, a new burst begins. Idle connections close about then."""
+TURNS_PER_GROUP = 4
+"""After a group of callbacks, turns of the event loop pass, so the next reuses its connections."""
+SLOW_S = 0.2
+"""If those turns take longer, the node is overloaded. Each callback that finds no open connection
+then needs a handshake, which costs far more than the call. Many of them at once would delay the
+node's polls and heartbeats, and use up the timeouts of the callbacks."""
+
+
+class Pacer:
+    """Calls ``start`` after turns of the event loop: once, however often that is requested."""
+
+    def __init__(self, clock: Clock, start: Callable[[], None]) -> None:
+        self._size = GROUP_MIN
+        self.is_pausing = False
+        """Whether a whole group has just started, so that the next one has to wait."""
+        self._clock = clock
+        self._start = start
+        self._turns_left = 0
+        self._paused_at_s = 0.0
+
+    def group_size(self) -> int:
+        """Return how many callbacks one call of ``start`` may begin."""
+        if self._clock.monotonic() - self._paused_at_s > BURST_GAP_S:
+            self._size = GROUP_MIN
+        return self._size
+
+    def start_soon(self) -> None:
+        """Call ``start`` in the next turn, unless a call is already planned."""
+        if not self._turns_left:
+            self._turns_left = 1
+            asyncio.get_running_loop().call_soon(self._on_turn)
+
+    def pause_after_group(self) -> None:
+        """Call ``start`` when the group that has just started has had its turns."""
+        self.start_soon()
+        self._turns_left = TURNS_PER_GROUP
+        self.is_pausing = True
+        self._paused_at_s = self._clock.monotonic()
+
+    def _on_turn(self) -> None:
+        self._turns_left -= 1
+        if self._turns_left:
+            asyncio.get_running_loop().call_soon(self._on_turn)
+            return
+        if self.is_pausing:
+            self.is_pausing = False
+            is_slow = self._clock.monotonic() - self._paused_at_s > SLOW_S
+            self._size = GROUP_MIN if is_slow else min(int(self._size * GROWTH), GROUP_MAX)
+        self._start()

@@ -1,0 +1,27 @@
+"""Groups of callbacks grow while the event loop is quick, and shrink when it is slow."""
+
+import asyncio
+
+from everbell.engine.pacing import BURST_GAP_S, GROUP_MAX, GROUP_MIN, SLOW_S, Pacer
+from support.hand_clock import HandClock
+
+
+async def test_groups_are_small_at_the_start_of_a_burst_and_after_slow_turns():
+    clock = HandClock()
+    started = asyncio.Event()
+    pacer = Pacer(clock, started.set)
+
+    async def size_after_groups(count, turns_s=0.0):
+        for _ in range(count):
+            started.clear()
+            pacer.pause_after_group()
+            clock.at += turns_s
+            await started.wait()
+        return pacer.group_size()
+
+    assert pacer.group_size() == GROUP_MIN
+    assert await size_after_groups(30) == GROUP_MAX
+    assert await size_after_groups(1, 2 * SLOW_S) == GROUP_MIN
+    assert await size_after_groups(30) == GROUP_MAX
+    clock.at += 2 * BURST_GAP_S
+    assert pacer.group_size() == GROUP_MIN
