@@ -416,7 +416,7 @@ export interface JobOut {
   failures: number
 }
 
-/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. `work` is in a single run, and in lists if `include` names it. */
+/** A run. `until` and `count` describe several slots in one row. `parent` is the id of the previous run in a chain. `why` explains in words why the run is in its state: its error, what it waits for, or why it didn't run. `node_name` is in lists only if `include` names it. `needs` is only in a single run, with the present state of the jobs that it needs; `downstream` only on request. `matching_line` is what `grep` found. `work` is in a single run, and in lists if `include` names it. `waited_for` is the code of the last limit that has delayed the run. */
 export interface RunOut {
   id: string
   job_id: number
@@ -1023,7 +1023,7 @@ export interface FindingOut {
   why: string
 }
 
-/** Why a job ran, or didn't: `verdict` in one sentence, and `facts` about it. The verdict consists of `state` (that of the run, `scheduled`, `undecided`, or empty) and `detail`. `blocked`: what prevents the job from running now. `hint`: a command that helps. `slot` is the slot at that time, `before` and `after` are the nearest ones; `beside` contains runs that were active then; `version` is the version of the definition at that time. `wait`: what the run waits for, or what made it late. */
+/** Why a job ran, or didn't: `verdict` in one sentence, and `facts` about it. The verdict consists of `state` (that of the run, `scheduled`, `undecided`, or empty) and `detail`. `blocked`: what prevents the job from running now. `hint`: a command that helps. `slot` is the slot at that time, `before` and `after` are the nearest ones; `beside` contains runs that were active then; `version` is the version of the definition at that time. `wait`: what the run waits for, or what made it late; otherwise, the limit that another run of the job waits for. */
 export interface WhyOut {
   job_id: number
   job: string

@@ -16,6 +16,7 @@ from everbell.usecases.context import LOCAL
 from everbell.usecases.health.status import status
 from everbell.usecases.ledger.explain_run import why
 from everbell.usecases.projects import projects
+from everbell.web.rows import run_row
 from support.contracts.making import claimed, node
 from support.receivers import HEALTHY, SICK, THREAD, call, play
 
@@ -86,10 +87,11 @@ def test_the_setting_is_named_while_a_run_waits_and_after_a_late_start(wait, is_
         await world.clock.sleep(40)
         answer = await explained(world, job)
         assert answer.state == "succeeded"
-        if not is_manual:
-            assert answer.verdict.endswith(f"late ({wait.waited_text})")
-            assert answer.wait.code == wait.code
-            assert answer.slot.run.reason in {"", wait.reason}
+        assert answer.verdict.endswith(f"late ({wait.waited_text})")
+        assert answer.wait.code == answer.slot.run.waited_for == wait.code
+        assert answer.slot.run.reason in {"", wait.reason}
+        [run] = await world.ledger(job)
+        assert wait.waited_text in run_row(run, job, length=None).says
 
     play(story, case.settings)
 

@@ -473,6 +473,7 @@ class Run(Record, frozen=True, kw_only=True):
     lists only if ``include`` names it. ``needs`` is only in a single run, with the present
     state of the jobs that it needs; ``downstream`` only on request. ``matching_line`` is what
     ``grep`` found. ``work`` is in a single run, and in lists if ``include`` names it.
+    ``waited_for`` is the code of the last limit that has delayed the run.
     """
 
     id: str
@@ -1072,7 +1073,8 @@ class Why(Record, frozen=True, kw_only=True):
     and ``detail``. ``blocked``: what prevents the job from running now. ``hint``: a command
     that helps. ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest
     ones; ``beside`` contains runs that were active then; ``version`` is the version of the
-    definition at that time. ``wait``: what the run waits for, or what made it late.
+    definition at that time. ``wait``: what the run waits for, or what made it late; otherwise,
+    the limit that another run of the job waits for.
     """
 
     job_id: int = 0

@@ -121,7 +121,8 @@ class WhyOut(Out, frozen=True, kw_only=True):
     ``detail``. ``blocked``: what prevents the job from running now. ``hint``: a command that helps.
     ``slot`` is the slot at that time, ``before`` and ``after`` are the nearest ones; ``beside``
     contains runs that were active then; ``version`` is the version of the definition at that time.
-    ``wait``: what the run waits for, or what made it late.
+    ``wait``: what the run waits for, or what made it late; otherwise, the limit that another run of
+    the job waits for.
     """
 
     job_id: int

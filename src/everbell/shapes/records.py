@@ -185,7 +185,8 @@ class RunOut(Out, frozen=True, kw_only=True):
     its state: its error, what it waits for, or why it didn't run. ``node_name`` is in lists
     only if ``include`` names it. ``needs`` is only in a single run, with the present state of the
     jobs that it needs; ``downstream`` only on request. ``matching_line`` is what ``grep`` found.
-    ``work`` is in a single run, and in lists if ``include`` names it.
+    ``work`` is in a single run, and in lists if ``include`` names it. ``waited_for`` is the code of
+    the last limit that has delayed the run.
     """
 
     id: str

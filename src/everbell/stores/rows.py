@@ -158,8 +158,8 @@ _IS_LATE = (
 )
 COUNTS = (
     f"SELECT slot_us / {{step}}, project_id, state, cause, {_IS_LATE}, sum(slots), min(slot_us),"
-    " max(coalesce(until_us, slot_us)), max(error), max(reason) FROM {runs}"
-    " WHERE trigger_id = '' AND {where} GROUP BY 1, 2, 3, 4, 5"
+    " max(coalesce(until_us, slot_us)), max(error), max(reason), max(waited_for)"
+    " FROM {runs} WHERE trigger_id = '' AND {where} GROUP BY 1, 2, 3, 4, 5"
 )
 _TOOK = "CASE WHEN state <> 'lost' AND finished_us >= started_us THEN finished_us - started_us END"
 _HAS_FAILED = f"state IN {STATES['failed']}"

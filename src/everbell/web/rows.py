@@ -9,10 +9,9 @@ from typing import NamedTuple
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.ledger.marks import WRONG, Mark, lateness_us, mark_of
-from everbell.domain.ledger.why import delay_of, reason_text
+from everbell.domain.ledger.why import delay_of, reason_text, shows_lateness
 from everbell.domain.records import Hold
 from everbell.domain.run import Run
-from everbell.domain.runs.keys import is_later
 from everbell.usecases.holds import held_by
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.runs import future_runs
@@ -104,15 +103,11 @@ def run_row(run: Run, job: Job | None, *, length: int | None = TEXT_LENGTH) -> R
         words.append(_TRIGGERS[run.trigger])
     if run.attempt > 1 and run.finished_us is not None:
         words.append(f"after {run.attempt} attempts")
-    if mark == "late":
+    if mark in {"ran", "late", "caught_up", "running"} and not run.cancel_requested:
         wait = delay_of(run)
         why = "" if wait is None else wait.waited_text
-    elif mark in {"ran", "late", "caught_up", "running"} and not run.cancel_requested:
-        why = ""
-    late_us, took = (
-        lateness_us(run) if is_later(run.key) or not run.key.trigger_id else None,
-        took_s(run),
-    )
+    late_us = lateness_us(run) if shows_lateness(run) else None
+    took = took_s(run)
     return RunRow(
         run,
         mark,

@@ -12,6 +12,8 @@ from starlette.responses import Response, StreamingResponse
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import US, Job
 from everbell.domain.jobs.script_hints import silence_hint
+from everbell.domain.ledger.why import wait_in_reason
+from everbell.domain.reasons import NEEDS
 from everbell.domain.run import FINAL, UNFINISHED, Attempt, Run
 from everbell.ports.store import RunFilter
 from everbell.usecases import holds, views
@@ -106,11 +108,18 @@ async def show_run(visit: Visit) -> Response:
         lines=log.shown(lines[:-1], lines[-1]) if is_open else log.shown(lines),
         names=await nodes.names(services, actor, (run.node, *(it.node for it in earlier))),
         origin=_ORIGINS[run.trigger],
+        note=_note(run),
         parameters=given and msgspec.json.encode(given).decode()[:PARAMETERS_LENGTH],
         followers=await _followers(visit, run, job),
         graph=draw(await slot_graph.run_graph(services, actor, job, run)),
         near=await row(visit, job, held),
     )
+
+
+def _note(run: Run) -> str:
+    """Return the reason that a person gave for a run."""
+    is_code = run.reason == NEEDS or wait_in_reason(run) is not None
+    return run.reason_parts.text if run.key.trigger_id and not is_code else ""
 
 
 async def _followers(visit: Visit, run: Run, job: Job) -> list[tuple[Run, Job]]:

@@ -125,6 +125,9 @@ def title(times: Times, group: Sequence[Stretch]) -> str:
     first, last_us, slots = group[0], group[-1].last_us, sum(it.slots for it in group)
     what = WORDS[first.mark]
     why = f": {visible(first.why[:WHY_LENGTH])}" if first.why else ""
+    if first.why.startswith(what):  # as in "waiting for a free worker"
+        what = why.removeprefix(": ")
+        why = ""
     if slots == 1:
         return f"{times.when(first.first_us)}, {what}{why}"
     until = times.clock(last_us)

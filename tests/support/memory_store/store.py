@@ -138,6 +138,7 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
                 last_us=max(run.until_us or run.key.slot_us for run in runs),
                 error=max(run.error for run in runs),
                 reason=max(run.reason for run in runs),
+                waited_for=max((run.waited_for for run in runs if run.waited_for), default=None),
             )
             for key, runs in groups.items()
         ]

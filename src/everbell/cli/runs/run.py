@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from everbell.cli.api import Api
     from everbell.client.base import Output
     from everbell.client.records import Run
+from everbell.domain.ledger.marks import LATE_US
+from everbell.domain.runs.waiting import WAIT_BY_CODE
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -59,6 +61,7 @@ DETAILS: list[Column] = [
     ("NEEDS", "needs"),
 ]
 ONLY_FOR_PEOPLE: list[Column] = [
+    ("WAITED FOR", "waited_for"),
     ("CPU MS", "cpu_ms"),
     ("MEMORY", "memory_bytes"),
     ("WORK ID", "first_run"),
@@ -172,6 +175,8 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
         if data["parent"]:
             data["parent"] = _named(api.call("runs_get", data["parent"])["data"])
         data["memory_bytes"] = data.get("memory_bytes") and size(data["memory_bytes"])
+        is_late = (data["lateness_ms"] or 0) * 1000 > LATE_US
+        data["waited_for"] = _wait_text(data.get("waited_for")) if is_late else None
         data["needs"] = [f"{it['job']} ({it['state']})" for it in data.get("needs", ())]
         data["then"] = [_named(one) for one in _followers(api, data)]
         if (work := data.get("work")) and work["id"] != data["id"]:
@@ -180,6 +185,12 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
             data["deciding_run"] = f"{work['state']} (run {work['run']})"
         answer = {"data": data}
     print_record(answer, [*DETAILS, *ONLY_FOR_PEOPLE] if state().form == "table" else DETAILS)
+
+
+def _wait_text(code: str | None) -> str | None:
+    """Return a cause of waiting in words. A newer server may know further codes."""
+    wait = WAIT_BY_CODE.get(code or "")
+    return code if wait is None else wait.text_with_setting
 
 
 def _named(run: dict[str, Any]) -> str:

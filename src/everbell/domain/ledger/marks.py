@@ -43,7 +43,8 @@ class RunCount(Record, frozen=True, gc=False):
     """The planned slots of a project that are alike and begin in one step of time.
 
     ``step`` counts from the epoch. The slots are between ``first_us`` and ``last_us``; a row for a
-    range of slots counts in the step of its first one. ``error`` and ``reason`` are examples.
+    range of slots counts in the step of its first one. ``error``, ``reason`` and
+    ``waited_for`` are examples.
     """
 
     step: int
@@ -56,6 +57,7 @@ class RunCount(Record, frozen=True, gc=False):
     last_us: int
     error: str = ""
     reason: str = ""
+    waited_for: str | None = None
 
     @property
     def mark(self) -> Mark:

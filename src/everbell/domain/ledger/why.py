@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.job import US, Definition, Job, PythonAction
-from everbell.domain.ledger.marks import LATE_US, planned_us
+from everbell.domain.ledger.marks import LATE_US, lateness_us, planned_us
 from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, START_URL
 from everbell.domain.records import Hold, Node
@@ -78,7 +78,7 @@ def reason_text(run: Run) -> str:
         return wait.waiting_text
     if run.attempt > 1 and run.started_us is None:
         return f"attempt {run.attempt} starts at {time_text(run.due_us)}"
-    return "" if _wait_in_reason(run) else run.reason_parts.text
+    return "" if wait_in_reason(run) else run.reason_parts.text
 
 
 class Summary(NamedTuple):
@@ -130,8 +130,8 @@ def _misfire_text(definition: Definition) -> str:
 
 
 def _lateness_text(run: Run) -> str:
-    """Return how late a planned run started and why, if it was over a second late, or early."""
-    if run.started_us is None or (run.key.trigger_id and not is_later(run.key)):
+    """Return how late a run started and why, if it was over a second late, or early."""
+    if run.started_us is None or not shows_lateness(run):
         return ""
     at_us = planned_us(run)
     if at_us - run.started_us > US:
@@ -145,9 +145,14 @@ def _lateness_text(run: Run) -> str:
     return f", {f'{late_s:.1f} s' if late_s < 60 else duration_text(int(late_s))} late{reason}"
 
 
+def shows_lateness(run: Run) -> bool:
+    """Return whether a run can be late: it had a planned time, or it has waited for a limit."""
+    return not run.key.trigger_id or is_later(run.key) or run.waited_for is not None
+
+
 def delay_of(run: Run) -> Wait | None:
     """Return why a run started late; None = it didn't, or the cause is unknown."""
-    if run.started_us is None or run.started_us - planned_us(run) <= LATE_US:
+    if not shows_lateness(run) or (lateness_us(run) or 0) <= LATE_US:
         return None
     wait = stored_wait(run)
     # Such a run isn't due before the jobs that it needs have ended, so they can't make it late.
@@ -156,10 +161,11 @@ def delay_of(run: Run) -> Wait | None:
 
 def stored_wait(run: Run) -> Wait | None:
     """Return what a run waits or waited for, according to its row; None = nothing is known."""
-    return WAIT_BY_CODE.get(run.waited_for or "") or _wait_in_reason(run)
+    return WAIT_BY_CODE.get(run.waited_for or "") or wait_in_reason(run)
 
 
-def _wait_in_reason(run: Run) -> Wait | None:
+def wait_in_reason(run: Run) -> Wait | None:
+    """Return the cause that a run's ``reason`` names; None = it is a note, or about its end."""
     if has_waited(run):
         return Wait.NEEDED_JOBS
     # Release 1.0.0 stored a user's note as it was, and `queue` or `limit` could be one.

@@ -75,10 +75,14 @@ class Wait(Enum):
         self.obstacle = self.value.obstacle
 
     @property
+    def text_with_setting(self) -> str:
+        """Its text, followed by its setting if it has one."""
+        return f"{self.text} ({self.setting})" if self.setting else self.text
+
+    @property
     def waiting_text(self) -> str:
         """What to say about a run that waits for this now."""
-        advice = f" ({self.setting})" if self.setting else ""
-        return f"waiting for {self.text}{advice}"
+        return f"waiting for {self.text_with_setting}"
 
     @property
     def waited_text(self) -> str:

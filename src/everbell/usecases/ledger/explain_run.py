@@ -70,7 +70,8 @@ class Why(Record, frozen=True):
     ``version`` is the job's version at that time; None = the job did not exist. ``beside`` holds
     other runs of the job that were active then. The verdict ends with ``last_line``: that of a
     failed run's error output, or of the check that skipped the run. If the run failed,
-    ``comparison`` has the last success. ``wait``: what the run waits for, or what made it late.
+    ``comparison`` has the last success. ``wait``: what the run waits for, or what made it late;
+    otherwise, the limit that another run of the job waits for.
     """
 
     at_us: int
@@ -203,7 +204,7 @@ class _Explainer:
     async def _what_waits(self, slot: SlotOutcome | None, blocked: str) -> Explanation:
         """Return what keeps the job from running now, and what the slot waits or waited for."""
         if slot is None:
-            return Explanation(blocked or await self._why_others_wait())
+            return Explanation(blocked) if blocked else await self._why_others_wait()
         if slot.run is None:  # its summary says why
             is_due = slot.summary.state == "undecided" and not blocked
             wait = await full_limit(self._store, self._job, self._now_us) if is_due else None
@@ -212,24 +213,25 @@ class _Explainer:
             state = await explain_state(self._services, slot.run, self._job)
             if slot.run.state == "queued" or state.wait is not None:
                 return state
-        return Explanation(blocked or await self._why_others_wait(), delay_of(slot.run))
+        others = Explanation(blocked) if blocked else await self._why_others_wait()
+        return Explanation(others.text, delay_of(slot.run) or others.wait)
 
-    async def _why_others_wait(self) -> str:
-        """Return what keeps the job's other runs from starting now; "" = nothing does."""
+    async def _why_others_wait(self) -> Explanation:
+        """Return what keeps the job's other runs from starting now; its text may be empty."""
         job = self._job
         no_machine = await without_machine(
             self._store, [job.definition], self._now_us, job.project_id
         )
         if text := no_machine.get(job.name) or await lingering_text(self._store, job):
-            return text
+            return Explanation(text)
         where = RunFilter(
             job_id=job.id, states=("queued", "claimed"), to_us=self._now_us, future=None
         )
         for run in await self._store.list_runs(where, 1):
             wait = (await explain_state(self._services, run, job)).wait
             if wait is not None and wait.setting:
-                return wait.waiting_text
-        return ""
+                return Explanation(wait.waiting_text, wait)
+        return Explanation("")
 
     # --- slots, from the schedules of all versions ---
 

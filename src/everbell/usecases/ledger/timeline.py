@@ -129,6 +129,7 @@ def _stretch(job: Job, it: RunCount) -> Stretch:
         trigger=it.trigger,
         error=it.error,
         reason=it.reason,
+        waited_for=it.waited_for,
     )
     return Stretch(it.mark, it.first_us, it.last_us, it.slots, reason_text(first), first)
 
