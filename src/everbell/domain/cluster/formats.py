@@ -56,7 +56,7 @@ _FIELDS: tuple[dict[type[Record], str], ...] = (
         Definition: "pins first_day",
         job.Pin: "name at_us calendar_us is_shared",
     },
-    {},
+    {job.PythonAction: "of own_kwargs"},
 )
 """The records and fields that each released format added."""
 
