@@ -366,7 +366,7 @@ def test_kills_and_a_pause_only_affect_runs_whose_request_is_in_flight(cluster, 
 
 def is_drained(node: NodeProcess) -> bool:
     """Return whether the node itself knows that it must take no runs."""
-    return any(note.startswith("drained:") for note in get(node, "/readyz")["notes"])
+    return any(note.startswith("drained:") for note in get(node, "/readyz").get("notes", ()))
 
 
 class MixedCluster:
