@@ -17,6 +17,7 @@ from installation import Installation
 from outage_backlog import callback, copy_runs
 
 from support.certificates import make_certificates
+from support.free_ports import free_port
 
 CUSTOMERS = 100
 HANGING = 30
@@ -38,9 +39,10 @@ async def destinations(
     """Listen on this many ports, and yield them."""
     protocol = web.Server(handler, handler_cancellation=True, access_log=None)
     listen = asyncio.get_running_loop().create_server
-    servers = [await listen(protocol, "127.0.0.1", 0, backlog=4096, ssl=tls) for _ in range(count)]
+    ports = [free_port() for _ in range(count)]  # port 0 could get the one that the node will use
+    servers = [await listen(protocol, "127.0.0.1", port, backlog=4096, ssl=tls) for port in ports]
     try:
-        yield [server.sockets[0].getsockname()[1] for server in servers]
+        yield ports
     finally:
         for server in servers:
             server.close()

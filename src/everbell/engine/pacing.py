@@ -27,8 +27,7 @@ class Pacer:
 
     def __init__(self, clock: Clock, start: Callable[[], None]) -> None:
         self._size = GROUP_MIN
-        self.is_pausing = False
-        """Whether a whole group has just started, so that the next one has to wait."""
+        self._is_pausing = False
         self._clock = clock
         self._start = start
         self._turns_left = 0
@@ -40,6 +39,14 @@ class Pacer:
             self._size = GROUP_MIN
         return self._size
 
+    def must_wait(self) -> bool:
+        """Return whether no run may start until the last group has had its turns.
+
+        Groups only reach their full size on a node that keeps up. There, a run that comes due
+        during a burst starts at once.
+        """
+        return self._is_pausing and self._size < GROUP_MAX
+
     def start_soon(self) -> None:
         """Call ``start`` in the next turn, unless a call is already planned."""
         if not self._turns_left:
@@ -48,9 +55,11 @@ class Pacer:
 
     def pause_after_group(self) -> None:
         """Call ``start`` when the group that has just started has had its turns."""
+        if self._is_pausing:
+            return
         self.start_soon()
         self._turns_left = TURNS_PER_GROUP
-        self.is_pausing = True
+        self._is_pausing = True
         self._paused_at_s = self._clock.monotonic()
 
     def _on_turn(self) -> None:
@@ -58,8 +67,8 @@ class Pacer:
         if self._turns_left:
             asyncio.get_running_loop().call_soon(self._on_turn)
             return
-        if self.is_pausing:
-            self.is_pausing = False
+        if self._is_pausing:
+            self._is_pausing = False
             is_slow = self._clock.monotonic() - self._paused_at_s > SLOW_S
             self._size = GROUP_MIN if is_slow else min(int(self._size * GROWTH), GROUP_MAX)
         self._start()

@@ -411,7 +411,7 @@ class RunLoop(Service):
     def start_ready(self) -> None:
         """Start due runs while their limits have room and the lease holds."""
         inflight = self.inflight
-        if not self._can_start or not inflight.count("ready") or self._pacer.is_pausing:
+        if not self._can_start or not inflight.count("ready") or self._pacer.must_wait():
             return
         if not self._events.may_start():
             return

@@ -3,10 +3,12 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from everbell.config.schema import Callbacks, Queues, Settings
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import HttpAction, QueueAction
+from everbell.domain.runs.destinations import CircuitBreaker, Destination, Ticket
 from everbell.executors.http.executor import HttpExecutor
 from everbell.executors.queue import QueueExecutor
 from everbell.ports.executor import LeaseInDoubt
@@ -110,14 +112,16 @@ async def test_a_claim_that_is_lost_while_a_connection_is_made_is_not_sent(serve
 
 
 async def test_an_unsent_request_has_no_outcome_and_does_not_count_as_a_destination_failure(server):
-    executor = HttpExecutor(Callbacks(breaker_failures=1), SystemClock(), "everbell/test")
+    executor = HttpExecutor(Callbacks(), SystemClock(), "everbell/test")
+    destination = Destination(server.url, CircuitBreaker(1, 30), None)
     for batch in (False, True):
         action = HttpAction(url=server.url, batch=batch)
-        work = assignment(action, holds=Claim())
+        ticket = Ticket(destination, None, print)
+        work = replace(assignment(action, holds=Claim()), ticket=ticket)
         with pytest.raises(LeaseInDoubt):
             await executor.run(work, asyncio.Event(), ListSink())
     assert server.seen == []
-    assert [one.failures for one in executor.destinations()] in ([], [0])
+    assert destination.failures == 0
     outcome = await executor.run(assignment(action), asyncio.Event(), ListSink())
     assert outcome.state == "succeeded"
     await executor.close()

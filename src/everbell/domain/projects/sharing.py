@@ -143,6 +143,8 @@ class Capacity:
         connections outside the reserve, and a destination earns those in it by answering.
         """
         free = self.free_connections - ahead
+        if free > self.connections // 2:
+            return None  # the usual case, for which the size of the reserve doesn't matter
         reserve = self.reserve()
         if free > reserve:
             return None

@@ -164,7 +164,7 @@ class RunSelector:
             lane_number,
         ) in found:
             lane = Lane(project_id, bool(needs_worker), lane_number)
-            if self._room.waits_for(lane):
+            if lane in self._full_lanes or self._room.waits_for(lane):  # room only shrinks
                 if lane_number != ANY_LANE:
                     self._full_lanes.add(lane)
             elif (
