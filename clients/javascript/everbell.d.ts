@@ -18,6 +18,8 @@ export interface Options {
   /** How many times a request is retried after a broken connection, 429 or 503. Default: 4. */
   retries?: number
   fetch?: typeof fetch
+  /** Receives each warning about a request that succeeded, such as that a new job will never run. */
+  onNote?: (note: string) => void
 }
 
 /** The ETag, for `ifMatch`; '' for projects in lists. */

@@ -262,6 +262,7 @@ class Core {
     this.timeoutMs = timeoutMs
     this.retries = retries
     this.fetch = fetch
+    this.onNote = options.onNote
     // A function, so that printing the client does not show the secret.
     this.headers = () => apiKey ? { 'x-api-key': apiKey, 'x-secret-key': apiSecret } : {}
   }
@@ -330,7 +331,15 @@ class Core {
     }
   }
 
+  /** Return the whole response, after passing its notes to `onNote`. */
   async json (name, options) {
+    const envelope = await this.envelope(name, options)
+    // Outside `send`, which would take an error of `onNote` for a lost response and send again.
+    for (const note of envelope?.notes ?? []) this.onNote?.(note)
+    return envelope
+  }
+
+  async envelope (name, options) {
     return this.send(name, options, async answer => {
       const text = await answer.text()
       if (!text) return {}

@@ -384,6 +384,30 @@ def test_a_deletion_whose_answer_was_lost_is_done(server: Server) -> None:
     assert said_by(server, "return client.jobs.delete(1)") is None
 
 
+def test_notes_reach_the_caller(server: Server) -> None:
+    noted_job = json.dumps({"data": {"id": 3}, "notes": ["first", "second"]})
+    noted_page = json.dumps({"data": [], "notes": ["third"]})
+    server.script = [(201, {}, noted_job), (200, {}, noted_page), good({"id": 3})]
+    calls = """
+const job = await client.jobs.create({})
+await client.jobs.list().first()
+await client.jobs.get(3)
+return [job, globalThis.notes]
+"""
+    options = "{ onNote: note => (globalThis.notes ??= []).push(note) }"
+    assert said_by(server, calls, options) == [{"id": 3}, ["first", "second", "third"]]
+
+    server.script = [(201, {}, noted_job)]
+    assert said_by(server, "return client.jobs.create({})") == {"id": 3}
+
+
+def test_an_error_of_on_note_doesnt_repeat_the_request(server: Server) -> None:
+    server.script = [(201, {}, json.dumps({"data": {"id": 3}, "notes": ["first"]}))]
+    options = "{ onNote: note => { throw new RangeError(note) } }"
+    assert said_by(server, "return client.jobs.create({})", options)["name"] == "RangeError"
+    assert len(server.seen) == 1
+
+
 def test_errors_say_what_and_what_next(server: Server) -> None:
     server.script = [problem(404, "not_found")]
     assert said_by(server, "return client.jobs.get(1)") == {

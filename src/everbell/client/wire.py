@@ -201,6 +201,10 @@ class _Envelope(msgspec.Struct, Generic[T]):
     page: _PageInfo | None = None
 
 
+class _Notes(msgspec.Struct):
+    notes: tuple[str, ...] = ()
+
+
 @functools.cache
 def _decoder(kind: Any) -> msgspec.json.Decoder[Any]:
     return msgspec.json.Decoder(_Envelope[kind], dec_hook=_decode_action)
@@ -230,6 +234,16 @@ def data(reply: Reply, kind: Any) -> Any:
     if isinstance(found, Project):
         return msgspec.structs.replace(found, etag=reply.headers.get("etag", ""))
     return found
+
+
+def notes(sent: Request, reply: Reply) -> tuple[str, ...]:
+    """Return the server's warnings about a request that succeeded."""
+    if sent.headers["accept"] != "application/json":  # the output of a run may look like JSON
+        return ()
+    try:
+        return msgspec.json.decode(reply.body, type=_Notes).notes
+    except msgspec.DecodeError:  # there is no body, or `data` reports that it is unreadable
+        return ()
 
 
 def page(reply: Reply, kind: Any) -> Page[Any]:

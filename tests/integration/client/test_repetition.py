@@ -115,6 +115,20 @@ def test_a_creation_is_repeated_under_one_key(make_face: Any, server: Server) ->
     assert len({body for _, _, body in server.seen}) == 1
 
 
+def test_notes_reach_the_caller_once(make_face: Any, server: Server) -> None:
+    noted_project = answer(201, {"data": PROJECT, "notes": ["first", "second"]})
+    noted_page = answer(200, {"data": [], "notes": ["third"]})
+    job_output = answer(200, {"notes": ["printed by a job"]})
+    server.script = [None, noted_project, noted_page, MADE, job_output]
+    notes: list[str] = []
+    face = face_of(make_face, server, on_note=notes.append)
+    assert face.do(lambda c: c.projects.create("ops")).name == "ops"
+    face.do(lambda c: c.jobs.list())
+    face.do(lambda c: c.projects.get("ops"))
+    face.do(lambda c: c.runs.output("1-2"))
+    assert notes == ["first", "second", "third"]
+
+
 def test_what_might_be_done_twice_is_not_repeated(make_face: Any, server: Server) -> None:
     face = face_of(make_face, server)
     for call in (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from typing import Any, Generic, TypeVar
 
@@ -22,9 +22,15 @@ _TRANSIENT = frozenset(("store_unavailable", "store_error", "store_conflict", "n
 class AsyncCore:
     """The connection that all parts of a client share."""
 
-    def __init__(self, at: wire.Options, transport: AsyncTransport) -> None:
+    def __init__(
+        self,
+        at: wire.Options,
+        transport: AsyncTransport,
+        on_note: Callable[[str], object] | None = None,
+    ) -> None:
         self.at = at
         self.transport = transport
+        self._on_note = on_note
 
     async def data(self, ask: wire.Ask, kind: type[T]) -> T:
         """Return the response's data as records. Raises ClientError."""
@@ -53,6 +59,7 @@ class AsyncCore:
                     raise
             else:
                 if 200 <= reply.status < 300:
+                    self._report_notes(request, reply)
                     return reply
                 error = wire.refusal(reply)
                 if lost and request.method == "DELETE" and isinstance(error, NotFound):
@@ -63,6 +70,12 @@ class AsyncCore:
                 least_s = error.retry_after_s
             await self.pause(attempt, least_s)
         raise AssertionError("the last attempt returns or raises")
+
+    def _report_notes(self, request: wire.Request, reply: wire.Reply) -> None:
+        if self._on_note is None:
+            return
+        for note in wire.notes(request, reply):
+            self._on_note(note)
 
     async def pause(self, attempt: int, least_s: float | None = None) -> None:
         """Wait before a retry."""

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Callable
 from types import TracebackType
 from typing import Self
 
@@ -33,7 +34,8 @@ class Client:
     ``timeout`` limits each attempt, in seconds; ``retries`` is the maximum number of retries
     after a broken connection, 429 or 503. Requests are only repeated if that can't do their work
     twice: those that create jobs or runs have an Idempotency-Key. Redirects and proxies are not
-    used.
+    used. ``on_note`` is a plain function that receives each warning of the server about a request
+    that succeeded, such as that a new job will never run.
     """
 
     def __init__(
@@ -46,9 +48,10 @@ class Client:
         retries: int = 4,
         tls: ssl.SSLContext | None = None,
         transport: Transport | None = None,
+        on_note: Callable[[str], object] | None = None,
     ) -> None:
         at = options(url, api_key, api_secret, timeout, retries)
-        self._core = Core(at, transport or Transport(timeout, tls))
+        self._core = Core(at, transport or Transport(timeout, tls), on_note)
         self.projects = Projects(self._core)
         self.credentials = Credentials(self._core)
         self.people = People(self._core)

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import closing
 from typing import Any, Generic, TypeVar
 
@@ -23,9 +23,15 @@ _TRANSIENT = frozenset(("store_unavailable", "store_error", "store_conflict", "n
 class Core:
     """The connection that all parts of a client share."""
 
-    def __init__(self, at: wire.Options, transport: Transport) -> None:
+    def __init__(
+        self,
+        at: wire.Options,
+        transport: Transport,
+        on_note: Callable[[str], object] | None = None,
+    ) -> None:
         self.at = at
         self.transport = transport
+        self._on_note = on_note
 
     def data(self, ask: wire.Ask, kind: type[T]) -> T:
         """Return the response's data as records. Raises ClientError."""
@@ -54,6 +60,7 @@ class Core:
                     raise
             else:
                 if 200 <= reply.status < 300:
+                    self._report_notes(request, reply)
                     return reply
                 error = wire.refusal(reply)
                 if lost and request.method == "DELETE" and isinstance(error, NotFound):
@@ -64,6 +71,12 @@ class Core:
                 least_s = error.retry_after_s
             self.pause(attempt, least_s)
         raise AssertionError("the last attempt returns or raises")
+
+    def _report_notes(self, request: wire.Request, reply: wire.Reply) -> None:
+        if self._on_note is None:
+            return
+        for note in wire.notes(request, reply):
+            self._on_note(note)
 
     def pause(self, attempt: int, least_s: float | None = None) -> None:
         """Wait before a retry."""
