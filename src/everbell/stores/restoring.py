@@ -16,6 +16,14 @@ UNKNOWN_TOKENS = 1 << 40
 """Added to the fencing token if the last token before the restore is unknown. No installation uses
 as many tokens, and JavaScript can still represent the sum after thousands of restores."""
 
+ID_TABLES = ("projects", "credentials", "jobs", "holds", "audit")
+"""The tables that number their rows. People, sessions and agents are rows of ``credentials``."""
+
+UNKNOWN_IDS = 1_000_000
+"""How many ids each table leaves out if its last id before the restore is unknown. That is more
+than a table normally uses between two backups. It is far less than ``UNKNOWN_TOKENS``, because
+people type ids, and ``execution.project_uids`` adds the id of a project to a 32-bit user ID."""
+
 NAMED = 20
 """How many jobs with missed runs are named."""
 

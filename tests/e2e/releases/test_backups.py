@@ -113,7 +113,8 @@ def test_the_job_that_made_a_backup_doesnt_run_again(url, database, new_node):
     assert "job `backup` was making a backup" in done.stderr
     assert "`at_most_once`: `other`\n" in done.stderr
     node.start()
-    node.cli("hold", "release", "1", "--missed", "each")
+    [hold] = node.call("GET", "/holds")[1]["data"]
+    node.cli("hold", "release", str(hold["id"]), "--missed", "each")
     until(lambda: {"ot", "3-"} <= {line[:2] for line in log.read_text().split()}, 30, "both run")
     for run_id in set(log.read_text().split()) - {"other"}:
         assert int(run_id.removeprefix("3-")) > restored_us

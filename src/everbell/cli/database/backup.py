@@ -187,9 +187,10 @@ def _prepare_postgres(*, held: bool, skip: Sequence[str], dry_run: bool, yes: bo
     _show_restarts(restarts, skip, held=held)
     if dry_run:
         return
-    confirm("Raise the fencing token and the ids of new jobs, and prepare the database?", yes=yes)
-    _open_once(loaded, secrets, restarts, skip, held=held)
+    confirm("Raise the fencing token and the next ids, and prepare the database?", yes=yes)
+    # Raise the ids first, because the hold and its audit entry need new ones.
     asyncio.run(restoring.settle_postgres(loaded, secrets))
+    _open_once(loaded, secrets, restarts, skip, held=held)
     if state().form != "table":
         print_record({"data": {"held": held}}, RESTORED[-1:])
     say("next: everbell start" + (", then `everbell hold list`" if held else ""))

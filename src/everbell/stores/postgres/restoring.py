@@ -6,8 +6,7 @@ from everbell.stores import restoring
 from everbell.stores.postgres import locks
 from everbell.stores.postgres.session import Sql
 
-UNKNOWN_JOBS = 1_000_000
-"""How many ids are left out, because jobs may have had them since the backup."""
+_SKIP_AUDIT_IDS = "SELECT setval('audit_id_seq', nextval('audit_id_seq') + $1)"
 _COMMAND = r"\bpg_(dump|dumpall|basebackup)\b"
 
 
@@ -21,7 +20,11 @@ async def settle(sql: Sql) -> None:
     """Continue tokens and ids after any that were used since the backup, and end its nodes."""
     await locks.lock_definitions(sql)
     await sql.value("SELECT setval('fence', nextval('fence') + $1)", restoring.UNKNOWN_TOKENS)
-    await locks.new_ids(sql, "jobs", UNKNOWN_JOBS)
+    for table in restoring.ID_TABLES:
+        if table == "audit":  # the only one with a sequence instead of a row in `counters`
+            await sql.value(_SKIP_AUDIT_IDS, restoring.UNKNOWN_IDS)
+        else:
+            await locks.new_ids(sql, table, restoring.UNKNOWN_IDS)
     for statement in restoring.SETTLE:
         await sql.change(statement)
     sql.changed = True

@@ -16,13 +16,12 @@ from everbell.domain.job import US
 from everbell.stores import rows
 from everbell.stores.rqlite.client import Client, Result
 from everbell.stores.rqlite.schema import OWN, OWN_TABLES
-from everbell.stores.sqlite.backup import Marks
+from everbell.stores.sqlite.backup import LAST_IDS, Marks, continue_ids
 from everbell.stores.sqlite.connection import connect, open_read_only_file
 from everbell.stores.sqlite.errors import translated
 
 _NUMBERS = (
     "SELECT (SELECT token FROM fence),"
-    " (SELECT coalesce(max(seq), 0) FROM sqlite_sequence WHERE name = 'jobs'),"
     " (SELECT coalesce(max(version), 0) FROM jobs), (SELECT epoch FROM assignment),"
     " (SELECT number FROM changes)"
 )
@@ -87,13 +86,18 @@ async def last_marks(client: Client) -> Marks | None:
     """Return numbers of the current database that must not be used again; None = there is none."""
     if await is_empty(client):
         return None
-    token, job_id, *_ = await _numbers(client)
-    return Marks(token=token + TOKENS, job_id=job_id)
+    token, *_ = await _numbers(client)
+    return Marks(token=token + TOKENS, last_ids=await _last_ids(client))
+
+
+async def _last_ids(client: Client) -> dict[str, int]:
+    [sequences] = await client.query([[LAST_IDS]], level="strong")
+    return {str(table): int(last_id) for table, last_id in sequences.rows()}
 
 
 async def _numbers(client: Client) -> list[int]:
     if await is_empty(client):
-        return [0] * 5
+        return [0] * 4  # one for each column of _NUMBERS
     [found] = await client.query([[_NUMBERS]], level="strong")
     return [int(number) for number in found.rows()[0]]
 
@@ -107,11 +111,15 @@ async def upload(client: Client, source: Path) -> None:
     nodes = Result()
     if not await is_empty(client):
         [nodes] = await client.query([["SELECT * FROM nodes"]], level="strong")
+        # The nodes may have used more ids while the command waited for its confirmation.
+        last_ids = await _last_ids(client)
+        with editing(source) as db:
+            continue_ids(db, last_ids)
     await client.upload(_prepare_upload(source, await _numbers(client), nodes))
 
 
 def _prepare_upload(source: Path, numbers: list[int], nodes: Result) -> bytes:
-    _, _, version, epoch, changes = numbers
+    _, version, epoch, changes = numbers
     marks = rows.question_marks(len(nodes.columns))
     keep_node = f"REPLACE INTO nodes ({', '.join(nodes.columns)}) VALUES ({marks})"
     values: list[tuple[str, tuple[Any, ...]]] = [

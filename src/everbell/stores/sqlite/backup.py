@@ -11,7 +11,7 @@ import contextlib
 import glob
 import os
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import apsw
@@ -22,7 +22,7 @@ from everbell.domain.job import Record
 from everbell.domain.run import RunKey
 from everbell.domain.secrets.answers import PLAIN, RequestAnswer
 from everbell.stores import restoring, rows
-from everbell.stores.restoring import UNKNOWN_TOKENS, Restarts
+from everbell.stores.restoring import ID_TABLES, UNKNOWN_IDS, UNKNOWN_TOKENS, Restarts
 from everbell.stores.sqlite import answers, moved
 from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrations
 from everbell.stores.sqlite.errors import translated
@@ -30,6 +30,7 @@ from everbell.stores.sqlite.presence import LOCK
 from everbell.stores.sqlite.scratch import scratch_directory
 
 BUSY_MS = 5000
+LAST_IDS = "SELECT name, seq FROM sqlite_sequence"
 _MAKER = "backup_job"
 """In ``meta`` of a copy: the id of the job whose run made it."""
 _COMMAND = r"\beverbell( +-\S+( +[^-\s]\S*)?)* +backup\b"
@@ -58,10 +59,10 @@ class Content(Record, frozen=True):
 
 
 class Marks(Record, frozen=True):
-    """Numbers that must not be used again: the last fencing token, and the last id of a job."""
+    """Numbers that must not be used again: the last fencing token, and each table's last id."""
 
     token: int
-    job_id: int
+    last_ids: dict[str, int]
 
 
 def back_up(
@@ -196,16 +197,31 @@ def stage(backup: Path, target: Path, given: Marks | None) -> Path:
     staged.chmod(0o600)
     with _opened(staged) as db, translated(str(staged)):
         own = _marks(db)
-        last = own.token + UNKNOWN_TOKENS if given is None else max(own.token, given.token)
-        db.execute("UPDATE fence SET token = ?", (last,))
-        last = max(own.job_id, given.job_id if given else 0)
-        db.execute("UPDATE sqlite_sequence SET seq = ? WHERE name = 'jobs'", (last,))
+        used = given or _estimated_marks(own)
+        db.execute("UPDATE fence SET token = ?", (max(own.token, used.token),))
+        continue_ids(db, used.last_ids)
         db.execute("DELETE FROM meta WHERE key = ?", (_MAKER,))
         for statement in restoring.SETTLE:
             db.execute(statement)
     keep_owner(staged, target)
     sync_file(staged)
     return staged
+
+
+def _estimated_marks(backup_marks: Marks) -> Marks:
+    """Return numbers beyond those that a lost database has used since its backup."""
+    last_ids = {table: backup_marks.last_ids.get(table, 0) + UNKNOWN_IDS for table in ID_TABLES}
+    return Marks(token=backup_marks.token + UNKNOWN_TOKENS, last_ids=last_ids)
+
+
+def continue_ids(db: apsw.Connection, last_ids: Mapping[str, int]) -> None:
+    """Make each table number its new rows after ``last_ids``, unless it is further already."""
+    own_ids = _marks(db).last_ids
+    for table, last_id in last_ids.items():
+        if last_id > own_ids.get(table, 0):
+            # Not an UPDATE: a table that has never had a row isn't in sqlite_sequence.
+            db.execute("DELETE FROM sqlite_sequence WHERE name = ?", (table,))
+            db.execute("INSERT INTO sqlite_sequence (name, seq) VALUES (?, ?)", (table, last_id))
 
 
 def put_in_place(staged: Path, target: Path, aside: Path) -> None:
@@ -275,8 +291,8 @@ def _waiting(db: apsw.Connection, now_us: int) -> dict[str, int]:
 
 def _marks(db: apsw.Connection) -> Marks:
     token = db.execute("SELECT token FROM fence").get
-    job_id = db.execute("SELECT seq FROM sqlite_sequence WHERE name = 'jobs'").get
-    return Marks(token=int(token or 0), job_id=int(job_id or 0))
+    last_ids = {str(table): int(last_id) for table, last_id in db.execute(LAST_IDS)}
+    return Marks(token=int(token or 0), last_ids=last_ids)
 
 
 def _meta(db: apsw.Connection, key: str) -> str:

@@ -126,7 +126,7 @@ async def test_a_database_in_use_is_not_released(store, tmp_path):
     job = await filled(store)
     await store.close()
     marks = backup.release_file(tmp_path / "everbell.db")
-    assert marks.job_id == job.id
+    assert marks.last_ids["jobs"] == job.id
     assert not (tmp_path / "everbell.db-wal").exists()
     assert backup.release_file(tmp_path / "none.db") is None
     (tmp_path / "bad.db").write_text("no database at all " * 100)
