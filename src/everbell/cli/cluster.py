@@ -23,6 +23,7 @@ from everbell.cli.output import (
     print_wrapped,
 )
 from everbell.cli.runs.failed import summary_lines
+from everbell.cli.runs.outbox import outbox_of
 from everbell.client.errors import NotFound
 from everbell.domain.alerts.alerts import REST
 from everbell.domain.errors import ConfigError
@@ -169,9 +170,12 @@ def cluster_status() -> None:
 @click.command(cls=Command)
 def status() -> None:
     """Show nodes, active and waiting runs, stalled, failing and parked jobs, and holds."""
-    data = _read_status(connect(state(), reads=True))
+    api = connect(state(), reads=True)
+    outbox = outbox_of(api)
+    backlogs = outbox.backlogs() if outbox else []
+    data = _read_status(api)
     if state().form == "json":
-        print_json({"data": data})
+        print_json({"data": data | {"outbox": backlogs} if outbox else data})
         return
     lingering, problems = data.pop("lingering"), data.pop("server_problems")
     totals, has_uncounted = data.pop("totals"), data.pop("has_uncounted")
@@ -204,6 +208,7 @@ def status() -> None:
     for one in waiting[:SHOWN]:
         lines += [f"{one['id']}  {one['job']}", f"  {one['why'] or 'starts now'}"]
     show("waiting", lines, len(waiting), "run list --state queued", SHOWN)
+    _show_outbox(backlogs)
     _show_section("future", ["`everbell run list --future` shows them"] if future else [], future)
     lines = []
     for one in long:
@@ -235,6 +240,13 @@ def status() -> None:
         f"{one['id']}  {one['scope']} {one['target_id'] or ''}  {one['reason']}" for one in holds
     ]
     _show_section("holds", lines, always=True)
+
+
+def _show_outbox(backlogs: list[dict[str, Any]]) -> None:
+    """Print the requests that an application has not passed on yet, for each job."""
+    lines = [f"{backlog['job']}  {backlog['summary']}" for backlog in backlogs]
+    total = sum(backlog["due"] + backlog["future"] for backlog in backlogs)
+    _show_section("outbox", lines, total)
 
 
 def _failure_text(job: dict[str, Any], problem: dict[str, Any] | None) -> str:

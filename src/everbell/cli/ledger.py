@@ -22,6 +22,7 @@ from everbell.cli.output import (
     short_time,
 )
 from everbell.cli.progress import progress
+from everbell.cli.runs.outbox import backlog_of, stored_job
 from everbell.cli.values import DURATION, TIME, count_option, time_in
 from everbell.domain.fields import BACKFILL_RUNS
 from everbell.domain.pipelines.needs import NEEDS
@@ -43,9 +44,15 @@ if TYPE_CHECKING:
 def why(key: str, project: str | None, at: str | None) -> None:
     """Explain why a job ran at some time, or why it didn't."""
     api = connect(state(), reads=True)
-    job = get_job(api, key, project)
+    job = stored_job(api, key, project)
+    if job is None:
+        _explain_unstored(key, backlog_of(api, key, project))
+        return
+    backlog = backlog_of(api, job["name"], job["project"])
     at_utc = None if at is None else time_in(at, job["timezone"], "--at", past=True)
     answer = api.call("jobs_why", job["id"], query={"at": at_utc})
+    if backlog:
+        answer["data"]["outbox"] = backlog
     if state().form != "table":
         print_answer(answer, [("AT", "at"), ("VERDICT", "verdict")])
         return
@@ -59,6 +66,7 @@ def why(key: str, project: str | None, at: str | None) -> None:
     print_wrapped(f"`{data['job']}` {opening}{data['detail']}")
     for fact in data["facts"]:
         print_wrapped(fact, indent=2)
+    _show_backlog(backlog)
     blocked = data["blocked"]
     for name in ("before", "after"):
         if slot := data[name]:
@@ -66,6 +74,22 @@ def why(key: str, project: str | None, at: str | None) -> None:
             print_wrapped(f"{name:<6}  {short_time(slot['at'], zone)}  {words}", indent=0, hang=8)
     if data["hint"]:
         print_wrapped(data["hint"])
+
+
+def _explain_unstored(name: str, backlog: dict[str, Any] | None) -> None:
+    """Answer for a job that only has requests in the application's outbox."""
+    verdict = "has not run: no runner has taken any of its requests yet"
+    if state().form != "table":
+        data = {"job": name, "verdict": verdict, "outbox": backlog}
+        print_answer({"data": data}, [("AT", "at"), ("VERDICT", "verdict")])
+        return
+    print_wrapped(f"`{name}` {verdict}")
+    _show_backlog(backlog)
+
+
+def _show_backlog(backlog: dict[str, Any] | None) -> None:
+    if backlog:
+        print_wrapped(f"in the outbox: {backlog['summary']}", indent=2)
 
 
 _OPENINGS = {

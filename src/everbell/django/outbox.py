@@ -24,6 +24,7 @@ from everbell.domain.run import NewRun, RunKey
 from everbell.integrations.app import Everbell
 from everbell.integrations.sync import StoredJobs
 from everbell.ports.store import RunFilter
+from everbell.usecases.context import LOCAL, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.runs import runs
 
@@ -140,42 +141,51 @@ class Forwarder:
                 run.key
             ):
                 return None
-        return (await runs.trigger(services, job, _key(request, job), actor=actor)).key
+        return (await runs.trigger(services, job, _key(request.id, job), actor=actor)).key
 
     async def _queue_task(self, request: RequestedRun) -> RunKey:
         services = self._app.services
         job = await self._job_of(request)
-        key = _key(request, job)
-        new = NewRun(
-            key=key,
-            project_id=job.project_id,
-            version=job.version,
-            trigger="manual",
-            due_us=key.slot_us,
-            input=request.input,
-        )
+        new = new_run(request.id, request.input, job)
         try:
             await services.store.enqueue(new, services.clock.now_us())
         except NotFoundError:
             self._tasks.pop(request.job, None)  # the job was deleted: the next try adds it again
             raise
-        return key
+        return new.key
 
     async def _job_of(self, request: RequestedRun) -> Job:
         """Return the job that has the runs of a task; store it if this is the first one."""
-        from everbell.django.backend import job_of
-
-        names, services, name = conf.named(), self._app.services, request.job
+        name = request.job
         async with self._adding:
             if name not in self._tasks:
-                drafts = {name: job_of(request.input)}
-                await StoredJobs(services, names.task_app, names.project).store(drafts)
-                job = await jobs.find(services, self._app.actor, name, names.project)
-                self._tasks[name] = job
+                self._tasks[name] = await store_task_job(self._app.services, name, request.input)
             return self._tasks[name]
 
 
-def _key(request: RequestedRun, job: Job) -> RunKey:
+async def store_task_job(services: Services, name: str, call: str) -> Job:
+    """Store the job of a task as this process's settings describe it. Raises UserError."""
+    from everbell.django.backend import job_of
+
+    names = conf.named()
+    await StoredJobs(services, names.task_app, names.project).store({name: job_of(call)})
+    return await jobs.find(services, LOCAL, name, names.project)
+
+
+def new_run(request_id: str, call: str, job: Job) -> NewRun:
+    """Return the run of a request. ``call`` is the input of a task."""
+    key = _key(request_id, job)
+    return NewRun(
+        key=key,
+        project_id=job.project_id,
+        version=job.version,
+        trigger="manual",
+        due_us=key.slot_us,
+        input=call,
+    )
+
+
+def _key(request_id: str, job: Job) -> RunKey:
     """Return the key of the run, which is the same if the request is passed on again."""
-    due_us, _, trigger_id = request.id.partition("-")
+    due_us, _, trigger_id = request_id.partition("-")
     return RunKey(int(due_us), job.id, trigger_id)

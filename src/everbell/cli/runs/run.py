@@ -20,9 +20,10 @@ from everbell.cli.messages import (
 )
 from everbell.cli.output import Column, count, print_answer, print_record
 from everbell.cli.runs.future_runs import without_future
+from everbell.cli.runs.outbox import outbox_of, stored_job, with_requests
 from everbell.cli.values import DURATION, PAST, Choices
 from everbell.domain.amounts import size
-from everbell.domain.errors import NotFoundError
+from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.machines.machines import label_wanted
 from everbell.domain.run import State, Trigger
 
@@ -114,25 +115,33 @@ def list_(
     """List runs, latest first."""
     api = connect(state(), reads=True)
     query |= {"state": states or None, "trigger": triggers or None, "project": project}
-    if job_key:
-        query |= {"job": _job_with_runs(api, job_key, project), "project": None}
+    job = stored_job(api, job_key, project) if job_key else None
+    if job:
+        query |= {"job": _id_with_runs(job), "project": None}
+    is_only_in_outbox = bool(job_key) and job is None
     future = 0
-    if not query["future"]:
+    if not query["future"] and not is_only_in_outbox:
         query, future = without_future(api, query | {"future": None})
     columns = COLUMNS
     if query["grep"]:
         query["without_alerts"] = None if job_key else True  # their messages repeat the output
         columns = [*COLUMNS, ("LINE", "matching_line")]
-    print_answer(api.pages("runs_list", query, limit), columns, _row)
+    answer = {"data": []} if is_only_in_outbox else api.pages("runs_list", query, limit)
+    if outbox := outbox_of(api, job["project"] if job else project):
+        name = job["name"] if job else job_key
+        answer = with_requests(answer, outbox, name, query, limit)
+        if not query["future"]:
+            backlogs = [backlog for backlog in outbox.backlogs() if name in {None, backlog["job"]}]
+            future += sum(backlog["future"] for backlog in backlogs)
+    print_answer(answer, columns, _row)
     if future and state().form == "table":
         say(
             f"{count(future, 'future run')}; add --future to list {'it' if future == 1 else 'them'}"
         )
 
 
-def _job_with_runs(api: Api, key: str, project: str | None) -> int:
+def _id_with_runs(job: dict[str, Any]) -> int:
     """Return the id of a job. Raises UsageError if only its copies have runs."""
-    job = get_job(api, key, project)
     if label_wanted(job.get("run_on", "")) is not None and not job["last_run"]:
         hint = f"name one, as in `{job['name']}@web1`; `everbell job list` shows them"
         raise UsageError(f"job `{job['name']}` runs on each machine", hint=hint)
@@ -154,7 +163,12 @@ def _row(run: dict[str, Any]) -> dict[str, Any]:
 @click.option("--tree", is_flag=True, help="Show the runs that it needs, and what those need.")
 def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: bool) -> None:
     """Show a run."""
-    api, chosen = _choose(run_id, job_key, project)
+    api, chosen = _choose(run_id, job_key, project, allows_request=True)
+    if request := _request(api, chosen):
+        row = request | {"truncated": None, "count": None} if state().form == "table" else request
+        print_record({"data": row}, DETAILS)
+        return
+    chosen = _run_id_of(api, chosen)
     answer = api.call("runs_get", chosen)
     if tree:
         from everbell.cli.pipelines.run_needs import print_tree
@@ -284,17 +298,21 @@ def _choose(
     project: str | None,
     *,
     started: bool = False,
+    allows_request: bool = False,
     timeout: float | None = None,
 ) -> tuple[Api, str]:
-    """Return the id of the given run, or of a job's latest one; ``started``: that has started."""
+    """Return the id of the given run, or of a job's latest one; ``started``: that has started.
+
+    With ``allows_request``, the id of a request in the application's outbox stays as it is.
+    """
     if (run_id is None) == (job_key is None):
         hint = "add its ID, or --job JOB for the latest run of a job"
         raise UsageError("which run?", hint=hint)
     api = connect(state(), reads=True, timeout=timeout)
     if run_id is not None:
-        return api, run_id
+        return api, run_id if allows_request else _run_id_of(api, run_id)
     assert job_key is not None
-    query = {"job": _job_with_runs(api, job_key, project), "limit": 50 if started else 1}
+    query = {"job": _id_with_runs(get_job(api, job_key, project)), "limit": 50 if started else 1}
     latest = api.call("runs_list", query=without_future(api, query)[0])["data"]
     if not latest:
         hint = f"start one with `everbell job run {job_key}`"
@@ -303,11 +321,32 @@ def _choose(
     return api, str((has_started if started and has_started else latest)[0]["id"])
 
 
+def _request(api: Api, given_id: str) -> dict[str, Any] | None:
+    """Return the request with this id, if it is in the application's outbox."""
+    outbox = outbox_of(api)
+    return outbox.get_request(given_id) if outbox else None
+
+
+def _run_id_of(api: Api, given_id: str) -> str:
+    """Return the id of a run, also for that of its request. Raises ConflictError if it waits."""
+    if request := _request(api, given_id):
+        hint = f"`everbell run cancel {given_id}` cancels it"
+        raise ConflictError(f"run {given_id} has not started: it {request['why']}", hint=hint)
+    outbox = outbox_of(api)
+    return outbox.run_id(given_id) if outbox else given_id
+
+
 @run.command("cancel")
 @click.argument("run_id", metavar="ID")
 def cancel(run_id: str) -> None:
     """Cancel a run."""
-    answer = connect(state(), changes=True).call("runs_cancel", run_id)
+    api = connect(state(), changes=True)
+    outbox = outbox_of(api)
+    stored_id = outbox.withdraw(run_id) if outbox else run_id
+    if stored_id is None:
+        _show_run({"data": {"id": run_id, "state": "cancelled"}}, "cancelled")
+        return
+    answer = api.call("runs_cancel", stored_id)
     ended = answer["data"]["state"] == "cancelled"
     _show_run(answer, "cancelled" if ended else "is being cancelled, waiting for a node to end it")
 
@@ -321,14 +360,14 @@ def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
 
     Runs that still wait for it continue when it succeeds.
     """
+    api = connect(state(), changes=True)
+    run_id = _run_id_of(api, run_id)
     if downstream:
         from everbell.cli.pipelines.run_needs import retry_downstream
 
-        retry_downstream(connect(state(), changes=True), run_id, yes=yes)
+        retry_downstream(api, run_id, yes=yes)
         return
-    _show_run(
-        connect(state(), changes=True).call("runs_retry", run_id), f"queued, retries {run_id}"
-    )
+    _show_run(api.call("runs_retry", run_id), f"queued, retries {run_id}")
 
 
 def _show_run(answer: dict[str, Any], result: str) -> None:

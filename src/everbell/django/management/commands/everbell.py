@@ -9,10 +9,11 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
-from everbell.cli.base import State
 from everbell.cli.main import run
 from everbell.cli.messages import show_error
+from everbell.cli.runs.outbox import OutboxState
 from everbell.django import conf
+from everbell.django.cli_outbox import ProjectOutbox
 from everbell.domain.errors import EverbellError
 
 
@@ -32,7 +33,7 @@ class Command(BaseCommand):
             secrets = asyncio.run(conf.read_secrets(loaded))
         except EverbellError as error:
             sys.exit(show_error(error))
-        sys.exit(run(argv[2:], State(loaded, secrets)))
+        sys.exit(run(argv[2:], OutboxState(loaded, secrets, ProjectOutbox())))
 
     def handle(self, *args: str, **_: Any) -> None:
         """Do the same for ``call_command``."""

@@ -17,7 +17,7 @@ from django.utils.timezone import localtime
 from everbell.client.errors import ClientError, NotFound
 from everbell.client.records import Job
 from everbell.client.sync.client import Client
-from everbell.django import conf
+from everbell.django import conf, waiting
 from everbell.django.apps import command_error
 from everbell.django.client import connect, held_by, hold_all, list_jobs, release, runners
 from everbell.domain.errors import EverbellError
@@ -105,23 +105,36 @@ class Command(BaseCommand):
         if not options["json"]:
             self.stdout.write(text)
 
-    def list(self, client: Client, options: dict[str, Any]) -> list[Job]:
-        """Print a table of the jobs."""
+    def list(self, client: Client, options: dict[str, Any]) -> Any:
+        """Print a table of the jobs, and of tasks that wait for their first run."""
         jobs = list_jobs(client)
-        rows = [("NAME", "SCHEDULE", "NEXT RUN", "LAST RUN", "STATUS", "LAST SKIPPED")]
+        backlogs = {backlog.job: backlog for backlog in waiting.backlogs()}
+        unstored = sorted(backlogs.keys() - {job.name for job in jobs})
+        rows = [["NAME", "SCHEDULE", "NEXT RUN", "LAST RUN", "STATUS", "LAST SKIPPED"]]
         for job in jobs:
             schedule = f"{job.override} (override)" if job.override else job.schedule or "-"
             status = job.last_status or "-"
             if not job.enabled:
                 status = "disabled"
             times = [_shown(one) for one in (job.next_run, job.last_run, job.last_skipped)]
-            rows.append((job.name, schedule, times[0], times[1], status, times[2]))
+            rows.append([job.name, schedule, times[0], times[1], status, times[2]])
+        rows += [[name, "-", "-", "-", "-", "-"] for name in unstored]
+        if backlogs:
+            rows[0].append("OUTBOX")
+            for row in rows[1:]:
+                row.append(backlogs[row[0]].summary if row[0] in backlogs else "-")
         widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
         for row in rows:
             cells = (text.ljust(width) for text, width in zip(row, widths, strict=True))
             self.say(options, "  ".join(cells).rstrip())
         self._warn(client)
-        return jobs
+        records = msgspec.to_builtins(jobs)
+        no_job = dict.fromkeys(Job.__struct_encode_fields__)
+        records += [no_job | {"name": name} for name in unstored]
+        for record in records:
+            backlog = backlogs.get(record["name"])
+            record["outbox"] = backlog.as_json() if backlog else None
+        return records
 
     def next(self, client: Client, options: dict[str, Any]) -> Any:
         """Print the next planned runs of all jobs."""

@@ -1,0 +1,122 @@
+"""Requests that wait in an application's own database, where no node can see them.
+
+A program that embeds the command line, such as ``manage.py everbell``, passes an ``OutboxState``.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Protocol
+
+from everbell.cli.base import State, state
+from everbell.cli.connection import get_job, get_project
+from everbell.domain.errors import NotFoundError
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+    from everbell.config.loader import Loaded
+    from everbell.config.secrets import Secrets
+
+
+class Outbox(Protocol):
+    """An application's requests, in the JSON form of runs. ``project`` has their jobs."""
+
+    project: str
+
+    def backlogs(self) -> list[dict[str, Any]]:
+        """Return ``job``, ``due``, ``oldest_due_at``, ``future`` and ``summary`` for each job."""
+        ...
+
+    def list_requests(
+        self,
+        job: str | None,
+        *,
+        future: bool,
+        since: datetime | None,
+        until: datetime | None,
+        limit: int,
+    ) -> dict[str, Any]:
+        """Return ``data`` and ``total``: due requests latest first, future ones soonest first."""
+        ...
+
+    def get_request(self, request_id: str) -> dict[str, Any] | None:
+        """Return a request; None = it is not in the outbox."""
+        ...
+
+    def run_id(self, given_id: str) -> str:
+        """Return the id of the run that a request has become. Other ids are returned unchanged."""
+        ...
+
+    def withdraw(self, given_id: str) -> str | None:
+        """Take a request out of the outbox. Return the run to cancel; None = there is no run."""
+        ...
+
+
+class OutboxState(State):
+    """The state of a command in an application that has an outbox."""
+
+    def __init__(self, loaded: Loaded, secrets: Secrets, outbox: Outbox) -> None:
+        super().__init__(loaded, secrets)
+        self.outbox = outbox
+
+
+def outbox_of(api: Api, project: str | None = None) -> Outbox | None:
+    """Return the application's outbox, unless the command is for another server or project."""
+    current = state()
+    if not isinstance(current, OutboxState) or not api.is_local:
+        return None
+    outbox = current.outbox
+    if project is None or project == outbox.project:
+        return outbox
+    # The project may be given by its id or uuid.
+    return outbox if get_project(api, project)["name"] == outbox.project else None
+
+
+def backlog_of(api: Api, job: str, project: str | None) -> dict[str, Any] | None:
+    """Return what waits in the outbox for the job with this name; None = nothing."""
+    outbox = outbox_of(api, project)
+    backlogs = outbox.backlogs() if outbox else []
+    return next((backlog for backlog in backlogs if backlog["job"] == job), None)
+
+
+def stored_job(api: Api, key: str, project: str | None) -> dict[str, Any] | None:
+    """Return a job; None = only the outbox knows its name. Raises as ``get_job``."""
+    try:
+        return get_job(api, key, project)
+    except NotFoundError:
+        if backlog_of(api, key, project) is None:
+            raise
+        return None
+
+
+def with_requests(
+    answer: dict[str, Any], outbox: Outbox, job: str | None, query: dict[str, Any], limit: int
+) -> dict[str, Any]:
+    """Return a list of runs together with the requests that match its query."""
+    if not _matches_requests(query):
+        return answer
+    is_future = bool(query.get("future"))
+    since = query["from"] and datetime.fromisoformat(query["from"])
+    until = query["to"] and datetime.fromisoformat(query["to"])
+    listed = outbox.list_requests(job, future=is_future, since=since, until=until, limit=limit)
+    # While a request is passed on, it is in both databases. Its run's id is `JOB-REQUEST`.
+    passed_on = {run["id"].partition("-")[2] for run in answer["data"]}
+    requests = [request for request in listed["data"] if request["id"] not in passed_on]
+    if not requests:
+        return answer
+    runs = [*answer["data"], *requests]
+    runs.sort(key=lambda run: datetime.fromisoformat(run["slot"]), reverse=not is_future)
+    page = dict(answer.get("page") or {})
+    if "total" in page or not page.get("next"):
+        duplicates = len(listed["data"]) - len(requests)
+        page["total"] = page.get("total", len(answer["data"])) + listed["total"] - duplicates
+    return {**answer, "data": runs[:limit], "page": page}
+
+
+def _matches_requests(query: dict[str, Any]) -> bool:
+    """Return whether a query for runs includes queued manual runs that have never started."""
+    if query["node"] or query["grep"] or query["running_at"]:
+        return False
+    if query["state"] and not any("queued" in states.split(",") for states in query["state"]):
+        return False
+    return not query["trigger"] or "manual" in query["trigger"]
