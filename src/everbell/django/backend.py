@@ -27,7 +27,13 @@ from django.core.exceptions import ImproperlyConfigured, SuspiciousOperation
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from everbell.core.attempts.functions import CAPTURES_LOGS, Failure, context, instant
+from everbell.core.attempts.functions import (
+    CAPTURES_LOGS,
+    Failure,
+    context,
+    instant,
+    refuse_unstarted,
+)
 from everbell.django import conf
 from everbell.django.calls import fresh_connections, run_function
 from everbell.django.client import services
@@ -54,9 +60,14 @@ except ImportError:  # Django 5.2
 
 if TYPE_CHECKING:  # web processes import this module, but seldom need all of Everbell
     from everbell.shapes.job import Draft
-    from everbell.usecases.context import Services
 
-PAGE = 1000
+log = logging.getLogger(__name__)
+
+NOT_STORED = "everbell.result_not_stored"
+"""The only key of the value that replaces a result that can't be stored; it has the reason.
+
+Without it, the stored run would look like that of a task that returned None.
+"""
 TRACE_CHARS = 20_000
 """Maximum length of a stored traceback; its end says what happened."""
 _ERRORS = {
@@ -88,6 +99,21 @@ class Call(Record, frozen=True):
     def decode(cls, text: str) -> Call:
         """Return the call from the input of a run."""
         return msgspec.convert(decode_input(text).args[0], cls)
+
+
+class Result(TaskResult):
+    """The result of a task, which may have succeeded without a stored value."""
+
+    __slots__ = ()
+
+    @property
+    def return_value(self) -> Any:
+        """What the task returned. Raises ValueError unless it succeeded and the value is stored."""
+        value = super().return_value
+        if isinstance(value, dict) and value.keys() == {NOT_STORED}:
+            message = f"the task succeeded, but its result is not stored: {value[NOT_STORED]}"
+            raise ValueError(message)
+        return value
 
 
 class EverbellBackend(BaseTaskBackend):
@@ -234,8 +260,7 @@ def run_task(stored: dict[str, Any] | None = None, *, task: str, backend: str) -
         task_started.send_robust(type(used), task_result=result)
         first = (TaskContext(task_result=result),) if result.task.takes_context else ()
         try:
-            value = normalize_json(result.task.call(*first, *result.args, **result.kwargs))
-            _check_size(value)
+            returned = refuse_unstarted(result.task.call(*first, *result.args, **result.kwargs))
         except BaseException as error:
             kind = type(error)
             found = TaskError(
@@ -246,6 +271,7 @@ def run_task(stored: dict[str, Any] | None = None, *, task: str, backend: str) -
             _set(result, status=TaskResultStatus.FAILED, finished_at=timezone.now(), errors=errors)
             _signal_failure(type(used), result)
             raise Failure(dataclasses.asdict(found)) from error
+        value = _storable(returned)
         ended = {"status": TaskResultStatus.SUCCESSFUL, "finished_at": timezone.now()}
         _set(result, **ended, _return_value=value)
         task_finished.send_robust(type(used), task_result=result)
@@ -280,11 +306,22 @@ def _without_arguments(path: str, backend: str) -> Call:
 TASK = f"{__name__}:{run_task.__name__}"
 
 
-def _check_size(value: Any) -> None:
-    size, most = len(msgspec.json.encode(value)), _max_bytes()
-    if size > most:
-        message = f"the task returned {size} bytes, at most {most} (python.result_bytes)"
-        raise ValueError(message)
+def _storable(returned: Any) -> Any:
+    """Return a task's result as JSON values, or else the reason under ``NOT_STORED``.
+
+    It never raises: the task has done its work, and a retry would do it again.
+    """
+    try:
+        value = normalize_json(returned)
+        size = len(msgspec.json.encode(value))
+    except Exception as error:  # noqa: BLE001  (reading a lazy value runs the project's code)
+        reason = f"{error!s:.200}".encode(errors="replace").decode()
+    else:
+        if size <= _max_bytes():
+            return value
+        reason = f"{size} bytes, at most {_max_bytes()} (python.result_bytes)"
+    log.warning("the result is not stored: %s", reason)  # the run's output gets it too
+    return {NOT_STORED: reason}
 
 
 @functools.cache
@@ -306,13 +343,14 @@ class Recorded(NamedTuple):
 
 async def _read(result_id: str) -> Recorded | None:
     """Read a run from Everbell's database, or return None if it isn't stored (any more)."""
+    from everbell.django.waiting import find_run
     from everbell.integrations.job import read_result
 
-    due, _, trigger_id = result_id.partition("-")
-    if not (due.isascii() and due.isdigit() and len(due) <= 18):
+    slot = result_id.partition("-")[0]
+    if not (slot.isascii() and slot.isdigit() and len(slot) <= 18):
         return None
     async with services(changes=False) as opened:
-        run = await _find(opened, int(due), trigger_id)
+        run = await find_run(opened, result_id)
         given = "" if run is None else await opened.store.read_input(run.key)
         if run is None or not given:
             return None  # without input, a person has run the job
@@ -322,19 +360,6 @@ async def _read(result_id: str) -> Recorded | None:
             for one in attempts
         ]
         return Recorded(Call.decode(given), run, attempts, results)
-
-
-async def _find(opened: Services, due_us: int, trigger_id: str) -> Run | None:
-    """Return the run; the id of its job isn't known here."""
-    from everbell.ports.store import RunFilter
-
-    where, last = RunFilter(from_us=due_us, to_us=due_us, future=None), None
-    while page := await opened.store.list_runs(where, PAGE, last):
-        for run in page:
-            if run.key.trigger_id == trigger_id:
-                return run
-        last = page[-1].key
-    return None
 
 
 def _recorded(found: Recorded, result_id: str) -> TaskResult:
@@ -381,7 +406,7 @@ def _result(call: Call, result_id: str) -> TaskResult:
         message = f"{call.path} is not a task"
         raise SuspiciousOperation(message)
     run_after = None if call.run_after_us is None else _time(call.run_after_us)
-    return TaskResult(
+    return Result(
         task=task.using(
             priority=call.priority,
             queue_name=call.queue,

@@ -1,6 +1,7 @@
 """The backend for ``django.tasks``, with a node in this process that has one free worker."""
 
 import asyncio
+import threading
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
@@ -29,12 +30,13 @@ def runner(tmp_path_factory):
     from django.conf import settings
     from django.core.management import call_command
 
-    from everbell.django.registry import ProjectJobs
+    from everbell.django.registry import ProjectJobs, project_jobs
 
     with ExitStack() as stack:
         stack.enter_context(shop_in(tmp_path_factory.mktemp("shop")))
         own = {**settings.EVERBELL, "engine.max_workers": 1}
         stack.enter_context(override_settings(EVERBELL=own, SCHEDULED_JOBS=JOBS))
+        stack.callback(project_jobs.cache_clear)  # later tests must not inherit these jobs
         call_command("migrate", verbosity=0)
         app = ProjectJobs()
         app.start_background(delay_s=0)
@@ -138,8 +140,7 @@ def test_async_functions(tasks):
     [
         ("fail", ["no money"], ValueError, "ValueError: no money\n"),
         ("leave", [], SystemExit, "SystemExit: 1\n"),
-        ("return_function", [], TypeError, "Unsupported type"),
-        ("return_much", [], ValueError, "70002 bytes, at most 65536"),
+        ("return_generator", [], TypeError, "it returned a generator"),
     ],
 )
 def test_a_failed_task_has_its_exception(tasks, name, args, error, text):
@@ -152,6 +153,70 @@ def test_a_failed_task_has_its_exception(tasks, name, args, error, text):
     with pytest.raises(ValueError, match="failed"):
         _ = result.return_value
     assert received == [("task_finished", "EverbellBackend", "FAILED")]
+
+
+@pytest.mark.parametrize(
+    ("name", "reason"),
+    [
+        ("return_much", "70002 bytes, at most 65536"),
+        ("return_function", "Unsupported type"),
+        ("return_surrogate", "surrogates not allowed"),
+    ],
+)
+def test_a_result_that_cannot_be_stored_does_not_repeat_the_task(tasks, name, reason):
+    from everbell.django.client import connect
+
+    result = ended(getattr(tasks, name).using(backend="retrying").enqueue())
+    assert (result.status, result.attempts, result.errors) == ("SUCCESSFUL", 1, [])
+    with pytest.raises(ValueError, match=f"succeeded, but its result is not stored: .*{reason}"):
+        _ = result.return_value
+    with connect() as client:
+        (run,) = client.runs.list(job=f"support.shop.tasks.{name} (retrying)")
+        assert b"the result is not stored: " in client.runs.output(run)
+
+
+def cancel(result):
+    """Return the exit code of `run cancel`."""
+    from django.core.management import call_command
+
+    with pytest.raises(SystemExit) as exited:
+        call_command("everbell", "run", "cancel", result.id)
+    return exited.value.code
+
+
+def test_a_task_that_is_cancelled_after_the_runner_has_read_it_does_not_run(tasks, monkeypatch):
+    from everbell.django.outbox import Forwarder
+
+    has_read = threading.Event()
+    may_continue = threading.Event()
+    pass_on = Forwarder._pass_on
+
+    async def pass_on_later(self, requests):
+        has_read.set()
+        await asyncio.to_thread(may_continue.wait, 60)
+        return await pass_on(self, requests)
+
+    monkeypatch.setattr(Forwarder, "_pass_on", pass_on_later)
+    result = tasks.note.enqueue("cancelled")
+    assert has_read.wait(20)
+    code = cancel(result)
+    may_continue.set()
+    assert code == 0
+    ended(tasks.note.enqueue("next"))
+    assert tasks.STARTED == ["next"]
+    assert ended(result).status == "FAILED"
+
+
+def test_a_task_that_has_run_is_not_reported_as_cancelled(tasks, capsys):
+    """Its request is still there if the runner was killed between its two writes."""
+    with transaction.atomic():
+        result = tasks.add.enqueue(1)
+        (request,) = requests(id=result.id)
+    ended(result)
+    request.due_us += 10**9  # keeps the runner from deleting it
+    request.save(force_insert=True)
+    assert cancel(result) == 6
+    assert "has already ended: succeeded" in capsys.readouterr().err
 
 
 def test_a_failed_attempt_is_retried_if_the_options_say_so(tasks):

@@ -49,6 +49,16 @@ def return_function():
 
 
 @task
+def return_generator():
+    yield 1
+
+
+@task
+def return_surrogate():
+    return "\udc80"
+
+
+@task
 def return_much():
     return "x" * 70_000
 
