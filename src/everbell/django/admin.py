@@ -15,13 +15,16 @@ from django.templatetags.static import static
 from django.utils.html import format_html
 
 from everbell.client.records import PythonAction
+from everbell.django import waiting
 from everbell.django.job_form import JobForm
 from everbell.django.job_list import (
+    RUNS,
     AppFilter,
     JobChangeList,
     JobList,
     StateFilter,
     is_failing,
+    is_unscheduled_task,
     latest_runs,
     needs_arguments,
     read_jobs,
@@ -163,6 +166,12 @@ class JobAdmin(JobPages):
         """Return the jobs that ``changelist_view`` has read."""
         return request.scheduled_jobs
 
+    def get_fieldsets(self, request: HttpRequest, obj: Job | None = None) -> Any:
+        """Leave out the schedule of a task that has none, and ``enabled``, which stops no task."""
+        if obj is not None and is_unscheduled_task(obj.record):
+            return ((None, {"fields": ("notify_on_success",)}),)
+        return super().get_fieldsets(request, obj)
+
     def get_form(self, request: HttpRequest, *args: Any, **options: Any) -> type[JobForm]:
         """Return the form; it checks schedules through Everbell."""
         form = super().get_form(request, *args, **options)
@@ -219,6 +228,7 @@ class JobAdmin(JobPages):
         context = {
             "title": "Scheduled jobs",
             "situation": situation(client, request.scheduled_jobs),
+            "backlogs": waiting.backlogs(),
             "can_hold": self.has_hold_permission(request),
         }
         return super().changelist_view(request, context | (extra_context or {}))
@@ -238,24 +248,30 @@ class JobAdmin(JobPages):
         record = job.record
         job.explained = context["adminform"].form.explain()
         # The page stops updating when no run is active, so nothing on it may be older than these.
-        runs = list(with_output(client, latest_runs(client, record)))
+        is_task = bool(task_of(record))
+        runs = list(with_output(client, latest_runs(client, record), with_calls=is_task))
         (listed,) = (one for one in read_jobs(client) if one.pk == job.pk)
         can_run = self.has_run_permission(request)
+        facts = {"Last run": self.last_run(listed)}
+        if not is_unscheduled_task(record):
+            facts = {"Next run": self.next_run(listed), **facts}
+            facts["Last skipped"] = self.last_skipped(listed)
+        backlogs = {backlog.job: backlog for backlog in waiting.backlogs()}
         context |= {
             "title": job.name,
             "subtitle": None,
             "situation": situation(client, job=record),
-            "facts": {
-                "Next run": self.next_run(listed),
-                "Last run": self.last_run(listed),
-                "Last skipped": self.last_skipped(listed),
-            },
+            "facts": facts,
+            "backlog": backlogs.get(job.name),
+            "requests": waiting.list_requests(job.name, RUNS),
+            "is_task": is_task,
+            "can_cancel": can_run,
             "before": listed.before,
             "runs": runs,
             "is_failing": is_failing(job),
             "is_retired": is_retired(job),
             "can_run": can_run and not needs_arguments(record),
-            "can_retry": can_run and task_of(record),
+            "can_retry": can_run and is_task,
             "can_hold": self.has_hold_permission(request),
         }
         return super().render_change_form(request, context, *args, **kwargs)

@@ -9,6 +9,7 @@ from django import forms
 from everbell.client.errors import Invalid
 from everbell.client.records import Preview, Slot
 from everbell.client.sync.client import Client
+from everbell.django.job_list import is_unscheduled_task
 from everbell.django.models import Job
 from everbell.django.templatetags.everbell import schedule_words
 from everbell.domain.job import OUTPUT_TAG
@@ -58,6 +59,10 @@ class JobForm(forms.ModelForm):
             "notify_on_success": OUTPUT_TAG in self.record.tags,
             **{f"override_{one}": text if one == kind else "" for one in OVERRIDES},
         }
+        if is_unscheduled_task(self.record):
+            # Its page leaves these out. A disabled field keeps its value when the form is saved.
+            for name in ("enabled", "override_times", "override_interval"):
+                self.fields[name].disabled = True
 
     def clean(self) -> dict[str, Any]:
         """Check an override as Everbell will."""

@@ -59,6 +59,11 @@ def task_of(record: Record) -> str:
     return ""
 
 
+def is_unscheduled_task(record: Record) -> bool:
+    """Return whether a job belongs to a task, and only runs on request."""
+    return bool(task_of(record)) and record.schedule is None and record.override is None
+
+
 def needs_arguments(record: Record) -> bool:
     """Return whether a job belongs to a task that can't be called without arguments."""
     if not (path := task_of(record)):

@@ -1,6 +1,6 @@
 """The pages of the jobs in Django's admin that ordinary models don't have.
 
-They run, hold and release jobs, and show runs.
+They run, hold and release jobs, and show and cancel runs and waiting requests.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from everbell.client.errors import ApiError, ClientError, NotFound
 from everbell.client.records import Hold, NotifyAction, Run
 from everbell.client.records import Job as Record
 from everbell.client.sync.client import Client
-from everbell.django import conf
+from everbell.django import conf, waiting
 from everbell.django.client import (
     can_release,
     connect,
@@ -35,7 +35,7 @@ from everbell.django.client import (
 )
 from everbell.django.job_list import NOT_SKIPPED, JobList, as_model, needs_arguments, task_of
 from everbell.django.models import Job
-from everbell.domain.errors import DatabaseMissing, EverbellError
+from everbell.domain.errors import DatabaseMissing, EverbellError, NotFoundError
 
 RUNS_ON_PAGE = 50
 OUTPUT_BYTES = 4000
@@ -110,11 +110,12 @@ def _due_before(jobs: Iterable[Record], limit: datetime) -> set[int]:
 
 
 class ShownRun(NamedTuple):
-    """A run with the end of its output; ``is_cut``: there is more."""
+    """A run with the end of its output; ``is_cut``: there is more. ``call``: of a task."""
 
     run: Run
     output: str
     is_cut: bool
+    call: dict[str, Any] | None = None
 
     @property
     def is_failed(self) -> bool:
@@ -127,19 +128,29 @@ class ShownRun(NamedTuple):
         return self.output.rstrip().rpartition("\n")[2]
 
 
-def with_output(client: Client, runs: Iterable[Run]) -> Iterator[ShownRun]:
-    """Yield runs with the end of their output."""
+def with_output(
+    client: Client, runs: Iterable[Run], *, with_calls: bool = False
+) -> Iterator[ShownRun]:
+    """Yield runs with the end of their output; ``with_calls``: they are runs of a task."""
     for run in runs:
         start = max(0, run.output_bytes - OUTPUT_BYTES)
         output = client.runs.output(run, offset=start) if run.output_bytes else b""
-        yield ShownRun(run, output.decode(errors="replace"), start > 0)
+        call = _call_of(client, run) if with_calls else None
+        yield ShownRun(run, output.decode(errors="replace"), start > 0, call)
+
+
+def _call_of(client: Client, run: Run) -> dict[str, Any] | None:
+    """Return the stored call of a task's run; None = a person has started it without one."""
+    given = client.runs.get(run).input  # lists of runs don't have it
+    call = given.args[0] if given and given.args else None
+    return call if isinstance(call, dict) else None
 
 
 class JobPages(admin.ModelAdmin):
     """Jobs are read and changed through ``request.everbell``, which each view opens."""
 
     def has_run_permission(self, request: HttpRequest) -> bool:
-        """Return whether the user can run jobs."""
+        """Return whether the user can run jobs, and retry and cancel runs."""
         return bool(request.user.has_perm("everbell.run_job"))
 
     def has_hold_permission(self, request: HttpRequest) -> bool:
@@ -154,6 +165,8 @@ class JobPages(admin.ModelAdmin):
             "runs/": self.runs_view,
             "runs/<str:run_id>/output/": self.output_view,
             "runs/<str:run_id>/retry/": self.retry_view,
+            "runs/<str:run_id>/cancel/": self.cancel_view,
+            "waiting/": self.waiting_view,
             "<int:job_id>/run/": self.run_view,
             "<int:job_id>/reset/": self.reset_view,
             "<int:job_id>/preview/": self.preview_view,
@@ -215,8 +228,8 @@ class JobPages(admin.ModelAdmin):
             return
         self._each(request, jobs, "queued", start)
         record = jobs[0].record if len(jobs) == 1 else None
-        if waiting := situation(request.everbell, job=record).waiting:
-            self.message_user(request, waiting, messages.WARNING)
+        if reason := situation(request.everbell, job=record).waiting:
+            self.message_user(request, reason, messages.WARNING)
 
     @method_decorator(require_POST)
     @with_client
@@ -235,6 +248,41 @@ class JobPages(admin.ModelAdmin):
         job = self._job(request, runs.get(run_id).job_id)
         self._queue(request, JobList([job]), lambda _: runs.retry(run_id))
         return HttpResponseRedirect(self._url("change", job.pk))
+
+    @method_decorator(require_POST)
+    @with_client
+    def cancel_view(self, request: HttpRequest, run_id: str) -> HttpResponse:
+        """Cancel a run, or a request in the outbox."""
+        from everbell.django.cancelling import withdraw  # it imports most of Everbell
+
+        self._require(self.has_run_permission(request))
+        stored_id = withdraw(run_id)
+        if stored_id is None:
+            self.message_user(request, f"Cancelled: {run_id}", messages.SUCCESS)
+            return HttpResponseRedirect(self._url("changelist"))
+        runs = request.everbell.runs
+        job = self._job(request, runs.get(stored_id).job_id)
+        run = runs.cancel(stored_id)
+        self.log_change(request, job, f"Cancelled run {run.id}")
+        if run.state == "cancelled":
+            self.message_user(request, f"Cancelled: {run_id}", messages.SUCCESS)
+        else:
+            text = f"A runner has already taken {run_id}, and is asked to stop it."
+            self.message_user(request, text, messages.WARNING)
+        return HttpResponseRedirect(self._url("change", job.pk))
+
+    @with_client
+    def waiting_view(self, request: HttpRequest) -> HttpResponse:
+        """List a job's requests in the outbox. It is named, because it may not be stored yet."""
+        name = request.GET.get("name", "")
+        if not name or "\0" in name:  # PostgreSQL refuses NUL in a query
+            raise Http404("no such job")
+        context = {
+            "situation": situation(request.everbell),
+            "requests": waiting.list_requests(name, RUNS_ON_PAGE),
+            "can_cancel": self.has_run_permission(request),
+        }
+        return self._page(request, "waiting", f"Waiting: {name}", **context)
 
     @method_decorator(require_POST)
     @with_client
@@ -301,10 +349,13 @@ class JobPages(admin.ModelAdmin):
         ).first()
         kept = {"job": job.pk} if job else {}
         shown = {one.id for one in list_jobs(client)}  # alerts send messages, which are runs too
+        runs = [run for run in page.items if run.job_id in shown]
+        is_task = job is not None and bool(task_of(job.record))
         context = {
             "job": job,
-            "runs": list(with_output(client, (one for one in page.items if one.job_id in shown))),
-            "can_retry": job and task_of(job.record) and self.has_run_permission(request),
+            "runs": list(with_output(client, runs, with_calls=is_task)),
+            "is_task": is_task,
+            "can_retry": is_task and self.has_run_permission(request),
             "state": kind,
             "kinds": {"": "All", "failed": "Failed", "skipped": "Skipped"},
             "kept": urlencode(kept),
@@ -331,6 +382,9 @@ class JobPages(admin.ModelAdmin):
             hint = "Create it with `manage.py migrate`."
         if isinstance(error, ApiError) and error.status < 500:
             title, status = "This is not possible", error.status
+        if isinstance(error, NotFoundError):
+            title = "This is not possible"
+            status = 404
         response = self._page(request, "problem", title, error=error, hint=hint)
         response.status_code = status
         return response

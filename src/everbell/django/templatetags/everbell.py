@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Any
 
 from django import template
 from django.contrib.humanize.templatetags.humanize import naturalday
@@ -14,6 +15,9 @@ from everbell.django.conf import local_now
 from everbell.domain.schedule import parse_schedule
 
 register = template.Library()
+
+ARGUMENT_CHARS = 300
+"""A call can have 256 KiB, and a page shows up to 50 calls."""
 
 
 @register.filter
@@ -40,6 +44,17 @@ def state_words(state: str) -> str:
 def seconds(duration_ms: float | None) -> str:
     """Return a duration; empty if it is unknown."""
     return "" if duration_ms is None else f"{duration_ms / 1000:,.1f} s"
+
+
+@register.filter
+def arguments(call: dict[str, Any] | None) -> str:
+    """Return the beginning of the arguments of a task's stored call, as plain text."""
+    if call is None:
+        return ""
+    parts = [repr(value) for value in call.get("args", ())]
+    parts += [f"{name}={value!r}" for name, value in call.get("kwargs", {}).items()]
+    text = ", ".join(parts)
+    return text if len(text) <= ARGUMENT_CHARS else f"{text[:ARGUMENT_CHARS]}…"
 
 
 def schedule_words(job: Job, schedule: str | None) -> str:

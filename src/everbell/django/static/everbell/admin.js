@@ -6,8 +6,8 @@ document.addEventListener('DOMContentLoaded', () => {
     const preview = document.getElementById('everbell-preview');
     if (preview) {
         explainWhileTyping(preview);
-        updateRuns();
     }
+    updateRuns();
 });
 
 function explainWhileTyping(preview) {
@@ -39,7 +39,7 @@ function updateRuns() {
         setTimeout(async () => {
             const answer = await fetch(location.href);
             const page = new DOMParser().parseFromString(await answer.text(), 'text/html');
-            for (const id of ['everbell-facts', 'everbell-runs']) {
+            for (const id of ['everbell-facts', 'everbell-waiting', 'everbell-runs']) {
                 replace(document.getElementById(id), page.getElementById(id));
             }
             updateRuns();
