@@ -703,7 +703,7 @@ export interface ExpiredWorkOut {
   count: number
 }
 
-/** The failed work to retry; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds runs of `at_most_once` jobs that had started, runs of `stopped` (disabled or parked) jobs, and `old_input` from before the job needed more rights. */
+/** The failed work to retry; by default all. `from` and `to` limit its first failure. `ids` are those of runs. `cursor` is `next` of the last response. `dry_run` only counts. `include` adds runs of `at_most_once` jobs that had started, runs of `stopped` (disabled or parked) jobs, `old_input` from before the job needed more rights, and one-time jobs that `never_ran`. */
 export interface FailedRetryIn {
   project?: number | string | null
   job?: number | string | null
@@ -712,7 +712,7 @@ export interface FailedRetryIn {
   cursor?: string | null
   ids?: Array<string> | null
   dry_run?: boolean
-  include?: Array<"at_most_once" | "old_input" | "stopped">
+  include?: Array<"at_most_once" | "never_ran" | "old_input" | "stopped">
 }
 
 /** `count`: how much work was retried, dismissed or added; after a dry run, how much would be. If `next` is set, repeat the request with it as `cursor`. With `first_cursor`, a request covers the same time as its dry run. `retrying`: work that already has a retry. `left_out`: work that wasn't retried, by the value of `include` that it needs, or `cannot_run`. */

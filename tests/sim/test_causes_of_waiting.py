@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.core.health.health import Examiner
-from everbell.domain.job import Action, Needs, NotifyAction, PythonAction
+from everbell.domain.job import US, Action, Needs, NotifyAction, PythonAction
 from everbell.domain.ledger.why import summarize
 from everbell.domain.projects import sharing
 from everbell.domain.runs.waiting import Wait
@@ -140,7 +140,14 @@ async def without_its_function(world):
     return await world.job("job", PythonAction(function="other:work", app="other"), schedule=SLOT)
 
 
+async def add_busy_worker(world):
+    now_us = world.clock.now_us()
+    busy = node("busy", lease=now_us + 60 * US, roles=("worker",), heartbeat_us=now_us)
+    await world.store.heartbeat(replace(busy, started_us=now_us))
+
+
 async def beside_a_node_that_only_schedules(world):
+    await add_busy_worker(world)
     return await world.job("job", OK, schedule=SLOT)
 
 
@@ -151,6 +158,7 @@ async def behind_its_earlier_run(world):
 
 
 async def behind_its_queued_run(world):
+    await add_busy_worker(world)
     return await world.job("job", OK, overlap="queue", schedule="5,6 0 8 * * *")
 
 
@@ -168,6 +176,7 @@ async def after_a_job_that_hangs(world):
 
 
 async def on_a_node_that_died(world):
+    await add_busy_worker(world)
     await world.store.heartbeat(node("dead"))
     await world.store.leave("dead", world.clock.now_us())
     job = await world.job("job", OK, schedule=SLOT)
@@ -220,4 +229,5 @@ def test_a_run_that_leaves_a_silent_agent_says_so():
 
 
 def test_every_cause_has_a_test():
-    assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT} == set(Wait)
+    elsewhere = {Wait.RETRY_AFTER}  # in test_same_policies.py
+    assert {*LIMITS, *OTHER_CAUSES, Wait.AGENT_SILENT, *elsewhere} == set(Wait)

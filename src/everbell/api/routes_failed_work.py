@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from starlette.responses import Response
 
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
@@ -89,7 +91,7 @@ async def retry_failed(call: Call) -> Response:
     handled = await failed_work.retry(
         call.services, call.actor, selection, cursor, include=body.include, dry_run=body.dry_run
     )
-    return _answer(handled, cursor)
+    return _answer(call, handled, cursor)
 
 
 @Endpoint(
@@ -101,13 +103,13 @@ async def retry_failed(call: Call) -> Response:
     errors=(404, 409),
 )
 async def dismiss_failed(call: Call) -> Response:
-    """Take a page of failed work off the list. Its runs stay in the history."""
+    """Take a page of failed work off the list, and cancel its waiting retries. Its runs stay."""
     body = await call.body(FailedDismissIn)
     selection, cursor = _sent(call, body, body.ids)
     handled = await failed_work.dismiss(
         call.services, call.actor, selection, cursor, dry_run=body.dry_run
     )
-    return _answer(handled, cursor)
+    return _answer(call, handled, cursor)
 
 
 @Endpoint(
@@ -119,9 +121,11 @@ async def dismiss_failed(call: Call) -> Response:
     errors=(404, 409),
 )
 async def scan_failed(call: Call) -> Response:
-    """Search a page of the history for work that failed before version 1.3, and list it."""
+    """Search a page of the history for work that an earlier version didn't list, and list it."""
     selection, cursor = _sent(call, await call.body(FailedScanIn), None)
-    return _answer(await failed_work.scan(call.services, call.actor, selection, cursor), cursor)
+    return _answer(
+        call, await failed_work.scan(call.services, call.actor, selection, cursor), cursor
+    )
 
 
 def _asked(call: Call) -> Selection:
@@ -141,7 +145,8 @@ def _sent(call: Call, body: FailedScanIn, ids: tuple[str, ...] | None) -> tuple[
     return Selection(body.project, body.job, from_us, to_us, ids), cursor
 
 
-def _answer(handled: Handled, cursor: Cursor) -> Response:
+def _answer(call: Call, handled: Handled, cursor: Cursor) -> Response:
+    extra: dict[str, Any] = {"notes": call.warnings} if call.warnings else {}
     return answer(
         FailedChangeOut(
             count=handled.amount,
@@ -149,5 +154,6 @@ def _answer(handled: Handled, cursor: Cursor) -> Response:
             left_out=dict(handled.left_out.items()),
             first_cursor=Cursor(cursor.until_us).text,
             next=handled.next.text if handled.next else None,
-        )
+        ),
+        **extra,
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import work_in_key
@@ -16,6 +17,8 @@ from everbell.ports.store import Store
 
 LINKS_RUNS = 4
 """The first format whose nodes link retries, list failures and send the id of the work."""
+KNOWS_NEVER_RAN = 5
+"""The first format whose nodes leave slots that never ran out of a bulk retry."""
 UNLINKED_MAX = 1000
 """How many runs of earlier releases are read at once."""
 
@@ -82,6 +85,12 @@ async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
     for skipped in (run for run in runs if run.skip_note is not None):
         return list((await read_work(store, skipped)).runs)
     return list(runs)
+
+
+async def may_list_slots(store: Store, now_us: int) -> bool:
+    """Return whether slots that never ran may be listed: no node would send them unasked."""
+    older = older_nodes(await store.list_nodes(), now_us, KNOWS_NEVER_RAN)
+    return all(node.is_finishing for node in older)  # such a node takes no requests
 
 
 async def _stored(store: Store, key: RunKey) -> Run | None:

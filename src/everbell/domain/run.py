@@ -190,10 +190,14 @@ class Outcome(Record, frozen=True):
 
 
 class Settlement(Record, frozen=True):
-    """How a run continues. If ``next_due_us`` is set, it is retried at that time."""
+    """How a run continues. If ``next_due_us`` is set, it is retried at that time.
+
+    ``is_put_off``: that is later than its job would retry, because of ``Retry-After``.
+    """
 
     state: State
     next_due_us: int | None = None
+    is_put_off: bool = False
     failures: Literal["reset", "count", "keep"] = "keep"
     park_after: int = 0
     listing: Listing = "no"

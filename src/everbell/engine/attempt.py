@@ -24,6 +24,7 @@ from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.accounts import ends_with_account
 from everbell.domain.records import Project
 from everbell.domain.run import Outcome, Run, Settlement
+from everbell.domain.runs.run_rules import holding
 from everbell.domain.secrets.signing import signing_secrets
 from everbell.engine.catalog import Catalog
 from everbell.engine.dependencies import NodeDependencies, RunEvents
@@ -198,7 +199,7 @@ class AttemptRunner:
             return False
         holds = await until_available(self._clock, run, self._store.list_holds)()
         await self._wait_for_turn()
-        return any(hold.pause_retries and hold.covers(job) for hold in holds)
+        return bool(holding(run, job, holds))
 
     async def may_continue(self, attempt: Attempt) -> bool:
         """Wait until this node may start runs; return False if the run was stopped meanwhile.

@@ -15,11 +15,10 @@ from everbell.domain.errors import (
     StoreUnavailable,
     StoreUnknownOutcome,
 )
-from everbell.domain.job import Job
 from everbell.domain.ledger.rewind import AHEAD_US
-from everbell.domain.records import Hold
+from everbell.domain.ledger.why import is_put_off
 from everbell.domain.remembered import Topic
-from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey
+from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, Settlement
 from everbell.domain.runs.run_rules import cancel_reason, kill_scope, may_start
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.catalog import Catalog
@@ -91,7 +90,7 @@ class Claims:
             jobs = {job.id: job for job in await store.get_jobs(ids)}
             self._drop([run for run in due if run.key.job_id not in jobs])
             known = [run for run in due if run.key.job_id in jobs]
-            stopped = [run.key for run in known if not _may_start(run, jobs[run.key.job_id], holds)]
+            stopped = [run.key for run in known if not may_start(run, jobs[run.key.job_id], holds)]
             inflight.drop(stopped, "returning")
             await self.return_given_up()
         if inflight.running or waiting:
@@ -175,6 +174,14 @@ class Claims:
         self._inflight.wait_for_admission(local, local.steps)
         if attempt.cancel.is_set() and attempt.stop_reason != "node_stopped":
             self.cancel([local.run.key], attempt.stop_reason)
+
+    def with_cause_of_delay(self, retry: Run, settlement: Settlement) -> Run:
+        """Return the next attempt of a run, and record whether ``Retry-After`` has put it off."""
+        if settlement.is_put_off == is_put_off(retry):
+            return retry
+        retry = replace(retry, waited_for=Wait.RETRY_AFTER.code if settlement.is_put_off else None)
+        self._finisher.waited(retry)
+        return retry
 
     def wait_for_retry(self, retry: Run, before: Run, *, lingers: bool) -> None:
         """Let the next attempt of a run wait for its time. ``lingers``: the last one still runs.
@@ -317,7 +324,3 @@ class Claims:
             page = await self._store.list_runs(where, LISTED_MAX, page[-1].key)
             runs = [*runs, *page]
         return runs
-
-
-def _may_start(run: Run, job: Job, holds: Sequence[Hold]) -> bool:
-    return may_start(run, job, held=any(hold.covers(job) for hold in holds))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from everbell.core.runs import may_list_slots
 from everbell.domain.audit import AuditEntry, digest
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US
@@ -74,7 +75,10 @@ class HoldEnds(Service):
         )
         try:
             # The hold applies to slots up to its end; the misfire policy to later ones.
-            await self._store.audited(entry).release(hold.id, hold.then, hold.until_us or now_us)
+            lists_slots = await may_list_slots(self._store, now_us)
+            await self._store.audited(entry).release(
+                hold.id, hold.then, hold.until_us or now_us, lists_slots=lists_slots
+            )
         except NotFoundError:
             # Another node or a user has released it.
             return

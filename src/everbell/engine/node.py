@@ -101,7 +101,9 @@ class NodeEngine:
             run_loop=self.run_loop,
             placement=self.placement,
         )
-        self.agents = AgentSessions(store, self.heartbeat, settings, self.run_loop.set_agent_labels)
+        self.agents = AgentSessions(
+            store, self.heartbeat, settings, self.run_loop.decided.on_agents_seen
+        )
         results = AgentResults(clock, settings, dependencies, self.run_loop, self.on_released)
         self.dispatcher = Dispatcher(
             clock,
@@ -386,6 +388,7 @@ class NodeEngine:
         self.agents.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
         self.run_loop.quarantine.on_nodes_seen(nodes)
+        self.run_loop.decided.on_nodes_seen(nodes, self.clock.now_us())
         me = next((node for node in nodes if node.id == self.node_id), None)
         if me is None:
             return

@@ -30,18 +30,20 @@ from everbell.domain.ledger.pauses import BLOCKED_S, pause_s
 from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, plan
 from everbell.domain.machines.machines import matches
 from everbell.domain.pipelines.needs import NEEDS
-from everbell.domain.run import NewRun, Outcome, Run, RunKey
+from everbell.domain.run import NewRun, Outcome, Run, RunKey, Settlement
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.admission import new_admission
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.blocked_lanes import BlockedLanes
 from everbell.engine.catalog import Catalog, Entry
 from everbell.engine.claims import Claims
+from everbell.engine.decided_jobs import DecidedJobs
 from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
 from everbell.engine.earlier_jobs import EarlierJobs
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight
 from everbell.engine.lanes import LocalRun
+from everbell.engine.late_slots import with_late_runs, with_listed_marks
 from everbell.engine.lingering import LingeringWork
 from everbell.engine.loads import Loads
 from everbell.engine.needs import WaitingRuns
@@ -61,15 +63,15 @@ SLOTS_PER_PASS = 20_000
 """How many slots to decide before other services get their turn; an outage leaves many."""
 FAIR_SHARE_DIVISOR = 10
 """A project with more than a tenth of the due jobs must not delay the others."""
-NO_SLOTS = Share(shards=(), behind_us=1 << 60)
-"""The share of a node that decides no slots."""
+ONLY_BOUND = Share(shards=(), behind_us=1 << 60)
+"""A share without shards. Only the jobs that are bound to machines are in every share."""
 
 
 class RunLoop(Service):
     """Claims runs and executes them; sleeps until the next due slot or a wake-up.
 
     With the role ``scheduler`` a node decides slots, with the role ``worker`` it runs them. A node
-    that only schedules queues each slot when it is due and offers it to workers.
+    that only schedules queues each slot when it is due and offers it to live workers.
     """
 
     name = "runs"
@@ -102,9 +104,8 @@ class RunLoop(Service):
         self.quarantine = Quarantine(
             clock, store, self.catalog, events, is_scheduler=self.is_scheduler, on_ended=self.wake
         )
-        # Leave jobs that are bound to other machines to those; None = decide all of them.
         self._labels = labels if self.is_worker else None
-        self._decided_labels = self._labels
+        self.decided = DecidedJobs(settings.node.roles, labels, self.wake)
         self._planning = planner_options(settings, clock.now_us())
         self._batch_size = engine.batch_size
         self._poll_s = engine.poll
@@ -167,10 +168,8 @@ class RunLoop(Service):
         self._share = share
         self.wake()
 
-    def set_agent_labels(self, labels: Iterable[str]) -> None:
-        """Also decide the jobs of agents with these labels; their slots are queued when due."""
-        if self.is_scheduler and self._labels is not None:
-            self._decided_labels = (*self._labels, *labels)
+    def _decided_share(self) -> Share | None:
+        return self._share if self.decided.has_unbound else ONLY_BOUND
 
     # The loop --------------------------------------------------------------------------------
 
@@ -207,7 +206,7 @@ class RunLoop(Service):
             # Claim queued runs later: slots that passed earlier didn't overlap with a run that is
             # taken over only now.
             progress, _ = await self._decide(node_id, self._queued.space())
-            labels = self._decided_labels
+            labels = self.decided.labels
             next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
             overdue = next_us is not None and next_us <= self.clock.now_us()
             self._is_starting = progress and overdue
@@ -233,7 +232,9 @@ class RunLoop(Service):
             if not due:
                 return False, None
             await self.catalog.load([(job.id, job.version) for job in due])
-            plans = self._plan_jobs(await self.needs.without_waiting(due), free)
+            due = await self.needs.without_waiting(due)
+            due = await with_late_runs(self._store, self.catalog, due, self.clock.now_us())
+            plans = self._plan_jobs(due, free)
             waits = [made.wait_until_us for _, made in plans if made.wait_until_us is not None]
             decisions = [made.decision for _, made in plans if made.decision is not None]
             await self.successors.report_missed(decisions)
@@ -248,8 +249,8 @@ class RunLoop(Service):
     async def _due_jobs(self) -> list[DueJob]:
         """Return jobs whose next slot comes soon, those of this node's share first."""
         until_us = self.clock.now_us() + (0 if self._is_starting else self._planning.look_ahead_us)
-        size, share = self._batch_size + len(self.catalog.unusable), self._share
-        read = partial(self._store.due, until_us, size, labels=self._decided_labels)
+        size, share = self._batch_size + len(self.catalog.unusable), self._decided_share()
+        read = partial(self._store.due, until_us, size, labels=self.decided.labels)
         # In a burst, help others only after this share, or all nodes would plan the same jobs.
         own = share and share.own_from(self._burst_slot_us, until_us)
         self.finisher.on_read()
@@ -312,6 +313,8 @@ class RunLoop(Service):
                 options = replace(options, look_ahead_us=0)
             if (wait := self._why_not_here(entry, is_full=is_full)) is not None:
                 options = replace(options, waits=wait)
+            if taken_since_us := self.decided.since_us(entry.job.definition.run_on):
+                options = options.up_from(taken_since_us)
             if job.id in self._plan_singly:
                 self._plan_singly.discard(job.id)
                 options = replace(options, ranges=False)
@@ -337,6 +340,7 @@ class RunLoop(Service):
 
     async def _store_decisions(self, node_id: str, decisions: list[Decision]) -> bool:
         """Store decisions and accept the runs that this node won; return whether it progressed."""
+        decisions = await with_listed_marks(self._store, self.catalog, decisions, self._begun_us)
         answers = await self._store.decide(node_id, decisions, self.clock.now_us())
         if self._observer is not None:
             self._observer.decided(decisions, answers)
@@ -515,9 +519,11 @@ class RunLoop(Service):
         self.attempts.store_output(attempt, last=True)
         finish = self.attempts.result(attempt, outcome, settlement, then, now_us)
         self.inflight.move(attempt.local, "ending")
-        self.finisher.finish(finish, partial(self._on_stored, attempt.local, finish))
+        self.finisher.finish(finish, partial(self._on_stored, attempt.local, finish, settlement))
 
-    def _on_stored(self, local: LocalRun, finish: Finish, answer: Finished) -> None:
+    def _on_stored(
+        self, local: LocalRun, finish: Finish, settlement: Settlement, answer: Finished
+    ) -> None:
         """Continue after the database has stored, or refused, the result of an attempt."""
         self.inflight.move(local, "gone")
         self.needs.on_ended(local.run.key)
@@ -528,7 +534,8 @@ class RunLoop(Service):
         run = answer.run
         if answer.outcome == "stored" and run is not None and run.state == "claimed":
             lingers = self.lingering.is_running(local.run)
-            self.claims.wait_for_retry(run, local.run, lingers=lingers)  # back to step 4
+            retry = self.claims.with_cause_of_delay(run, settlement)
+            self.claims.wait_for_retry(retry, local.run, lingers=lingers)  # back to step 4
         if self._has_overdue:
             self.poll_now()  # the run may have blocked others
 
@@ -544,7 +551,7 @@ class RunLoop(Service):
 
     async def next_due_us(self) -> int | None:
         """Return when the next slot or queued run for this node is due; None = there is none."""
-        share, labels = self._share if self.is_scheduler else NO_SLOTS, self._decided_labels
+        share, labels = self._decided_share(), self.decided.labels
         return await self._store.next_due_us(share, queued=self.is_worker, labels=labels)
 
     async def _pause(self, wait_us: int | None, *, progress: bool) -> float:

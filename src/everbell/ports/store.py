@@ -227,8 +227,13 @@ class DefinitionStore(SecretStore, LimitStore, Protocol):
         """Return all holds sorted by id."""
         ...
 
-    async def release(self, hold_id: int, choice: ReleaseChoice, now_us: int) -> Hold:
-        """End a hold; ``choice`` decides on slots before ``now_us``. Raises NotFoundError."""
+    async def release(
+        self, hold_id: int, choice: ReleaseChoice, now_us: int, *, lists_slots: bool = False
+    ) -> Hold:
+        """End a hold; ``choice`` decides on slots before ``now_us``. Raises NotFoundError.
+
+        ``lists_slots``: queued slots of one-time jobs that this skips are listed as failed work.
+        """
         ...
 
     async def remember(self, scope: Topic, key: str, value: bytes, now_us: int) -> bytes | None:

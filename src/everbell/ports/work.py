@@ -44,8 +44,9 @@ class WorkStore(Protocol):
       replacement. ``purge`` deletes the links of the runs that it has deleted.
     - ``finish`` and ``recover`` list a failed run as its ``listing`` says, in the same batch,
       unless its work is done. If the work is listed already, the run becomes its last one, with or
-      without input, and a dismissal ends.
-    - Lists and counts leave out work that is dismissed, or that a linked run has done.
+      without input. A dismissal only ends when ``enqueue`` stores another run of the work.
+    - Lists and counts leave out work that is dismissed, or that a linked run has done. A slot is
+      also made good by a later slot, and by a manual run without input that ends after its time.
     """
 
     async def read_links(self, keys: Sequence[RunKey]) -> list[tuple[RunKey, RunKey]]:
@@ -112,5 +113,8 @@ class WorkStore(Protocol):
         ...
 
     async def forget_work(self, keys: Sequence[RunKey]) -> None:
-        """Delete work that is still settled. Unless it is done or dismissed, it has expired."""
+        """Delete work that is still settled. Unless it is done or dismissed, it has expired.
+
+        A slot that isn't made good stays, as dismissed, for as long as its job.
+        """
         ...

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, get_args
 
 from msgspec import Meta
 
@@ -74,10 +74,11 @@ class FailedRetryIn(FailedDismissIn, frozen=True, kw_only=True):
 
     ``ids`` are those of runs. ``cursor`` is ``next`` of the last response. ``dry_run`` only counts.
     ``include`` adds runs of ``at_most_once`` jobs that had started, runs of ``stopped`` (disabled
-    or parked) jobs, and ``old_input`` from before the job needed more rights.
+    or parked) jobs, ``old_input`` from before the job needed more rights, and one-time jobs that
+    ``never_ran``.
     """
 
-    include: Annotated[tuple[Risk, ...], Meta(max_length=3)] = ()
+    include: Annotated[tuple[Risk, ...], Meta(max_length=len(get_args(Risk)))] = ()
 
 
 class FailedChangeOut(Out, frozen=True, kw_only=True):

@@ -119,7 +119,12 @@ NO_HOLD = "held = 0 AND NOT EXISTS (SELECT 1 FROM holds WHERE scope = 'all')"
 _COVERS = f"{IN_SCOPE} AND (scope = 'job' OR NOT {NOTIFIES})"
 HELD = f"(SELECT count(*) FROM holds WHERE scope <> 'all' AND {_COVERS})"
 MAY_START = f"held = 0 AND (NOT EXISTS (SELECT 1 FROM holds WHERE scope = 'all') OR {NOTIFIES})"
-"""Whether holds let a job's queued runs start: only its own hold stops messages to people."""
+"""Whether holds let a job's new runs start: only its own hold stops messages to people."""
+MAY_TAKE = (
+    f"({MAY_START} OR attempt > crashes + 1"
+    f" AND NOT EXISTS (SELECT 1 FROM holds WHERE pause_retries AND {_COVERS}))"
+)
+"""Whether holds let a queued run start. See ``run_rules.holding``."""
 IS_RETRY, _IS_REPLACEMENT, IS_LATER = (
     f"substr(trigger_id, 1, {len(it)}) = '{it}'" for it in (RETRY, INSTEAD, LATER)
 )
@@ -138,19 +143,22 @@ HAS_LATE_RESULT = (
     " AND coalesce(finished_us, 0) >= {} AND finished_us - slot_us > 86400000000)"
 )
 """Whether a run ended since an instant, and over a day after its slot. ``purge`` keeps it."""
-SKIP_HELD = (
-    "UPDATE runs SET state = 'skipped', reason = 'held', finished_us = {now}"
-    " WHERE state = 'queued' AND attempt = 1 AND cause = 'schedule' AND +slot_us < {now}"
+CAME_DUE_IN_HOLD = (
+    "state = 'queued' AND attempt = 1 AND cause = 'schedule' AND +slot_us < {now}"
     f" AND EXISTS (SELECT 1 FROM jobs WHERE jobs.id = runs.job_id AND {MAY_START}"
     f" AND EXISTS (SELECT 1 FROM releases WHERE releases.id = {{hold}} AND {_COVERS})"
     f" AND EXISTS (SELECT 1 FROM releases WHERE {_COVERS} AND set_back_us IS NULL"
     " AND until_us > {since} AND from_us < runs.slot_us))"
 )
-"""Ends slots that were claimed ahead of a hold, and came due during it without starting.
+"""Whether a slot was claimed ahead of a hold, and came due during it without starting.
 
-They are queued, so the planner doesn't see them. A hold that overlapped the released one counts
+It is queued, so the planner doesn't see it. A hold that overlapped the released one counts
 too: the last release decides. The ``+`` keeps SQLite from searching the whole ledger by its key.
 """
+SKIP_HELD = (
+    f"UPDATE runs SET state = 'skipped', reason = 'held', finished_us = {{now}}"
+    f" WHERE {CAME_DUE_IN_HOLD}"
+)
 _IS_LATE = (
     "(cause = 'schedule' AND coalesce(started_us, 0)"
     " - CASE WHEN due_us <> 0 AND (attempt > 1 OR due_us > slot_us) THEN due_us ELSE slot_us END"

@@ -10,9 +10,12 @@ from typing import Any
 
 from msgspec.structs import astuple
 
+from everbell.domain.fields import DAY_S
+from everbell.domain.job import US
+from everbell.domain.ledger.decision import Decision
 from everbell.domain.run import Listing, NewRun, Run, RunKey
-from everbell.domain.runs.keys import BACKFILL, RETRY, work_in_key
-from everbell.domain.runs.work import FailedWork
+from everbell.domain.runs.keys import BACKFILL, LATER, RETRY, work_in_key
+from everbell.domain.runs.work import PASSED_OVER, FailedWork
 from everbell.ports.store import Finish, Verdict
 from everbell.ports.work import STAND_INS_MAX, Place, WorkFilter
 from everbell.stores import rows
@@ -21,6 +24,15 @@ from everbell.stores.dialect import Dialect
 KEY = "slot job what:text"
 LINK = f"{KEY} work_slot work_what:text"
 IS_DONE = "(r.state = 'succeeded' OR r.state = 'skipped' AND r.started_us IS NOT NULL)"
+NEVER_RAN = f"({{0}}.state = 'missed' OR {{0}}.state = 'skipped' AND {{0}}.reason IN {PASSED_OVER})"
+"""``runs.work.never_ran`` for the row with this name."""
+_IS_PLAIN_MANUAL = (
+    "r.cause IN ('manual', 'retry') AND r.input IS NULL AND r.parent = ''"
+    f" AND r.trigger_id NOT LIKE '{LATER}%' AND r.trigger_id NOT LIKE '{RETRY}%t'"
+)
+"""Whether a run was started by hand, without an input or a time of its own."""
+_MANUAL_BEFORE_US = DAY_S * US
+"""A manual run that was still going at a slot's time is searched this far back."""
 _IS_UNFINISHED = f"r.state || '' IN {rows.UNFINISHED_STATES}"
 _RUN = ", ".join(f"r.{name}" for name in rows.RUN.split(", "))
 _WORK = "w.slot_us, w.job_id, w.trigger_id"
@@ -43,8 +55,8 @@ class Statements:
         keys = self._keys = dialect.given(KEY)
         self._linked_run = lookup(ledger, "r", has_key("r", "l.slot_us, l.job_id, l.trigger_id"))
         self._last_run = lookup(ledger, "r", has_key("r", _LAST))
-        self._is_retrying = self.has_stand_in(_IS_UNFINISHED)
-        self._is_listed = f"w.dismissed_us IS NULL AND NOT {self.has_stand_in(IS_DONE)}"
+        self._is_retrying = self._has_stand_in(_IS_UNFINISHED, _WORK)
+        self.is_listed = f"w.dismissed_us IS NULL AND NOT {self.is_made_good(_WORK)}"
         self._given_work = given_work = keys + lookup("failed_work", "w", has_key("w"))
 
         self.read_links = (
@@ -73,16 +85,22 @@ class Statements:
             f" input) SELECT {_GIVEN}, w.project_id, g.version, 'queued', g.cause, g.reason, g.due,"
             f" r.input FROM {dialect.given(f'{LINK} version cause:text reason:text due')}"
             f"{lookup('failed_work', 'w', has_key('w', 'g.work_slot, g.job, g.work_what'))}"
-            f"{self._last_run} WHERE {self._is_listed} AND NOT {self._is_retrying}"
+            f"{self._last_run} WHERE {self.is_listed} AND NOT {self._is_retrying}"
             " AND g.version = (SELECT version FROM jobs WHERE id = g.job) ON CONFLICT DO NOTHING"
         )
         self.dismiss = (
             f"UPDATE failed_work SET dismissed_us = {mark}2 WHERE dismissed_us IS NULL"
             f" AND ({rows.KEY}) IN (SELECT {_GIVEN} FROM {keys})"
         )
-        is_settled = (
-            f"({self.has_stand_in(IS_DONE)} OR {self._is_gone(_LAST)} AND NOT {self._is_retrying})"
+        self.reopen = (
+            "UPDATE failed_work SET dismissed_us = NULL WHERE dismissed_us IS NOT NULL"
+            f" AND ({rows.KEY}) IN (SELECT {_GIVEN} FROM {keys})"
         )
+        # The row of a slot outlives the history: it shows that its one-time job is finished.
+        is_kept = "w.trigger_id = '' AND w.dismissed_us IS NOT NULL"
+        has_left = f"{self._is_gone(_LAST)} AND NOT {self._is_retrying} AND NOT ({is_kept})"
+        is_settled = f"({self.is_made_good(_WORK)} OR {has_left})"
+        is_expired_slot = f"w.trigger_id = '' AND {has_left} AND {self.is_listed}"
         self.settled = (
             f"SELECT {_WORK}, {is_settled} FROM failed_work w"
             f" WHERE (job_id, slot_us, trigger_id) > ({mark}3, {mark}2, {mark}4)"
@@ -91,21 +109,48 @@ class Statements:
         self.expire = (
             "INSERT INTO expired_work (job_id, project_id, amount)"
             f" SELECT w.job_id, w.project_id, count(*) FROM {given_work}"
-            f" WHERE {is_settled} AND {self._is_listed} GROUP BY 1, 2"
+            f" WHERE {is_settled} AND {self.is_listed} GROUP BY 1, 2"
             " ON CONFLICT (job_id) DO UPDATE SET amount = expired_work.amount + excluded.amount"
+        )
+        # From now on, its job's count of expired work stands for it.
+        self.keep_expired = (
+            f"UPDATE failed_work SET dismissed_us = failed_us WHERE ({rows.KEY}) IN"
+            f" (SELECT {_WORK} FROM {given_work} WHERE {is_expired_slot})"
         )
         self.forget = (
             f"DELETE FROM failed_work WHERE ({rows.KEY}) IN"
-            f" (SELECT {_WORK} FROM {given_work} WHERE {is_settled})"
+            f" (SELECT {_WORK} FROM {given_work} WHERE {is_settled} AND NOT ({is_expired_slot}))"
         )
 
-    def has_stand_in(self, condition: str, work: str = _WORK) -> str:
-        """Return the condition that a run which is linked to some work meets another one."""
-        runs = f"run_links l{self._linked_run} WHERE {_links_to(work)} AND {condition}"
-        return f"((SELECT 1 FROM {runs} LIMIT 1) IS NOT NULL)"
+    def is_made_good(self, work: str) -> str:
+        """Return the condition that another run has done some work, or that a later slot does it.
+
+        ``work`` is its key, as three expressions. Only an edit gives a one-time job a later slot.
+        """
+        slot, job, trigger = work.split(", ")
+        is_planned = _exists(f"jobs j WHERE j.id = {job} AND j.next_slot_us > {slot}")
+        is_decided = self._has_run(f"r.job_id = {job} AND r.slot_us > {slot} AND r.trigger_id = ''")
+        has_later_slot = f"{trigger} = '' AND ({is_planned} OR {is_decided})"
+        return f"({self._has_stand_in(IS_DONE, work)} OR {has_later_slot})"
+
+    def _has_stand_in(self, condition: str, work: str) -> str:
+        """Return the condition that another run which attempts some work meets a condition.
+
+        That is a linked run. For a slot, it is also a plain manual run that didn't end before it.
+        """
+        slot, job, trigger = work.split(", ")
+        linked = _exists(f"run_links l{self._linked_run} WHERE {_links_to(work)} AND {condition}")
+        manual = self._has_run(
+            f"r.job_id = {job} AND r.slot_us > {slot} - {_MANUAL_BEFORE_US} AND {_IS_PLAIN_MANUAL}"
+            f" AND coalesce(r.finished_us, {slot}) >= {slot} AND {condition}"
+        )
+        return f"({linked} OR {trigger} = '' AND {manual})"
+
+    def _has_run(self, condition: str) -> str:
+        return _exists(f"{self._dialect.ledger} r WHERE {condition}")
 
     def _is_gone(self, key: str) -> str:
-        return f"(SELECT 1 FROM {self._dialect.ledger} r WHERE {has_key('r', key)} LIMIT 1) IS NULL"
+        return f"NOT {self._has_run(has_key('r', key))}"
 
     def unlinked(self, beside: Iterable[RunKey] | None, limit: int) -> tuple[str, list[Any]]:
         """Return the query of ``unlinked_runs``, with its parameters."""
@@ -145,7 +190,7 @@ class Statements:
 
     def _matching(self, where: WorkFilter, after: Place | None) -> tuple[str, str, list[Any]]:
         """Return where to read the listed work of a filter, its condition, and the parameters."""
-        source, terms, values = "failed_work w", [_owned(where), self._is_listed], list[Any]()
+        source, terms, values = "failed_work w", [_owned(where), self.is_listed], list[Any]()
         if where.keys is not None:
             source, values = self._given_work, [keys_json(where.keys)]
 
@@ -161,6 +206,11 @@ class Statements:
         if where.to_us is not None:
             terms.append(f"w.failed_us <= {parameter(where.to_us)}")
         return source, " AND ".join(terms), values
+
+
+def _exists(source: str) -> str:
+    """Return EXISTS in a form that PostgreSQL doesn't turn into a join with a whole table."""
+    return f"((SELECT 1 FROM {source} LIMIT 1) IS NOT NULL)"
 
 
 def _links_to(work: str) -> str:
@@ -220,6 +270,16 @@ def retries_json(retries: Iterable[NewRun]) -> str:
 def failures_of(ends: Iterable[Finish | Verdict]) -> list[tuple[RunKey, Listing]]:
     """Return the runs whose ends may list them."""
     return [(end.run.key, end.listing) for end in ends if end.listing != "no"]
+
+
+def listed_marks(decisions: Iterable[Decision]) -> list[tuple[RunKey, Listing]]:
+    """Return the slots that decisions may list."""
+    return [
+        (RunKey(mark.slot_us, decision.job_id), "yes")
+        for decision in decisions
+        if decision.lists_marks
+        for mark in decision.marks
+    ]
 
 
 def failures_json(failures: Iterable[tuple[RunKey, Listing]]) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal, NamedTuple
 
+from everbell.core.runs import may_list_slots
 from everbell.domain.errors import (
     FieldProblem,
     ForbiddenError,
@@ -15,6 +16,8 @@ from everbell.domain.errors import (
 )
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold, ReleaseChoice, hold_targets
+from everbell.domain.run import Run
+from everbell.domain.runs.run_rules import retries
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
@@ -26,7 +29,7 @@ from everbell.usecases.projects import projects
 
 LATEST_US = 3_660 * 86_400 * US
 CLAIMS_MAX = 10_000
-"""Maximum claimed runs that are searched for pending retries."""
+"""Maximum claimed runs, and queued runs, that are searched for pending retries."""
 HoldScope = Literal["all", "project", "job"]
 
 
@@ -88,11 +91,13 @@ async def retry_notes(store: Store, hold: Hold, *, with_hint: bool = True) -> li
     if hold.pause_retries:
         return []
     owners = (hold.target_id,) if hold.scope == "project" else None
-    claimed = await store.list_runs(RunFilter(project_ids=owners, states=("claimed",)), CLAIMS_MAX)
-    retries = [run for run in claimed if run.attempt > 1]
-    found = await store.get_jobs(sorted({run.key.job_id for run in retries}))
+    waiting: list[Run] = []
+    for state in ("claimed", "queued"):
+        where = RunFilter(project_ids=owners, states=(state,), future=False, now_us=hold.created_us)
+        waiting += filter(retries, await store.list_runs(where, CLAIMS_MAX))
+    found = await store.get_jobs(sorted({run.key.job_id for run in waiting}))
     held = {job.id for job in found if hold.covers(job)}
-    due = [run.due_us for run in retries if run.key.job_id in held]
+    due = [run.due_us for run in waiting if run.key.job_id in held]
     if not due:
         return []
     pending = (
@@ -163,7 +168,9 @@ async def release(services: Services, actor: Actor, hold_id: int, choice: Releas
     store = audited_store(
         services, actor, f"hold.release.{choice}", it, project_id=await _project_of(services, it)
     )
-    hold = await store.release(hold_id, choice, services.clock.now_us())
+    now_us = services.clock.now_us()
+    lists_slots = await may_list_slots(services.store, now_us)
+    hold = await store.release(hold_id, choice, now_us, lists_slots=lists_slots)
     services.hints.changed(Change(jobs=(hold.target_id,) if hold.scope == "job" else ()))
     await _keep_name(services, hold)  # an older release may have created it
     return hold

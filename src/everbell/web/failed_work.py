@@ -110,7 +110,8 @@ async def dismiss_failed(visit: Visit) -> Response:
     total = (await failed_work.count(services, actor, selection)).total
     sheet = Sheet(
         f"Dismiss {count(total, 'failed run')}?",
-        "The work leaves this list without being done. The runs stay in the history.",
+        "The work leaves this list without being done, and retries that wait are cancelled. The"
+        " runs stay in the history.",
         "Dismiss",
         visit.url("failed", **_filters(visit)),
         [Field("cursor", "", "hidden", cursor.text)],

@@ -15,6 +15,7 @@ from everbell.domain.jobs.script_hints import silence_hint
 from everbell.domain.ledger.why import wait_in_reason
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import FINAL, UNFINISHED, Attempt, Run
+from everbell.domain.runs.run_rules import holding
 from everbell.ports.store import RunFilter
 from everbell.usecases import holds, views
 from everbell.usecases.cluster import nodes
@@ -90,8 +91,7 @@ async def show_run(visit: Visit) -> Response:
         and work.deciding.state in {"succeeded", *UNFINISHED},
         job=job,
         it=run_row(run, job, length=None),
-        # A retry continues under a hold, unless that pauses retries.
-        hold=hold if hold and (run.attempt == 1 or hold.pause_retries) else None,
+        hold=hold if hold and holding(run, job, [hold]) else None,
         why=visit.times.within(why),
         last_line=await output_lines.last_line(services, actor, run),
         silence=silence_hint(job.definition.action, run.state)

@@ -59,12 +59,28 @@ class RulesContract:
             job = changed[run.key.job_id]
             if never_starts(run, job):
                 skipped.add(run.key)
-            elif may_start(run, job, held=job.id in held):
+            elif may_start(run, job, await store.list_holds()):
                 starting.add(run.key)
         assert {run.key for run in await store.list_runs(RunFilter(states=("skipped",)), 999)} == (
             skipped
         )
         assert {run.key for run in await store.take_queued("n1", NOW, 999)} == starting
+
+    async def test_a_queued_retry_only_waits_for_a_hold_that_pauses_retries(self, store):
+        job = await add_job(store, overlap="allow")
+        targets = {"all": 0, "project": job.project_id, "job": job.id}
+        for scope, pauses in product(targets, (True, False)):
+            run = await store.enqueue(new_run(job, f"{scope}{pauses:d}"), NOW)
+            [run] = await store.take_queued("n1", NOW, 1, [run.key])
+            again = end(run, state="failed", next_due_us=NOW)
+            [answer] = await store.finish([again], NOW)
+            await store.hand_back([answer.run], NOW)
+            held = await store.add_hold(replace(hold(scope, targets[scope]), pause_retries=pauses))
+            assert may_start(answer.run, job, [held]) != pauses
+            taken = await store.take_queued("n1", NOW, 9)
+            assert [it.key for it in taken] == ([] if pauses else [run.key])
+            await store.release(held.id, "skip", NOW)
+            await store.take_queued("n1", NOW, 9)
 
     async def test_which_jobs_a_hold_covers(self, store: Store) -> None:
         original, _ = await add_jobs(store, new_job("original"), new_job("other"))

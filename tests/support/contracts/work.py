@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import NotifyAction
 from everbell.domain.ledger.decision import ReplacementRun, UndecidedSlots
 from everbell.domain.run import RunKey
-from everbell.domain.runs.work import FailedCount
+from everbell.domain.runs.work import PASSED_OVER, FailedCount
 from everbell.ports.health import PendingReport
-from everbell.ports.store import Verdict
+from everbell.ports.store import JobFilter, Page, Verdict
 from everbell.ports.work import Place, WorkFilter
-from support.contracts.making import NOW, SEC, add_job, end, mark, new_run
+from support.contracts.making import NOW, SEC, add_job, decision, end, hold, mark, new_run
 
 ALL = WorkFilter()
+ONCE = "@at 2027-01-15T08:00:00Z"
 INPUT = '{"data":"é"}'
 
 
@@ -38,6 +40,23 @@ def retry(job, name, work):
 
 async def listed(store, where=ALL, limit=10, after=None):
     return [work.key.trigger_id for work in await store.list_failed(where, limit, after)]
+
+
+def only_slot(job, slot, **values):
+    return replace(decision(job, marks=(slot,), **values), next_slot_us=None)
+
+
+async def passed_over(store, reason, lists=True):
+    """Return a one-time job whose slot was missed, or skipped for this reason."""
+    job = await add_job(store, schedule=ONCE, overlap="allow")
+    slot = mark(NOW, "missed" if reason == "misfire" else "skipped", reason)
+    await store.decide("n1", [only_slot(job, slot, lists_marks=lists)], NOW)
+    return job
+
+
+async def is_finished(store, job):
+    found, _ = await store.list_jobs(JobFilter(finished=True), Page(limit=9))
+    return job.id in {it.id for it in found}
 
 
 class WorkContract:
@@ -95,7 +114,7 @@ class WorkContract:
         assert await store.count_failed(ALL) == FailedCount()
         assert await store.settled_work(10) == {}
 
-    async def test_dismissed_work_only_returns_when_it_fails_again(self, store):
+    async def test_dismissed_work_only_returns_when_it_is_requested_again(self, store):
         job = await add_job(store)
         work = (await store.enqueue(new_run(job, "a"), NOW)).key
         finish = await ended(store, work)
@@ -107,6 +126,83 @@ class WorkContract:
         assert await listed(store) == ["b"]
         await failed(store, job, "r2m", "", work, listing="with_input")
         assert await listed(store) == ["a", "b"]
+
+    async def test_a_dismissal_outlasts_the_failure_of_an_earlier_retry(self, store):
+        job = await add_job(store)
+        work = await failed(store, job, "a")
+        await store.retry_failed([again := retry(job, "r1m", work)])
+        await store.dismiss_failed([work], NOW)
+        await store.enqueue(again, NOW)  # a request that is repeated
+        await ended(store, again.key)
+        assert await store.count_failed(ALL) == FailedCount()
+
+    @pytest.mark.parametrize("lists", [True, False])
+    @pytest.mark.parametrize("reason", ["misfire", *PASSED_OVER, "nothing_to_do"])
+    async def test_a_slot_that_never_ran_is_listed_and_not_finished(self, store, reason, lists):
+        job = await passed_over(store, reason, lists=lists)
+        is_undone = reason != "nothing_to_do"
+        assert await listed(store) == ([""] if is_undone and lists else [])
+        assert await is_finished(store, job) != is_undone
+        slot = RunKey(NOW, job.id)
+        assert await store.add_failures([(slot, "yes")]) == (is_undone and not lists)
+        await store.dismiss_failed([slot], NOW)
+        assert await is_finished(store, job)
+
+    @pytest.mark.parametrize("lists", [True, False])
+    async def test_a_release_lists_the_queued_slots_of_one_time_jobs(self, store, lists):
+        once, often = await add_job(store, "once", schedule=ONCE), await add_job(store, "often")
+        for job in (once, often):
+            await store.decide("n1", [only_slot(job, mark(NOW, "queued"))], NOW)
+        held = await store.add_hold(replace(hold(), created_us=NOW - SEC))
+        await store.release(held.id, "skip", NOW + SEC, lists_slots=lists)
+        found = [work.key.job_id for work in await store.list_failed(ALL, 9)]
+        assert found == ([once.id] if lists else [])
+
+    async def test_only_a_plain_manual_run_after_a_slot_makes_it_good(self, store):
+        job = await passed_over(store, "held")
+        await failed(store, job, "early", "", state="succeeded", finished_us=NOW - 1)
+        await failed(store, job, "given", state="succeeded")
+        await failed(store, job, "at-0a", "", state="succeeded")
+        await failed(store, job, "fails", "", listing="with_input")
+        assert await store.count_failed(ALL) == FailedCount(failed=1)
+        manual = await store.enqueue(new_run(job, "plain"), NOW)
+        assert await store.count_failed(ALL) == FailedCount(retrying=1)
+        await ended(store, manual.key, "succeeded", "no")
+        await self._is_settled(store, job)
+        assert await is_finished(store, job)
+
+    async def test_a_later_slot_makes_a_slot_good_but_no_other_work(self, store):
+        job = await passed_over(store, "misfire")
+        other = await failed(store, job, "given")
+        moved = replace(await store.get_job(job.id), next_slot_us=NOW + SEC)
+        job = await store.change_job(moved, job.version, NOW)
+        assert await listed(store) == ["given"]
+        await store.decide("n1", [only_slot(job, mark(NOW + SEC, "queued"))], NOW)
+        assert await store.dismiss_failed([other], NOW) == 1
+        await self._is_settled(store, job)
+
+    async def _is_settled(self, store, job):
+        slot = RunKey(NOW, job.id)
+        assert await store.count_failed(ALL) == FailedCount()
+        assert (await store.settled_work(9))[slot]
+        await store.forget_work([slot])
+        assert await store.add_failures([(slot, "yes")]) == 0
+
+    @pytest.mark.parametrize("is_dismissed_first", [True, False])
+    async def test_a_dismissed_job_is_finished_beyond_its_history(self, store, is_dismissed_first):
+        job = await add_job(store, schedule=ONCE)
+        await store.decide("n1", [only_slot(job, mark(NOW, "queued"))], NOW)
+        slot = RunKey(NOW, job.id)
+        await ended(store, slot, failures="count")
+        if is_dismissed_first:
+            await store.dismiss_failed([slot], NOW)
+        await store.purge(NOW + SEC, 100)
+        for _ in range(2):
+            await store.forget_work([slot])
+        assert await store.settled_work(9) == {slot: False}
+        assert await is_finished(store, job) == is_dismissed_first
+        assert await store.dismiss_expired(ALL) == (not is_dismissed_first)
+        assert await is_finished(store, job)
 
     async def test_work_that_leaves_the_history_is_counted_until_it_is_dismissed(self, store):
         job = await add_job(store)

@@ -20,6 +20,7 @@ from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 from support.memory_store.definitions import MemoryDefinitions
+from support.memory_store.failures import list_failure
 from support.memory_store.limits import has_room
 from support.memory_store.waiting import MemoryWaiting
 
@@ -213,6 +214,8 @@ def _decide(data: Data, node: str, decision: Decision, now_us: int) -> Decided:
     runs = [_claim(data, node, decision, claim, now_us) for claim in decision.claims]
     job = replace(data.jobs[job.id], next_slot_us=decision.next_slot_us)
     data.jobs[job.id] = job
+    for mark in decision.marks if decision.lists_marks else ():
+        list_failure(data, RunKey(mark.slot_us, job.id), "yes", renews=False)
     return Decided(outcome="done", runs=tuple(run for run in runs if run is not None))
 
 

@@ -91,7 +91,7 @@ class Data:
     def may_start(self, run: Run) -> bool:
         """Return whether the state of its job allows a run to start."""
         job = self.jobs[run.key.job_id]
-        return may_start(run, job, held=self.held(job))
+        return may_start(run, job, self.holds.values())
 
     def releases_of(self, job: Job) -> tuple[Release, ...]:
         """Return the releases that may decide slots of the job, in the order of their ends."""
@@ -258,6 +258,8 @@ class Data:
             return found
         if run.work is not None:
             self.links[run.key] = run.work
+            if run.work in self.failed:
+                self.failed[run.work] = self.failed[run.work]._replace(is_dismissed=False)
         if run.input:
             self.inputs[run.key] = run.input
         queued = Run(
@@ -279,13 +281,14 @@ class Data:
             if job is not None:
                 self.skip_if_disabled(self.enqueue(run), job, now_us)
 
-    def skip_held(self, hold: Hold, now_us: int) -> None:
+    def skip_held(self, hold: Hold, now_us: int) -> list[RunKey]:
         """End queued slots that came due during a released hold, or one that overlapped it."""
         overlapping = [
             it
             for it, release in self.releases
             if release.set_back_us is None and release.until_us > hold.created_us
         ]
+        skipped = []
         for run in list(self.all_runs()):
             if run.state != "queued" or run.attempt > 1 or run.trigger != "schedule":
                 continue
@@ -293,6 +296,8 @@ class Data:
             was_held = any(it.covers(job) and it.created_us < slot_us for it in overlapping)
             if was_held and slot_us < now_us and hold.covers(job) and not self.held(job):
                 self.put(replace(run, state="skipped", reason="held", finished_us=now_us))
+                skipped.append(run.key)
+        return skipped
 
     def skip_if_disabled(self, run: Run, job: Job, now_us: int) -> None:
         """End a queued first attempt of a disabled job, which will never start."""

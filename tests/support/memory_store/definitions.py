@@ -28,10 +28,12 @@ from everbell.domain.jobs.order import sort_key
 from everbell.domain.ledger.decision import Release, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Project
 from everbell.domain.run import FINAL
+from everbell.domain.runs.work import never_ran
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
 from support.memory_store.data import Data, by_id, stored
+from support.memory_store.failures import is_made_good, list_failure
 from support.memory_store.limits import MemoryLimits
 from support.memory_store.secrets import MemorySecrets
 from support.memory_store.waiting import keep_active_runs
@@ -255,6 +257,9 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
 
     async def _is_finished(self, job: Job, where: JobFilter) -> bool:
         runs, before_us = self._data.runs.get(job.id, {}), where.finished_before_us or 1 << 62
+        passed_over = any(
+            never_ran(run) and not is_made_good(self._data, key) for key, run in runs.items()
+        )
         return (
             job.definition.is_one_time
             and job.enabled
@@ -264,7 +269,7 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
                 run.state in FINAL and (run.finished_us or 0) < before_us for run in runs.values()
             )
             and (
-                not (job.failures or (runs and runs[max(runs)].state in {"missed", "lost"}))
+                not (job.failures or (runs and runs[max(runs)].state == "lost") or passed_over)
                 or any(
                     key.job_id == job.id and row.is_dismissed
                     for key, row in self._data.failed.items()
@@ -377,7 +382,12 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
 
     @noted
     async def release(
-        self, hold_id: int, choice: Literal["skip", "once", "each"], now_us: int
+        self,
+        hold_id: int,
+        choice: Literal["skip", "once", "each"],
+        now_us: int,
+        *,
+        lists_slots: bool = False,
     ) -> Hold:
         """See DefinitionStore."""
         data = self._data
@@ -386,8 +396,9 @@ class MemoryDefinitions(MemoryLimits, MemorySecrets):
             raise no_such("hold", hold_id)
         release = Release(from_us=hold.created_us, until_us=now_us, choice=choice)
         data.releases.append((hold, release))
-        if choice == "skip":
-            data.skip_held(hold, now_us)
+        for key in data.skip_held(hold, now_us) if choice == "skip" else ():
+            if lists_slots and data.jobs[key.job_id].definition.is_one_time:
+                list_failure(data, key, "yes", renews=False)
         return hold
 
     async def remember(self, scope: str, key: str, value: bytes, now_us: int) -> bytes | None:

@@ -4,26 +4,18 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import FINAL
-from everbell.domain.runs.keys import is_retry, work_in_key
-from everbell.domain.runs.work import FailedCount, FailedWork, is_done
+from everbell.domain.runs.keys import is_retry
+from everbell.domain.runs.work import FailedCount, FailedWork
 from everbell.ports.work import WorkFilter
 from support.memory_store.audit import noted
-from support.memory_store.data import FailedRow
+from support.memory_store.failures import (
+    has_left,
+    is_made_good,
+    is_retrying,
+    linked_runs,
+    list_failure,
+)
 from support.memory_store.needs import MemoryNeeds
-
-
-def _stand_ins(data, work):
-    return [run for key, first in data.links.items() if first == work and (run := data.run(key))]
-
-
-def _is_done(data, work):
-    return any(is_done(run) for run in (data.run(work), *_stand_ins(data, work)) if run)
-
-
-def _is_retrying(data, work):
-    return any(run.state not in FINAL for run in _stand_ins(data, work))
 
 
 def _is_owned(data, job_id, where):
@@ -39,22 +31,8 @@ def _listed(data, where):
         if _is_owned(data, key.job_id, where) and (where.keys is None or key in where.keys)
         if where.from_us is None or row.failed_us >= where.from_us
         if where.to_us is None or row.failed_us <= where.to_us
-        if not row.is_dismissed and not _is_done(data, key)
+        if not row.is_dismissed and not is_made_good(data, key)
     )
-
-
-def list_failure(data, key, listing, *, renews):
-    """List the work of a run; return whether that changed anything."""
-    run, work = data.run(key), data.links.get(key) or work_in_key(key) or key
-    if listing == "no" or run is None or run.state not in FAILED or _is_done(data, work):
-        return False
-    if work in data.failed:
-        if renews:
-            data.failed[work] = FailedRow(data.failed[work].failed_us, key)
-        return renews
-    if listing == "yes" or key in data.inputs:
-        data.failed[work] = FailedRow(run.finished_us, key)
-    return work in data.failed
 
 
 class MemoryWork(MemoryNeeds):
@@ -68,7 +46,7 @@ class MemoryWork(MemoryNeeds):
             self._data.links.setdefault(key, links[key])
 
     async def stand_ins(self, works):
-        return [(work, run) for work in sorted({*works}) for run in _stand_ins(self._data, work)]
+        return [(work, run) for work in sorted({*works}) for run in linked_runs(self._data, work)]
 
     async def unlinked_runs(self, beside, limit):
         data = self._data
@@ -94,7 +72,7 @@ class MemoryWork(MemoryNeeds):
                 key=key,
                 failed_us=failed_us,
                 run=run,
-                is_retrying=_is_retrying(data, key),
+                is_retrying=is_retrying(data, key),
                 input_bytes=len(data.inputs.get(run.key, "").encode()),
             )
             for failed_us, key in _listed(data, where)
@@ -103,7 +81,7 @@ class MemoryWork(MemoryNeeds):
         ][:limit]
 
     async def count_failed(self, where):
-        retrying = [_is_retrying(self._data, key) for _, key in _listed(self._data, where)]
+        retrying = [is_retrying(self._data, key) for _, key in _listed(self._data, where)]
         expired = sum(amount for _, amount in await self.list_expired(where, None))
         return FailedCount(failed=retrying.count(False), retrying=sum(retrying), expired=expired)
 
@@ -136,17 +114,16 @@ class MemoryWork(MemoryNeeds):
         data = self._data
         places = sorted((key.job_id, key) for key in data.failed)
         keys = [key for job_id, key in places if not after or (job_id, key) > (after.job_id, after)]
-        return {
-            key: _is_done(data, key)
-            or not (data.run(data.failed[key].last) or _is_retrying(data, key))
-            for key in keys[:limit]
-        }
+        return {key: is_made_good(data, key) or has_left(data, key) for key in keys[:limit]}
 
     async def forget_work(self, keys):
         data = self._data
         for key in filter((await self.settled_work(None)).get, {*keys}):
-            if not (data.failed.pop(key).is_dismissed or _is_done(data, key)):
+            row = data.failed.pop(key)
+            if not (row.is_dismissed or is_made_good(data, key)):
                 data.expired[key.job_id] = data.expired.get(key.job_id, 0) + 1
+                if not key.trigger_id:
+                    data.failed[key] = row._replace(is_dismissed=True)
 
     async def add_report(self, report):
         if {report.alert_id, report.job_id} <= self._data.jobs.keys():

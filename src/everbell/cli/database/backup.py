@@ -341,7 +341,11 @@ def _open_once(
         api.call("holds_list")
         skipped = {*restarts.makers, *(get_job(api, key, None)["id"] for key in skip)}
         if held:
-            with suppress(Conflict):  # it was on hold when the backup was made
-                api.call("holds_create", body={"scope": "all", "reason": "restored from a backup"})
+            # A retry that waited in the backup may have succeeded since.
+            hold = {"scope": "all", "reason": "restored from a backup", "pause_retries": True}
+            try:
+                api.call("holds_create", body=hold)
+            except Conflict:
+                say("the backup has its own hold of everything; check that it pauses retries")
     if skipped:
         asyncio.run(skip_jobs(loaded, secrets, skipped))

@@ -10,7 +10,7 @@ import msgspec
 
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_job
-from everbell.cli.messages import confirm, plain, say
+from everbell.cli.messages import confirm, note, plain, say
 from everbell.cli.output import Column, count, print_answer, print_json
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.values import PAST
@@ -116,14 +116,17 @@ def retry(**given: Any) -> None:
 @_dry_run
 @yes_option
 def dismiss(**given: Any) -> None:
-    """Take failed work off the list without doing it. Its runs stay in the history."""
+    """Take failed work off the list without doing it, and cancel its waiting retries.
+
+    Its runs stay in the history.
+    """
     _change("failed_dismiss", ("dismiss", "dismissed"), **given)
 
 
 @failed.command("scan")
 @_selection("Scheduled")
 def scan(**given: Any) -> None:
-    """Search the history for work that failed before version 1.3, and add it to the list."""
+    """Search the history for work that an earlier version didn't list, and add it to the list."""
     api = connect(state(), changes=True)
     _show(_send(api, "failed_scan", _selected(api, **given), "added"), "added to the list")
 
@@ -150,17 +153,22 @@ def _send(api: Api, operation: str, body: dict[str, Any], done: str) -> FailedCh
     from everbell.client.records import FailedChange
 
     total: FailedChange | None = None
+    notes: dict[str, None] = {}  # several pages may have the same
     try:
         with interruptible(), progress("failed work") as report:
             while total is None or total.next:
                 sent = body if total is None else body | {"cursor": total.next}
-                page = msgspec.convert(api.call(operation, body=sent)["data"], FailedChange)
-                total = page.added_to(total)
+                answer = api.call(operation, body=sent)
+                total = msgspec.convert(answer["data"], FailedChange).added_to(total)
+                notes |= dict.fromkeys(answer.get("notes", ()))
                 report(f"{total.count:,} {done}")
     except BaseException:
         if total is not None:
             say(f"at least {total.count:,} {done} so far; repeat the command to continue")
         raise
+    finally:
+        for text in notes:
+            note(text)
     return total
 
 

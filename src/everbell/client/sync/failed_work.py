@@ -67,7 +67,8 @@ class FailedWorkList:
     ) -> FailedChange:
         """Retry failed work. Work that is done or under way isn't sent again.
 
-        ``include``: ``at_most_once``, ``stopped`` or ``old_input``, which are left out otherwise.
+        ``include``: ``at_most_once``, ``stopped``, ``old_input`` or ``never_ran``, which are left
+        out otherwise.
         """
         body = _fields(**selection) | {"ids": ids, "include": include, "dry_run": dry_run}
         return self._change("failed_retry", body, cursor, progress)

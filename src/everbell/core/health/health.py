@@ -341,7 +341,7 @@ class Examiner:
     async def _no_machine(self, job: Job) -> str:
         """Return why nothing can take the job's runs; "" = something can."""
         nodes, now_us = await self._all_nodes(), self._now_us
-        if (no_node := no_node_text(nodes, now_us)) or not job.definition.run_on:
+        if (no_node := no_node_text(nodes, now_us, job)) or not job.definition.run_on:
             return no_node
         return no_machine_texts([job.definition], nodes, now_us, job.project_id).get(job.name, "")
 

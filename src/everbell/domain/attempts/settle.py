@@ -118,11 +118,12 @@ def settle(
     used = run.attempt - 1 - run.crashes
     again = outcome.retryable and definition.delivery == "at_least_once"
     if again and outcome.state in retry.on and used < retry.max:
-        delay = retry_delay_s(retry, run)
+        delay = own_delay = retry_delay_s(retry, run)
         if outcome.retry_after_s is not None:
             # The smaller value first: NaN loses every comparison and so has no effect.
             delay = max(delay, min(outcome.retry_after_s, RETRY_AFTER_MAX_S))
-        return Settlement(state=outcome.state, next_due_us=now_us + int(delay * US))
+        due_us = now_us + int(delay * US)
+        return Settlement(state=outcome.state, next_due_us=due_us, is_put_off=delay > own_delay)
     return Settlement(
         state=outcome.state, failures="count", park_after=definition.on_failure.park_after
     )

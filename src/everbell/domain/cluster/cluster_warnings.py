@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from everbell.domain.records import Node
 
 _GONE = frozenset({"dead", "left"})
-_WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "runs wait in the queue"}
+_WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "only agents run jobs"}
 
 
 def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:

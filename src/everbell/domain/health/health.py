@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from everbell.domain.health.long_run import WITHOUT_HISTORY_S, is_long
 from everbell.domain.job import US, ContainerAction, Job, PythonAction, Record
 from everbell.domain.jobs.kinds import kind_of
-from everbell.domain.ledger.why import blocked_text, reason_text
+from everbell.domain.ledger.why import AS_ASKED, blocked_text, is_put_off, reason_text
 from everbell.domain.machines.containers import GONE_TAG
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.pipelines.needs import has_given_up
@@ -418,6 +418,7 @@ def _explained(
         cause = f"run {run.id} is claimed, but its node doesn't start it"
         if run.attempt > 1:
             cause = f"run {run.id} waits for attempt {run.attempt} at {time_text(run.due_us)}"
+            cause += f", {AS_ASKED}" if is_put_off(run) else ""
         stall = _stall(job, "waiting", since_us, cause, run)
         return replace(stall, blocker=run, hint=f"everbell run cancel {run.id}")
     last = dropped[-1] if dropped else first

@@ -44,7 +44,8 @@ class DueJob(Record, frozen=True, gc=False):
     whose slot isn't after the time that was asked for.
 
     ``releases``: the ends of holds on the job after its cursor, in order. ``waiting``: how many of
-    the active runs haven't started because a limit of the node is full; the node fills it in.
+    the active runs haven't started because a limit of the node is full. ``has_late_run``: one of
+    the queued runs catches up a slot. The node fills in these two.
     """
 
     id: int
@@ -55,6 +56,7 @@ class DueJob(Record, frozen=True, gc=False):
     queued: int = 0
     releases: tuple[Release, ...] = ()
     waiting: int = 0
+    has_late_run: bool = False
 
 
 def with_releases(jobs: Iterable[DueJob], found: Iterable[tuple[Any, ...]]) -> list[DueJob]:
@@ -125,7 +127,8 @@ class Decision(Record, frozen=True, gc=False):
 
     It is only stored if the job still has this ``version`` and ``cursor_us`` and is enabled, not
     parked, not quarantined and not held. Marks are stored first, then claims, then the cursor moves
-    to ``next_slot_us``. ``quarantine`` (a reason) quarantines the job instead.
+    to ``next_slot_us``. ``quarantine`` (a reason) quarantines the job instead. ``lists_marks``:
+    marked slots that never ran are listed as failed work, in the same batch.
     """
 
     job_id: int
@@ -136,6 +139,7 @@ class Decision(Record, frozen=True, gc=False):
     claims: tuple[Claim, ...] = ()
     marks: tuple[SlotDecision, ...] = ()
     quarantine: str = ""
+    lists_marks: bool = False
 
 
 def claimed(decision: Decision, claim: Claim, node: str, now_us: int, token: int) -> Run:

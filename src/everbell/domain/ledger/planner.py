@@ -52,6 +52,12 @@ class PlannerOptions(Record, frozen=True):
     waits: Wait | None = None
     up_since_us: int | None = None
 
+    def up_from(self, since_us: int) -> PlannerOptions:
+        """Return the options for a job whose runs no machine could take before this time."""
+        if self.up_since_us is None:
+            return self
+        return replace(self, up_since_us=max(self.up_since_us, since_us))
+
 
 class Plan(Struct, frozen=True):
     """A decision, and when to plan again.
@@ -76,6 +82,7 @@ class Plan(Struct, frozen=True):
 class _Fire(Struct, frozen=True):
     slot_us: int
     trigger: Trigger
+    is_latest_missed: bool = False
 
 
 def plan(
@@ -198,7 +205,7 @@ def _choose(
     fresh = rest[len(overdue) :]
     has_fresh_past = bool(fresh) and fresh[0] <= now_us
     run = _caught_up(misfire, overdue, now_us, superseded=has_fresh_past)
-    fires += [_Fire(slot, "catch_up") for slot in run]
+    fires += [_Fire(slot, "catch_up", misfire.policy == "latest") for slot in run]
     fires += [_Fire(slot, "schedule") for slot in fresh]
     marks += _marks(_without(overdue, run), "missed", "misfire", ranges=limits.ranges)
     return fires, marks
@@ -356,7 +363,9 @@ class _Overlap:
 
     def _is_overlap(self, fire: _Fire) -> bool:
         """Return whether ``skip`` drops the slot. Queued runs are never claimed ahead."""
-        if self.policy != "skip" or fire.trigger != "schedule":
+        # Slots that catch up wait for their turn, but `latest` asks for only one of them.
+        is_surplus = fire.is_latest_missed and self.due.has_late_run
+        if self.policy != "skip" or not (fire.trigger == "schedule" or is_surplus):
             return False
         return not self.waits or self.active + self.queued >= (self.limit or 0)
 

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.job import US, Definition, Job, PythonAction
 from everbell.domain.ledger.marks import LATE_US, lateness_us, planned_us
+from everbell.domain.machines.takers import is_live_worker
 from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, START_URL
 from everbell.domain.records import Hold, Node
@@ -17,6 +18,8 @@ from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.waiting import WAIT_BY_CODE, WAIT_BY_REASON, Wait
 from everbell.domain.times import duration_text, time_text
 
+AS_ASKED = "as its receiver has asked with `Retry-After`"
+NO_WORKER = "no node with the role `worker` takes runs"
 NO_NODE = "no node is up"
 CUT_OFF = "its node shut down before the run ended"
 _AGENT_GONE = (
@@ -77,8 +80,19 @@ def reason_text(run: Run) -> str:
     if run.state == "queued" and (wait := stored_wait(run)):
         return wait.waiting_text
     if run.attempt > 1 and run.started_us is None:
-        return f"attempt {run.attempt} starts at {time_text(run.due_us)}"
+        return next_attempt_text(run)
     return "" if wait_in_reason(run) else run.reason_parts.text
+
+
+def next_attempt_text(run: Run) -> str:
+    """Return when the next attempt of a run starts, and who chose that time if not its job."""
+    starts = f"attempt {run.attempt} starts at {time_text(run.due_us)}"
+    return f"{starts}, {AS_ASKED}" if is_put_off(run) else starts
+
+
+def is_put_off(run: Run) -> bool:
+    """Return whether ``Retry-After`` has set the time of a run's next attempt."""
+    return run.waited_for == Wait.RETRY_AFTER.code and run.started_us is None
 
 
 class Summary(NamedTuple):
@@ -160,8 +174,9 @@ def delay_of(run: Run) -> Wait | None:
 
 
 def stored_wait(run: Run) -> Wait | None:
-    """Return what a run waits or waited for, according to its row; None = nothing is known."""
-    return WAIT_BY_CODE.get(run.waited_for or "") or wait_in_reason(run)
+    """Return what a run waits or waited for, since it was due; None = its row doesn't say."""
+    wait = WAIT_BY_CODE.get(run.waited_for or "")
+    return wait_in_reason(run) if wait in {None, Wait.RETRY_AFTER} else wait
 
 
 def wait_in_reason(run: Run) -> Wait | None:
@@ -207,11 +222,14 @@ def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> st
     return ""
 
 
-def no_node_text(nodes: Sequence[Node], now_us: int) -> str:
-    """Return why no node takes new runs; "" = at least one does."""
+def no_node_text(nodes: Sequence[Node], now_us: int, job: Job | None = None) -> str:
+    """Return why no node takes new runs, or those of ``job``; "" = at least one does."""
     alive = [node for node in nodes if node.lease_until_us >= now_us and not node.is_agent]
     if any(node.state == "up" for node in alive):
-        return ""
+        # A job that is bound to machines may run on an agent.
+        needs_worker = job is not None and not job.definition.run_on
+        has_worker = any(is_live_worker(node, now_us) for node in alive)
+        return NO_WORKER if needs_worker and not has_worker else ""
     for node in alive:
         if node.state == "throttled":
             return (

@@ -5,9 +5,11 @@ Where a single SQL statement decides instead, the contract suite compares it wit
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
 from everbell.domain.job import Job
+from everbell.domain.records import Hold
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import is_later
@@ -31,10 +33,21 @@ def may_plan(job: Job, *, held: bool) -> bool:
     return job.enabled and not (job.parked or job.quarantined or held)
 
 
-def may_start(run: Run, job: Job, *, held: bool) -> bool:
-    """Return whether a queued run may start."""
+def may_start(run: Run, job: Job, holds: Iterable[Hold]) -> bool:
+    """Return whether a run may start, whether it waits in the queue or on a node."""
     is_open = job.enabled and not job.parked
-    return (is_open or ignores_stop(run)) and not job.quarantined and not held
+    is_held = bool(holding(run, job, holds))
+    return (is_open or ignores_stop(run)) and not job.quarantined and not is_held
+
+
+def holding(run: Run, job: Job, holds: Iterable[Hold]) -> list[Hold]:
+    """Return the holds that make a run wait. A retry only waits for those that pause retries."""
+    return [hold for hold in holds if hold.covers(job) and (hold.pause_retries or not retries(run))]
+
+
+def retries(run: Run) -> bool:
+    """Return whether a run has had a result. One that was only taken over may never have begun."""
+    return run.attempt > run.crashes + 1
 
 
 def ignores_stop(run: Run) -> bool:

@@ -22,13 +22,17 @@ _RUN_ID = "([0-9]{1,18}-[0-9]{1,18}(?:-[0-9a-z-]{1,64})?)"
 _RETRY_NOTE = re.compile(f"retry of {_RUN_ID}$")
 _MOVED_NOTE = re.compile(f"{_RUN_ID} runs instead")
 
-Risk = Literal["at_most_once", "stopped", "old_input"]
+PASSED_OVER = ("held", "overlap", "backlog", "queue_full")
+"""Reasons of skipped slots whose work no person has called off."""
+
+Risk = Literal["at_most_once", "stopped", "old_input", "never_ran"]
 """Why failed work is only retried on request."""
 Obstacle = Literal[Risk, "cannot_run"]
 OBSTACLES: dict[Obstacle, str] = {
     "at_most_once": "the job runs at most once, and the run had started",
     "stopped": "the job is disabled or parked",
     "old_input": "the input may be from a user who lacks the rights that the job needs now",
+    "never_ran": "a hold, an outage or another run kept the one-time job from running",
     "cannot_run": "the job is quarantined, runs on each machine, or runs nothing any more",
 }
 
@@ -77,6 +81,11 @@ def is_done(run: Run) -> bool:
     return run.state == "succeeded" or (run.state == "skipped" and run.started_us is not None)
 
 
+def never_ran(run: Run) -> bool:
+    """Return whether a policy gave up a slot, because of a hold, an outage or another run."""
+    return run.state == "missed" or (run.state == "skipped" and run.reason in PASSED_OVER)
+
+
 def deciding_run(runs: Sequence[Run]) -> Run:
     """Return the run that stands for some work: a successful, an unfinished, or the last one."""
     return max(
@@ -100,12 +109,13 @@ def gave_way(slot: Run, other: Run) -> bool:
 
 def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
     """Return why a failed run shouldn't be retried without a look at it."""
-    definition, kind = job.definition, kind_of(job.definition.action)
-    runs_nothing = definition.on_each or kind.runs_elsewhere or kind.sends_messages
+    definition = job.definition
+    runs_nothing = definition.on_each or not _does_work(definition)
     applies: dict[Obstacle, bool] = {
         "cannot_run": bool(job.quarantined) or runs_nothing,
         "old_input": has_old_input,
         "at_most_once": definition.delivery == "at_most_once" and run.started_us is not None,
+        "never_ran": never_ran(run),
         "stopped": not job.enabled or bool(job.parked),
     }
     return [obstacle for obstacle, is_true in applies.items() if is_true]
@@ -114,7 +124,8 @@ def obstacles(run: Run, job: Job, *, has_old_input: bool) -> list[Obstacle]:
 def expiry_us(run: Run, history_days: float) -> int:
     """Return the earliest time at which a failed run, with its input, leaves the history."""
     slot_us, end_us = run.key.slot_us, run.finished_us or 0
-    kept_from_us = end_us if end_us - slot_us > DAY_S * US else slot_us
+    has_late_result = run.state in FAILED and end_us - slot_us > DAY_S * US
+    kept_from_us = end_us if has_late_result else slot_us
     return min(kept_from_us + int(history_days * DAY_S * US), FOREVER_US)
 
 
@@ -124,17 +135,27 @@ def listing_of(run: Run, definition: Definition | None, state: State) -> Listing
     That is work which no other run of the job makes good. The next slot of a recurring job does
     the same work again, and so does the next manual run without input.
     """
+    if never_ran(run):
+        return "yes" if definition is not None and lists_its_slot(definition) else "no"
     if state not in FAILED or run.parent:
         return "no"
-    if definition is not None:
-        kind = kind_of(definition.action)
-        if kind.runs_elsewhere or kind.sends_messages:
-            return "no"
+    if definition is not None and not _does_work(definition):
+        return "no"
     if is_of_slot(run.key) or is_replacement(run.key):
         if definition is not None and definition.is_one_time:
             return "yes"
         return "with_input" if run.key.trigger_id else "no"
     return "yes" if comes_from_later(run.key) else "with_input"
+
+
+def lists_its_slot(definition: Definition) -> bool:
+    """Return whether a slot of the job is failed work if it never ran."""
+    return definition.is_one_time and _does_work(definition)
+
+
+def _does_work(definition: Definition) -> bool:
+    kind = kind_of(definition.action)
+    return not (kind.runs_elsewhere or kind.sends_messages)
 
 
 # Releases up to 1.2 store no links between runs. Only the notes of their runs name each other.

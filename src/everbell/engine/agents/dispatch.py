@@ -24,7 +24,7 @@ from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node, Project
 from everbell.domain.run import ACTIVE, Run
 from everbell.domain.runs.lanes import ANY_LANE, Lane
-from everbell.domain.runs.run_rules import kill_scope
+from everbell.domain.runs.run_rules import holding, kill_scope
 from everbell.engine.agents.hints import AgentHints, bound_runs, is_for
 from everbell.engine.agents.results import AgentResults
 from everbell.engine.agents.sessions import AgentSessions
@@ -157,9 +157,7 @@ class Dispatcher:
         refused: list[Run] = []
         size = 0
         has_retries = any(run.attempt > 1 for run in due)
-        pauses = (
-            [it for it in await self._store.list_holds() if it.pause_retries] if has_retries else []
-        )
+        holds = await self._store.list_holds() if has_retries else []
         for run in due[:ORDERS_MAX]:
             job, project = await self._catalog.read(run)
             if (
@@ -167,7 +165,7 @@ class Dispatcher:
                 or project is None
                 or run.cancel_requested
                 or not may_be_sent(agent, job)
-                or (run.attempt > 1 and any(hold.covers(job) for hold in pauses))
+                or (run.attempt > 1 and holding(run, job, holds))
             ):
                 refused.append(run)
                 continue

@@ -23,7 +23,7 @@ KEPT = 10
 class AgentSessions:
     """Admits the sessions of agents, and knows them from the latest list of nodes.
 
-    ``on_labels`` is called with the labels of the agents that take runs now.
+    ``on_taking`` is called with the agents that take runs now.
     """
 
     def __init__(
@@ -31,26 +31,27 @@ class AgentSessions:
         store: Store,
         heartbeat: Heartbeat,
         settings: Settings,
-        on_labels: Callable[[frozenset[str]], None],
+        on_taking: Callable[[Sequence[Node]], None],
     ) -> None:
         self._store = store
         self._heartbeat = heartbeat
         self._lease_us = int(settings.agents.lease * US)
         self._needs_project_users = bool(settings.execution.project_uids)
-        self._on_labels = on_labels
+        self._on_taking = on_taking
         self._sessions: dict[str, dict[str, Node]] = {}
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Remember the sessions among the nodes."""
         now_us, self._sessions = self._heartbeat.clock.now_us(), {}
-        labels: set[str] = set()
+        taking: list[Node] = []
         for node in nodes:
             if node.is_agent:
                 self._sessions.setdefault(node.name, {})[node.id] = node
                 # Not by its lease, which is extended after an outage even if the agent is off.
-                if node.state == "up" and node.heartbeat_us + self._lease_us >= now_us:
-                    labels.update(() if node.drained else node.labels)
-        self._on_labels(frozenset(labels))
+                is_in_contact = node.heartbeat_us + self._lease_us >= now_us
+                if node.state == "up" and is_in_contact and not node.drained:
+                    taking.append(node)
+        self._on_taking(taking)
 
     def with_format(self, agent: Agent) -> Agent:
         """Return an agent with the format of its latest session, for requests that lack it."""

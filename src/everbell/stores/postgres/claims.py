@@ -19,6 +19,7 @@ from everbell.ports.store import BoundRun, Decided, Share
 from everbell.stores import bound, rows, waiting
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session, Sql
+from everbell.stores.work import failures_json, listed_marks
 
 ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 OPEN = f"enabled AND parked = '' AND quarantined = '' AND {rows.NO_HOLD}"
@@ -46,7 +47,7 @@ _OTHERS = " AND project_id <> ALL ({}::bigint[])"
 # The LIMIT makes PostgreSQL look up each id, instead of scanning all due jobs.
 _AMONG = "unnest({}::bigint[]) a (job), LATERAL (SELECT * FROM jobs WHERE id = a.job LIMIT 1)"
 TAKEABLE = (
-    f"{rows.MAY_START} AND quarantined = '' AND ({rows.IGNORES_STOP} OR (enabled AND parked = ''))"
+    f"{rows.MAY_TAKE} AND quarantined = '' AND ({rows.IGNORES_STOP} OR (enabled AND parked = ''))"
 )
 _PLANNED = f"SELECT next_slot_us FROM jobs WHERE {OPEN} AND next_slot_us IS NOT NULL"
 _FIRST = f"{_PLANNED} AND {MATCHES_LABELS} ORDER BY next_slot_us LIMIT 1"
@@ -66,7 +67,8 @@ _NEXT_SHARED = f"SELECT least(({_FIRST_SHARED}), ({_QUEUED}))".format("$1")
 _BOUND = bound.query(TAKEABLE, "run_on = ANY ($1::text[])", "$2")
 _CLAIMS = arrays.from_literals("int8 int8 int8 int8 int8 int8 text int8", first=3)
 _DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
-_DECIDE_FULL = f"SELECT * FROM decide_6({arrays.numbered(22)})"
+# The last column is computed after the decisions, and sees their rows.
+_DECIDE_FULL = f"SELECT *, add_failures_4($23, false) FROM decide_6({arrays.numbered(22)})"
 INSIDE = (
     "SELECT DISTINCT a.job FROM unnest($1::bigint[], $2::bigint[], $3::bigint[])"
     " AS a (job, low, high) CROSS JOIN LATERAL (SELECT 1 FROM ledger r WHERE r.job_id = a.job"
@@ -251,13 +253,14 @@ async def _decide_full(
         for it in decisions
         for mark in (() if it.quarantine else it.marks)
     ]
-    stale, blocked, overlapping, won_jobs, won_slots, tokens = await session.fetch_one(
+    stale, blocked, overlapping, won_jobs, won_slots, tokens, _ = await session.fetch_one(
         _DECIDE_FULL,
         node,
         now_us,
         *arrays.columns(jobs, 6),
         *arrays.columns(claims, 5),
         *arrays.columns(marks, 9),
+        failures_json(listed_marks(decisions)),
     )
     refused = dict.fromkeys(stale, STALE) | dict.fromkeys(blocked, BLOCKED)
     refused |= dict.fromkeys(overlapping, OVERLAPS)

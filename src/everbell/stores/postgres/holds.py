@@ -7,8 +7,11 @@ import asyncpg
 from everbell.domain.errors import already_held, no_such
 from everbell.domain.records import Hold, ReleaseChoice
 from everbell.stores import rows
+from everbell.stores.dialect import POSTGRES
+from everbell.stores.finished import held_one_time_slots
 from everbell.stores.postgres import locks
 from everbell.stores.postgres.session import Sql
+from everbell.stores.postgres.work import add_failures
 
 _SCOPE = {"all": "$1::bigint = 0", "project": "project_id = $1", "job": "(id = $1 OR copy_of = $1)"}
 
@@ -58,7 +61,9 @@ async def list_holds(sql: Sql) -> list[Hold]:
     return [rows.hold(row) for row in await sql.rows(f"SELECT {rows.HOLD} FROM holds ORDER BY id")]
 
 
-async def release(sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int) -> Hold:
+async def release(
+    sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int, *, lists_slots: bool = False
+) -> Hold:
     """See DefinitionStore.release."""
     await locks.lock_definitions(sql)
     found = await sql.returning(f"DELETE FROM holds WHERE id = $1 RETURNING {rows.HOLD}", hold_id)
@@ -77,7 +82,10 @@ async def release(sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int) ->
         choice,
     )
     if choice == "skip":
-        skip = rows.SKIP_HELD.format(hold="$1", since="$2", now="$3")
-        await sql.change(skip, hold.id, hold.created_us, now_us)
+        values = (hold.id, hold.created_us, now_us)
+        slots = await sql.rows(held_one_time_slots(POSTGRES), *values) if lists_slots else []
+        await sql.change(rows.SKIP_HELD.format(hold="$1", since="$2", now="$3"), *values)
+        if slots:
+            await add_failures(sql, [(rows.key(slot), "yes") for slot in slots])
     sql.affects_claims = True
     return hold

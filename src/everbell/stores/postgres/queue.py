@@ -10,7 +10,7 @@ from everbell.ports.store import NewRun
 from everbell.stores import rows
 from everbell.stores.postgres import arrays, run_tables
 from everbell.stores.postgres.session import Session, Sql
-from everbell.stores.postgres.work import add_links
+from everbell.stores.postgres.work import link_retry
 
 _ENQUEUE = (
     "WITH job AS MATERIALIZED (SELECT id FROM jobs WHERE id = $2 FOR KEY SHARE)"
@@ -45,7 +45,7 @@ async def enqueue(sql: Sql, run: NewRun, now_us: int) -> Run:  # noqa: ARG001
     )
     if made and await run_tables.only_new(sql, {key}):
         if run.work is not None:
-            await add_links(sql, {key: run.work})
+            await link_retry(sql, key, run.work)
         return rows.run(made[0])
     row = await sql.row(f"SELECT {rows.RUN} FROM ledger WHERE ({rows.KEY}) = ($1, $2, $3)", *values)
     if row is None:

@@ -26,7 +26,8 @@ BEGIN
     LOOP
         SELECT project_id, finished_us, input IS NOT NULL AS has_input INTO run FROM ledger
         WHERE slot_us = f.slot AND job_id = f.job AND trigger_id = f.trigger
-            AND state IN ('failed', 'lost', 'timed_out');
+            AND (state IN ('failed', 'lost', 'timed_out', 'missed')
+                OR state = 'skipped' AND reason IN ('held', 'overlap', 'backlog', 'queue_full'));
         CONTINUE WHEN NOT FOUND;
         CONTINUE WHEN f.needs_input AND NOT run.has_input AND NOT EXISTS (SELECT 1 FROM failed_work
             WHERE job_id = f.job AND slot_us = f.work_slot AND trigger_id = f.work_trigger);
@@ -38,11 +39,21 @@ BEGIN
             CROSS JOIN LATERAL (SELECT state, started_us FROM ledger
                 WHERE slot_us = k.slot AND job_id = f.job AND trigger_id = k.trigger LIMIT 1) r
             WHERE r.state = 'succeeded' OR r.state = 'skipped' AND r.started_us IS NOT NULL);
+        -- A later slot, or a manual run without input, has made a slot good: see stores/work.py.
+        CONTINUE WHEN f.work_trigger = '' AND (
+            EXISTS (SELECT 1 FROM jobs WHERE id = f.job AND next_slot_us > f.work_slot)
+            OR EXISTS (SELECT 1 FROM ledger r
+                WHERE r.job_id = f.job AND r.slot_us > f.work_slot - 86400000000
+                    AND (r.trigger_id = '' AND r.slot_us > f.work_slot
+                        OR r.cause IN ('manual', 'retry') AND r.input IS NULL AND r.parent = ''
+                        AND r.trigger_id NOT LIKE 'at-%' AND r.trigger_id NOT LIKE 'r%t'
+                        AND r.finished_us >= f.work_slot AND (r.state = 'succeeded'
+                            OR r.state = 'skipped' AND r.started_us IS NOT NULL))));
         INSERT INTO failed_work AS w (slot_us, job_id, trigger_id, project_id, failed_us,
             last_slot_us, last_trigger_id)
         VALUES (f.work_slot, f.job, f.work_trigger, run.project_id, run.finished_us, f.slot, f.trigger)
         ON CONFLICT (job_id, slot_us, trigger_id) DO UPDATE
-        SET last_slot_us = f.slot, last_trigger_id = f.trigger, dismissed_us = NULL
+        SET last_slot_us = f.slot, last_trigger_id = f.trigger
         WHERE p_renews AND w.last_trigger_id <> f.trigger;
         added := added + FOUND::int;
     END LOOP;
@@ -826,10 +837,21 @@ CREATE TABLE runs (
 WITH (autovacuum_vacuum_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05');
 
 CREATE FUNCTION may_start_3(j jobs, r runs) RETURNS boolean
-    LANGUAGE sql IMMUTABLE
+    LANGUAGE sql STABLE
     AS $$
-    SELECT j.held = 0 AND j.quarantined = '' AND (r.attempt > 1
+    SELECT (j.held = 0 OR r.attempt > r.crashes + 1 AND NOT pauses_retries_1(j))
+        AND j.quarantined = '' AND (r.attempt > 1
         OR (r.cause = 'manual' AND r.trigger_id NOT LIKE 'at-%') OR (j.enabled AND j.parked = ''))
+$$;
+
+CREATE FUNCTION pauses_retries_1(j jobs) RETURNS boolean
+    LANGUAGE sql STABLE
+    AS $$
+    SELECT EXISTS (SELECT FROM holds WHERE pause_retries
+        AND (scope = 'job' AND target_id IN (j.id, j.copy_of)
+            OR scope = 'project' AND target_id = j.project_id AND NOT EXISTS (SELECT FROM definitions
+                WHERE job_id = j.id
+                AND substr(definition, instr(definition, '"action":') + 10, 15) = '"kind":"notify"')))
 $$;
 
 CREATE FUNCTION queue_followers_3(p_jobs bigint[], p_runs jsonb, p_now bigint) RETURNS void
@@ -1043,7 +1065,10 @@ BEGIN
             coalesce(array_agg(what), '{}') INTO p_slot, p_job, p_trigger
         FROM unnest(p_slot, p_job, p_trigger) AS a (slot, job, what)
         WHERE job IN (SELECT job_id FROM definitions
-            WHERE substr(definition, instr(definition, '"action":') + 10, 15) = '"kind":"notify"');
+            WHERE substr(definition, instr(definition, '"action":') + 10, 15) = '"kind":"notify"')
+        OR NOT EXISTS (SELECT FROM holds WHERE scope = 'all' AND pause_retries)
+            AND (SELECT r.attempt > r.crashes + 1 FROM runs r
+                WHERE r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.what);
     END IF;
     RETURN QUERY SELECT * FROM take_4(p_node, p_now, p_slot, p_job, p_trigger);
 END

@@ -32,6 +32,12 @@ async def add_links(sql: Sql, links: Mapping[RunKey, RunKey]) -> None:
     await sql.change(SQL.add_links, work.links_json(links))
 
 
+async def link_retry(sql: Sql, key: RunKey, first: RunKey) -> None:
+    """Link a run that was just queued. Whoever asks for dismissed work wants it done after all."""
+    await add_links(sql, {key: first})
+    await sql.change(SQL.reopen, work.keys_json([first]))
+
+
 async def stand_ins(sql: Sql, works: Sequence[RunKey]) -> list[tuple[RunKey, Run]]:
     """See WorkStore.stand_ins."""
     return list(map(work.stand_in, await sql.rows(SQL.stand_ins, work.keys_json(works))))
@@ -47,7 +53,7 @@ async def add_failures(sql: Sql, failures: Sequence[tuple[RunKey, Listing]]) -> 
     """See WorkStore.add_failures."""
     await lock_definitions(sql)
     added = int(await sql.value("SELECT add_failures_4($1, false)", work.failures_json(failures)))
-    sql.changed = added > 0
+    sql.changed |= added > 0
     return added
 
 
@@ -101,4 +107,5 @@ async def settled_work(sql: Sql, limit: int, after: RunKey | None = None) -> dic
 async def forget_work(sql: Sql, keys: Sequence[RunKey]) -> None:
     """See WorkStore.forget_work."""
     await lock_definitions(sql)
-    await sql.change(f"WITH counted AS ({SQL.expire}) {SQL.forget}", work.keys_json(keys))
+    statement = f"WITH counted AS ({SQL.expire}), kept AS ({SQL.keep_expired}) {SQL.forget}"
+    await sql.change(statement, work.keys_json(keys))

@@ -24,7 +24,7 @@ from everbell.stores.rqlite.replay import GUARD, SENT_BEFORE
 from everbell.stores.sqlite import cluster, ledger, limits, marks
 from everbell.stores.sqlite.claims import BLOCKED, DONE, MATCHES_LABELS, OVERLAPS, STALE, TAKEABLE
 from everbell.stores.sqlite.work import listing_statement
-from everbell.stores.work import failures_json, failures_of
+from everbell.stores.work import failures_json, failures_of, listed_marks
 
 _NAME = re.compile(r":([a-z_]+)")
 _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
@@ -138,6 +138,7 @@ _LOST = (
     " ON r.slot_us = c.slot AND r.job_id = c.job AND r.trigger_id = ''"
     f" WHERE r.token IS NOT {_NUMBER.format('c.place')}) WHERE id = :batch"
 )
+_LIST_MARKS = listing_statement(":listed", renews=False)
 _REFUSED = {"stale": STALE, "blocked": BLOCKED, "overlaps": OVERLAPS, "done": DONE}
 
 
@@ -170,7 +171,11 @@ async def decide(
     texts += [_CLAIM, _USE_TOKENS, _LOST] if claims else []
     lists = {"decisions": _json(given), "claims": _json(claims), "marks": _json(decided)}
     values = lists | {"node": node, "now": now_us, "count": len(claims)}
-    [answer] = await store(client, [*texts, _MOVE], values, _ANSWER)
+    texts.append(_MOVE)
+    if listed := listed_marks(decisions):
+        texts.append(_LIST_MARKS)
+        values["listed"] = failures_json(listed)
+    [answer] = await store(client, texts, values, _ANSWER)
     [(token, refusals, lost)] = answer.rows()
     refused, not_won = _refused(refusals), set(msgspec.json.decode(lost, type=list[int]))
     answers: list[Decided] = []

@@ -16,7 +16,8 @@ from everbell.ports.store import BoundRun, Decided, NewRun, Share
 from everbell.stores import bound, rows, waiting
 from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.connection import insert_rows
-from everbell.stores.sqlite.work import add_links
+from everbell.stores.sqlite.work import add_failures, link_retry
+from everbell.stores.work import listed_marks
 
 _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 _COUNT_ACTIVE = f"(SELECT count(*) FROM runs WHERE runs.job_id = jobs.id AND {_ACTIVE})"
@@ -67,7 +68,7 @@ _MOVE_MANY = (
     "UPDATE jobs SET next_slot_us = value FROM json_each(?) WHERE jobs.id = CAST(key AS INTEGER)"
 )
 TAKEABLE = (
-    f"{rows.MAY_START} AND quarantined = ''"
+    f"{rows.MAY_TAKE} AND quarantined = ''"
     f" AND ({rows.IGNORES_STOP} OR (enabled = 1 AND parked = ''))"
 )
 _QUEUED = (
@@ -208,6 +209,8 @@ def decide(
     answers = _decide_plain(sql, node, decisions, now_us, tokens)
     if answers is None:
         answers = [_decide_one(sql, node, it, now_us, tokens) for it in decisions]
+    if listed := listed_marks(decisions):
+        add_failures(sql, listed)
     tokens.store()
     return answers
 
@@ -317,8 +320,8 @@ def enqueue(sql: apsw.Cursor, run: NewRun, now_us: int) -> Run:  # noqa: ARG001
         message = f"no job {run.key.job_id}"
         raise NotFoundError(message, hint="it was deleted; `everbell job list` shows the others")
     _queue(sql, run)
-    if run.work is not None:
-        add_links(sql, {run.key: run.work})
+    if run.work is not None and sql.connection.changes():
+        link_retry(sql, run.key, run.work)
     row = sql.execute(
         f"SELECT {rows.RUN} FROM runs WHERE slot_us = ? AND job_id = ? AND trigger_id = ?", key
     ).fetchone()

@@ -25,9 +25,9 @@ from everbell.domain.runs.lanes import lane_of, needs_worker
 from everbell.ports.store import JobFilter, NewJob, Page
 from everbell.stores import rows
 from everbell.stores.dialect import SQLITE
-from everbell.stores.finished import finished_terms
+from everbell.stores.finished import finished_terms, held_one_time_slots
 from everbell.stores.sqlite import lanes, limits, marks, secrets
-from everbell.stores.sqlite.work import add_links
+from everbell.stores.sqlite.work import add_failures, add_links
 
 _SELECT = f"SELECT {rows.JOB} FROM jobs LEFT JOIN definitions ON job_id = id"
 # In the order of the list: sorting complete rows would copy every definition.
@@ -323,7 +323,9 @@ def list_holds(sql: apsw.Cursor) -> list[Hold]:
     return [rows.hold(row) for row in found]
 
 
-def release(sql: apsw.Cursor, hold_id: int, choice: ReleaseChoice, now_us: int) -> Hold:
+def release(
+    sql: apsw.Cursor, hold_id: int, choice: ReleaseChoice, now_us: int, *, lists_slots: bool = False
+) -> Hold:
     """See DefinitionStore.release."""
     row = sql.execute(
         f"DELETE FROM holds WHERE id = ? RETURNING {rows.HOLD}", (hold_id,)
@@ -338,6 +340,9 @@ def release(sql: apsw.Cursor, hold_id: int, choice: ReleaseChoice, now_us: int) 
         (hold.id, hold.scope, hold.target_id, hold.created_us, now_us, choice),
     )
     if choice == "skip":
-        skip = rows.SKIP_HELD.format(hold="?1", since="?2", now="?3")
-        sql.execute(skip, (hold.id, hold.created_us, now_us))
+        values = (hold.id, hold.created_us, now_us)
+        slots = sql.execute(held_one_time_slots(SQLITE), values).fetchall() if lists_slots else []
+        sql.execute(rows.SKIP_HELD.format(hold="?1", since="?2", now="?3"), values)
+        if slots:
+            add_failures(sql, [(rows.key(slot), "yes") for slot in slots])
     return hold

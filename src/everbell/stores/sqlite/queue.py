@@ -23,7 +23,7 @@ Position = tuple[int, int, int, str]
 _ORDER = "due_us, slot_us, job_id, trigger_id"
 _ROWS = (
     f"SELECT {_ORDER}, runs.project_id, needs_worker, {rows.MAX_ACTIVE}, limited,"
-    f" {rows.MAY_START} AND quarantined = '', run_on,"
+    f" {rows.MAY_TAKE} AND quarantined = '', run_on,"
     f" {rows.IGNORES_STOP} OR (enabled = 1 AND parked = ''), {waiting.LANE.format('jobs')}"
     " FROM ({})"
     " CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = what"

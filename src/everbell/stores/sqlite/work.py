@@ -24,7 +24,7 @@ def listing_statement(parameter: str, *, renews: bool) -> str:
     ``renews``: a run becomes the last one of work that is listed already.
     """
     renewal = (
-        "UPDATE SET last_slot_us = excluded.last_slot_us, dismissed_us = NULL, last_trigger_id ="
+        "UPDATE SET last_slot_us = excluded.last_slot_us, last_trigger_id ="
         " excluded.last_trigger_id WHERE last_trigger_id <> excluded.last_trigger_id"
     )
     return (
@@ -36,10 +36,11 @@ def listing_statement(parameter: str, *, renews: bool) -> str:
         " r.input IS NOT NULL OR NOT g.needs_input AS is_listed"
         f" FROM {SQLITE.given(f'{work.LINK} needs_input', parameter)}"
         f" CROSS JOIN runs r ON {work.has_key('r')} LEFT JOIN run_links l ON {work.has_key('l')}"
-        " WHERE r.state IN ('failed', 'lost', 'timed_out')) f WHERE (f.is_listed"
+        f" WHERE r.state IN ('failed', 'lost', 'timed_out') OR {work.NEVER_RAN.format('r')}) f"
+        " WHERE (f.is_listed"
         f" OR EXISTS (SELECT 1 FROM failed_work w WHERE {work.has_key('w', _OF_WORK)})) AND NOT"
         f" EXISTS (SELECT 1 FROM runs r WHERE {work.has_key('r', _OF_WORK)} AND {work.IS_DONE})"
-        f" AND NOT {SQL.has_stand_in(work.IS_DONE, _OF_WORK)}"
+        f" AND NOT {SQL.is_made_good(_OF_WORK)}"
         f" ON CONFLICT (job_id, slot_us, trigger_id) DO {renewal if renews else 'NOTHING'}"
     )
 
@@ -62,6 +63,12 @@ def read_links(sql: apsw.Cursor, keys: Sequence[RunKey]) -> list[tuple[RunKey, R
 def add_links(sql: apsw.Cursor, links: Mapping[RunKey, RunKey]) -> None:
     """See WorkStore.add_links."""
     sql.execute(SQL.add_links, (work.links_json(links),))
+
+
+def link_retry(sql: apsw.Cursor, key: RunKey, first: RunKey) -> None:
+    """Link a run that was just queued. Whoever asks for dismissed work wants it done after all."""
+    add_links(sql, {key: first})
+    sql.execute(SQL.reopen, (work.keys_json([first]),))
 
 
 def stand_ins(sql: apsw.Cursor, works: Sequence[RunKey]) -> list[tuple[RunKey, Run]]:
@@ -128,5 +135,5 @@ def settled_work(sql: apsw.Cursor, limit: int, after: RunKey | None = None) -> d
 
 def forget_work(sql: apsw.Cursor, keys: Sequence[RunKey]) -> None:
     """See WorkStore.forget_work."""
-    for statement in (SQL.expire, SQL.forget):
+    for statement in (SQL.expire, SQL.keep_expired, SQL.forget):
         sql.execute(statement, (work.keys_json(keys),))

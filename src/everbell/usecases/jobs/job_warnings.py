@@ -26,7 +26,6 @@ from everbell.domain.schedule.days_off import cut_off_warning, excluded_warning,
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.secrets.shell_text import secrets_in_shell_text
 from everbell.ports.store import NewJob, RunFilter, Store
-from everbell.ports.work import WorkFilter
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files.apply import Planned
 from everbell.usecases.importing.twins import twin_notes
@@ -110,14 +109,6 @@ async def of_manual_run(services: Services, actor: Actor, job: Job) -> list[str]
     store, now = services.store, RunKey(services.clock.now_us(), job.id)
     unmet = obstacle(await needs_of(store, job, now))
     found = [f"a manual run doesn't wait for {unmet.text()}"] if unmet else []
-    if (
-        job.definition.is_one_time
-        and (await store.count_failed(WorkFilter(job_ids=(job.id,)))).failed
-    ):
-        found.append(
-            "the failed run of this one-time job stays listed, and a retry would repeat the work;"
-            f" if this run succeeds: `everbell failed dismiss --job {job.id}`"
-        )
     return found + await _still_blocked(services, job)
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from everbell.core.alerts.alerts import read_alerts
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.cluster.formats import older_nodes
-from everbell.domain.job import Definition, Job
+from everbell.domain.job import Definition, HttpAction, Job
 from everbell.domain.jobs.carry_over import (
     DAY_US,
     Carried,
@@ -23,8 +23,10 @@ from everbell.domain.jobs.edits import first_slot, restarted, with_stored_parts
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.tags import removed_tags, tag_notes
 from everbell.domain.records import Node
-from everbell.domain.run import ACTIVE, PLANNED
+from everbell.domain.run import ACTIVE, PLANNED, UNFINISHED
+from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.schedule.occurrences import REACH_US
+from everbell.domain.times import time_text
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases.context import Services
 
@@ -66,7 +68,42 @@ async def carried(
         notes.append(
             f"with a schedule, `{new.name:.80}` is no longer an alert, and reports no jobs"
         )
+    notes += await _retries_with_old_url(services, old, new)
+    if old.definition.is_one_time and job.next_slot_us not in {None, old.next_slot_us}:
+        notes += await _unfinished_slot(services, old, now_us)
     return result._replace(job=job, notes=tuple(notes))
+
+
+async def _unfinished_slot(services: Services, job: Job, now_us: int) -> list[str]:
+    """Return a warning if a one-time job gets a new run while its earlier one is still tried."""
+    where = RunFilter(job_id=job.id, states=UNFINISHED, to_us=now_us)
+    return [
+        f"run {run.id} of `{job.name:.80}` hasn't ended, so the work may be done twice; to"
+        f" prevent that: `everbell run cancel {run.id}`"
+        for run in await services.store.list_runs(where, _ROWS)
+        if is_of_slot(run.key) and not run.cancel_requested
+    ]
+
+
+async def _retries_with_old_url(services: Services, old: Job, new: Job) -> list[str]:
+    """Return a warning if retries wait on nodes, which keep the version that they have claimed."""
+    was, wanted = old.definition.action, new.definition.action
+    if not isinstance(was, HttpAction) or (
+        isinstance(wanted, HttpAction) and wanted.url == was.url
+    ):
+        return []
+    claimed = await services.store.list_runs(RunFilter(job_id=old.id, states=("claimed",)), _ROWS)
+    waiting = [run for run in claimed if run.attempt > 1 and not run.cancel_requested]
+    if not waiting:
+        return []
+    first = min(waiting, key=lambda run: run.due_us)
+    others = f" (like {len(waiting) - 1:,} more)" if len(waiting) > 1 else ""
+    return [
+        (
+            f"run {first.id}{others} calls the old URL of `{new.name:.80}` again at"
+            f" {time_text(first.due_us)}; to prevent that: `everbell run cancel {first.id}`"
+        )
+    ]
 
 
 async def _replanned(

@@ -154,7 +154,7 @@ class _Explainer:
         now, wait = await self._what_waits(slot, blocked)
         if run is not None and is_waiting(run, self._now_us):
             verdict, now = Summary(run.state, f": it {now}"), blocked
-        elif run is not None and is_unstarted(run) and wait is not None:
+        elif run is not None and is_unstarted(run) and wait not in {None, Wait.RETRY_AFTER}:
             verdict = summarize(run, self._definition_of(run), wait)
         facts = [f"now: {now}"] if now not in verdict.detail else []
         hint = await self._hint(verdict.state, run, is_blocked=bool(blocked))
@@ -228,7 +228,9 @@ class _Explainer:
             job_id=job.id, states=("queued", "claimed"), to_us=self._now_us, future=None
         )
         for run in await self._store.list_runs(where, 1):
-            wait = (await explain_state(self._services, run, job)).wait
+            text, wait = await explain_state(self._services, run, job)
+            if wait is Wait.RETRY_AFTER:
+                return Explanation(f"run {run.id} waits: {text}", wait)
             if wait is not None and wait.setting:
                 return Explanation(wait.waiting_text, wait)
         return Explanation("")
@@ -350,7 +352,7 @@ class _Explainer:
         no_machine = await without_machine(
             self._store, [job.definition], self._now_us, job.project_id
         )
-        no_node = no_node_text(await self._store.list_nodes(), self._now_us)
+        no_node = no_node_text(await self._store.list_nodes(), self._now_us, job)
         cause = blocked or no_machine.get(job.name) or no_node or "a node is about to start it"
         return Summary("undecided", f": {cause}")
 

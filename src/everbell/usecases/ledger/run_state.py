@@ -7,11 +7,18 @@ from typing import NamedTuple
 from everbell.core.waiting import full_limit, has_full_shared_limit, lingering_text
 from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.job import US, Job
-from everbell.domain.ledger.why import blocked_text, no_node_text, reason_text, stored_wait
+from everbell.domain.ledger.why import (
+    blocked_text,
+    is_put_off,
+    next_attempt_text,
+    no_node_text,
+    reason_text,
+    stored_wait,
+)
 from everbell.domain.pipelines.needs import is_waiting
 from everbell.domain.run import ACTIVE, Run
 from everbell.domain.runs.keys import is_later
-from everbell.domain.runs.run_rules import ignores_stop
+from everbell.domain.runs.run_rules import holding, ignores_stop
 from everbell.domain.runs.waiting import Wait
 from everbell.domain.times import time_text
 from everbell.ports.store import RunFilter, Store
@@ -26,7 +33,7 @@ NAMED_MAX = 3
 
 
 class Explanation(NamedTuple):
-    """Why a run is in its state. ``wait``: the cause, if the run is due and waits for one."""
+    """Why a run is in its state. ``wait``: the cause, if the run waits for one."""
 
     text: str
     wait: Wait | None = None
@@ -46,7 +53,8 @@ async def explain_state(services: Services, run: Run, job: Job) -> Explanation:
     if is_waiting(run, now_us):
         return Explanation(await waits_text(store, job, run, now_us), Wait.NEEDED_JOBS)
     if run.due_us > now_us + SOON_US:
-        return Explanation(await _start_text(store, run, job))
+        put_off = Wait.RETRY_AFTER if is_put_off(run) else None
+        return Explanation(await _start_text(store, run, job), put_off)
     if run.state == "queued":
         return await _explain_queued(store, run, job, now_us)
     wait = await full_limit(store, job, now_us, run.node) if run.due_us <= now_us else None
@@ -61,23 +69,24 @@ async def last_error(store: Store, run: Run) -> str:
 
 async def _start_text(store: Store, run: Run, job: Job) -> str:
     """Return when a run starts that isn't due yet."""
-    starts = f"starts at {time_text(run.due_us)}"
     if run.attempt > 1:
         error = await last_error(store, run)
-        return f"attempt {run.attempt} {starts}" + (f"; last error: {error}" if error else "")
+        return next_attempt_text(run) + (f"; last error: {error}" if error else "")
+    starts = f"starts at {time_text(run.due_us)}"
     blocked = blocked_text(job, await store.list_holds()) if is_later(run.key) else ""
     return f"{starts}, but {blocked}" if blocked else starts
 
 
 async def _explain_queued(store: Store, run: Run, job: Job, now_us: int) -> Explanation:
     """Return why no machine has claimed a due run: first the job's causes, then the machines'."""
-    if blocked := blocked_text(job, await store.list_holds(), planned=not ignores_stop(run)):
+    holds = holding(run, job, await store.list_holds())
+    if blocked := blocked_text(job, holds, planned=not ignores_stop(run)):
         return Explanation(blocked)
     if earlier := await _runs_in_the_way(store, run, job, now_us):
         names = ", ".join(earlier[:NAMED_MAX])
         return Explanation(f"{Wait.OVERLAP.waiting_text} ({names})", Wait.OVERLAP)
     wait = await full_limit(store, job, now_us)
-    if no_node := no_node_text(await store.list_nodes(), now_us):
+    if no_node := no_node_text(await store.list_nodes(), now_us, job):
         return Explanation(no_node, wait)  # a node that is throttled also says by how much
     no_machine = await without_machine(store, [job.definition], now_us, job.project_id)
     if job.name in no_machine:

@@ -201,7 +201,10 @@ class _Cluster:
         self.now_us = now_us
         self._holds = holds
         self._nodes = {node.id: node for node in nodes}
-        self.no_node = no_node_text(nodes, now_us)
+
+    def no_node(self, job: Job) -> str:
+        """Return why no node takes the job's runs; "" if one does."""
+        return no_node_text(list(self._nodes.values()), self.now_us, job)
 
     def blocked(self, job: Job) -> str:
         """Return why the job can't run now; "" if it can."""
@@ -237,7 +240,7 @@ class _JobCheck:
         self._first_us, self._to_us, self._history_us = times
         self._first_slot_us: int | None = None
         self._known: Sequence[Run] | None = None
-        self._no_node = cluster.no_node
+        self._no_node = cluster.no_node(job)
         self.work_left = work_left
         self.ended_us = self._to_us
         self.slots = 0

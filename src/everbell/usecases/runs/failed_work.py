@@ -16,14 +16,21 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from everbell.core.rights import Chains
-from everbell.core.runs import LINKS_RUNS, link_earlier_runs, work_key
+from everbell.core.runs import LINKS_RUNS, link_earlier_runs, may_list_slots, work_key
 from everbell.domain.database.stored import fitting, is_readable
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
 from everbell.domain.pipelines.chain import FAILED
-from everbell.domain.run import NewRun, Run, RunKey
+from everbell.domain.run import FINAL, NewRun, Run, RunKey
 from everbell.domain.runs.keys import allowed_rights, is_later, retry_key
-from everbell.domain.runs.work import FailedCount, FailedWork, Obstacle, listing_of, obstacles
+from everbell.domain.runs.work import (
+    FailedCount,
+    FailedWork,
+    Obstacle,
+    listing_of,
+    never_ran,
+    obstacles,
+)
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import Place, WorkFilter
@@ -41,6 +48,8 @@ from everbell.usecases.runs.runs import new_retry
 PAGE, PAGE_BYTES = 500, 4_194_304
 """The most work that one request changes, and the most input that it copies."""
 EXPIRED_JOBS = 100
+NAMED_MAX = 10
+"""How many running retries the warning of one request names."""
 CURSOR = re.compile(
     r"^([0-9]{1,18})(?:_([0-9]{1,18})_([0-9]{1,18}-[0-9]{1,18}(?:-[0-9A-Za-z-]{1,64})?))?$"
 )
@@ -185,6 +194,7 @@ async def dismiss(
 ) -> Handled:
     """Take a page of failed work off the list. The runs stay. Raises as ``count``.
 
+    Retries that wait are cancelled, and ``services.warn`` receives those that are running.
     Expired work goes with the last page, unless the selection has times or ids.
     """
     actor.require("write")
@@ -193,10 +203,16 @@ async def dismiss(
     if dry_run:
         amount = 0 if following else (await store.count_failed(where)).expired
         return Handled(len(page) + amount, following)
+    await link_earlier_runs(store, [work.run.key for work in page])
+    # First, because a request that is interrupted and repeated doesn't find dismissed work again.
+    await _cancel_waiting_retries(services, actor, page)
     dismissed, now_us = 0, services.clock.now_us()
     first_runs = (replace(work.run, key=work.key) for work in page)
     for audited, runs in _by_project(services, actor, "dismiss", first_runs):
         dismissed += await audited.dismiss_failed([run.key for run in runs], now_us)
+    # Again, because a retry may have been queued meanwhile.
+    if running := await _cancel_waiting_retries(services, actor, page):
+        services.warn(_still_running(running))
     while not following and (first := await store.list_expired(where, 1)):
         for job in await store.get_jobs([first[0][0]]):
             audited = _audited(services, actor, "dismiss", job.project_id, ())
@@ -204,6 +220,30 @@ async def dismiss(
                 replace(where, project_ids=(job.project_id,))
             )
     return Handled(dismissed, following)
+
+
+async def _cancel_waiting_retries(
+    services: Services, actor: Actor, works: Sequence[FailedWork]
+) -> list[Run]:
+    """Cancel the retries of work that haven't started, and return those that are running."""
+    linked = await services.store.stand_ins([work.key for work in works]) if works else []
+    unfinished = [run for _, run in linked if run.state not in FINAL and not run.cancel_requested]
+    waiting = [run.key for run in unfinished if run.started_us is None]
+    for key in waiting:
+        with suppress(NotFoundError):  # its job was deleted
+            store = audited_store(services, actor, "run.cancel")
+            await store.request_cancel(key, services.clock.now_us())
+    if waiting:
+        services.hints.changed(Change(cancelled=tuple(waiting)))
+    return [run for run in unfinished if run.started_us is not None]
+
+
+def _still_running(retries: Sequence[Run]) -> str:
+    ids = ", ".join(run.id for run in retries[:NAMED_MAX])
+    if len(retries) == 1:
+        return f"the retry {ids} is still running; to stop it: `everbell run cancel {ids}`"
+    more = f" and {len(retries) - NAMED_MAX:,} more" if len(retries) > NAMED_MAX else ""
+    return f"the retries {ids}{more} are still running; `everbell run cancel` stops them"
 
 
 async def scan(services: Services, actor: Actor, selection: Selection, cursor: Cursor) -> Handled:
@@ -216,7 +256,7 @@ async def scan(services: Services, actor: Actor, selection: Selection, cursor: C
     failed = RunFilter(
         project_ids=where.project_ids,
         job_ids=where.job_ids or (),
-        states=tuple(sorted(FAILED)),
+        states=(*sorted(FAILED), "missed", "skipped"),
         from_us=where.from_us,
         to_us=where.to_us,
         future=None,
@@ -228,6 +268,12 @@ async def scan(services: Services, actor: Actor, selection: Selection, cursor: C
         run.key: listing_of(run, definitions.get(run.key.job_id), run.state) for run in page
     }
     candidates, added = [run for run in page if listings[run.key] != "no"], 0
+    if any(map(never_ran, candidates)) and not await may_list_slots(store, services.clock.now_us()):
+        candidates = [run for run in candidates if not never_ran(run)]
+        services.warn(
+            "one-time jobs that never ran are left out while a node of an older version is"
+            " running; scan again after the upgrade"
+        )
     await link_earlier_runs(store, [run.key for run in candidates])
     for audited, runs in _by_project(services, actor, "scan", candidates):
         added += await audited.add_failures([(run.key, listings[run.key]) for run in runs])

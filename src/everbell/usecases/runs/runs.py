@@ -22,6 +22,7 @@ from everbell.domain.runs.work import gave_way, is_done
 from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
+from everbell.ports.work import WorkFilter
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import LOCAL, Actor, Services, missing, require_on
 from everbell.usecases.ids import short_id
@@ -214,8 +215,19 @@ async def cancel(services: Services, actor: Actor, run_id: str) -> Run:
         services.hints.changed(Change(cancelled=(run.key,)))
         await _name_skipped_slot(services, run)
     if run.state in FINAL and run.state != "cancelled":
-        raise ConflictError(f"run {run.id} has already ended: {run.state}")
+        hint = await _how_to_call_off(services.store, run)
+        raise ConflictError(f"run {run.id} has already ended: {run.state}", hint=hint)
     return run
+
+
+async def _how_to_call_off(store: Store, ended: Run) -> str:
+    """Return what keeps the work of an ended run from being done after all; "" = nothing does."""
+    work = await read_work(store, ended)
+    if work.deciding.state not in FINAL:
+        return f"another run retries it; to cancel that: `everbell run cancel {work.deciding.id}`"
+    if (await store.count_failed(WorkFilter(keys=(work.key,)))).failed:
+        return f"to keep a bulk retry from sending it: `everbell failed dismiss {ended.id}`"
+    return ""
 
 
 async def _name_skipped_slot(services: Services, cancelled: Run) -> None:

@@ -58,7 +58,7 @@ def test_a_restarted_node_does_not_conflict_with_its_killed_predecessor() -> Non
 def test_a_cluster_without_workers_or_schedulers_has_a_warning() -> None:
     alone = replace(ME, roles=("scheduler", "api"))
     worker = replace(OTHER, roles=("worker",))
-    text = "no live node has the role worker: runs wait in the queue, see node.roles"
+    text = "no live node has the role worker: only agents run jobs, see node.roles"
     assert notices(alone, [alone], NOW) == {"roles": text}
     assert notices(alone, [alone, worker], NOW) == {}
     assert notices(alone, [alone, replace(worker, state="left")], NOW) == {"roles": text}

@@ -1,0 +1,27 @@
+"""Which machines would take a job's runs now. While none would, its slots stay undecided. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from everbell.domain.records import Node
+
+UNBOUND = ""
+"""The ``run_on`` of a job that any node runs, but no agent."""
+
+
+def is_live_worker(node: Node, now_us: int) -> bool:
+    """Return whether a node takes runs, or will when it is less busy."""
+    is_open = node.state in {"up", "throttled"} and not node.drained
+    return (
+        is_open and "worker" in node.roles and not node.is_agent and node.lease_until_us >= now_us
+    )
+
+
+def taken_since_us(machines: Iterable[Node]) -> dict[str, int]:
+    """Return each ``run_on`` that these nodes and agents match, and since when one of them does."""
+    since_us: dict[str, int] = {}
+    for machine in machines:
+        for run_on in machine.labels if machine.is_agent else (UNBOUND, *machine.labels):
+            since_us[run_on] = min(machine.started_us, since_us.get(run_on, machine.started_us))
+    return since_us

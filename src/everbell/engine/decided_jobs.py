@@ -1,0 +1,61 @@
+"""Knows which jobs this node decides: those that it runs, and those that it queues for others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+
+from everbell.domain.machines.takers import UNBOUND, is_live_worker, taken_since_us
+from everbell.domain.records import Node
+
+
+class DecidedJobs:
+    """Follows the live workers and agents. ``on_more`` is called when they take further jobs.
+
+    ``own``: the labels of this node, which only count if it is a worker.
+    """
+
+    def __init__(
+        self, roles: Collection[str], own: tuple[str, ...], on_more: Callable[[], None]
+    ) -> None:
+        self._is_scheduler = "scheduler" in roles
+        self._is_worker = "worker" in roles
+        self._own = dict.fromkeys((UNBOUND, *own), 0) if self._is_worker else {}
+        self._on_more = on_more
+        self._workers: Sequence[Node] = ()
+        self._agents: Sequence[Node] = ()
+        self._since_us = self._own
+
+    @property
+    def labels(self) -> tuple[str, ...]:
+        """The labels of the bound jobs that this node decides."""
+        return tuple(label for label in self._since_us if label != UNBOUND)
+
+    @property
+    def has_unbound(self) -> bool:
+        """Whether it decides the jobs that aren't bound to machines."""
+        return self._is_scheduler and UNBOUND in self._since_us
+
+    def since_us(self, run_on: str) -> int:
+        """Return since when a machine takes the runs of such a job; 0 = this node does."""
+        return self._since_us.get(run_on, 0)
+
+    def on_nodes_seen(self, nodes: Sequence[Node], now_us: int) -> None:
+        """Note the live workers."""
+        workers = [node for node in nodes if is_live_worker(node, now_us)]
+        if self._is_worker:  # equal nodes decide their own bound jobs, and claim them ahead
+            workers = [node for node in workers if "scheduler" not in node.roles]
+        self._workers = workers
+        self._update()
+
+    def on_agents_seen(self, agents: Sequence[Node]) -> None:
+        """Note the agents that take runs now."""
+        self._agents = agents
+        self._update()
+
+    def _update(self) -> None:
+        if not self._is_scheduler:
+            return
+        before = self._since_us
+        self._since_us = taken_since_us((*self._workers, *self._agents)) | self._own
+        if self._since_us.keys() - before.keys():
+            self._on_more()

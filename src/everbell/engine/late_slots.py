@@ -1,0 +1,53 @@
+"""Reads what only the decisions about late slots need, so that slots on time cost no query.
+
+Both functions raise StoreError.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from everbell.core.runs import may_list_slots
+from everbell.domain.ledger.decision import Decision, DueJob
+from everbell.domain.ledger.planner import QUEUE_MAX
+from everbell.domain.runs.work import lists_its_slot
+from everbell.engine.catalog import Catalog
+from everbell.ports.store import RunFilter, Store
+
+
+async def with_late_runs(
+    store: Store, catalog: Catalog, due: list[DueJob], now_us: int
+) -> list[DueJob]:
+    """Return due jobs with ``has_late_run``, where that can decide a slot."""
+
+    def keeps_one_late_run(job: DueJob) -> bool:
+        entry = catalog.get(job.id, job.version)
+        if entry is None or entry.job.definition.is_one_time:
+            return False
+        definition = entry.job.definition
+        return definition.overlap == "skip" and definition.misfire.policy == "latest"
+
+    behind = [job for job in due if job.queued and job.next_slot_us < now_us]
+    ids = tuple(job.id for job in behind if keeps_one_late_run(job))
+    if not ids:
+        return due
+    where = RunFilter(job_ids=ids, states=("queued",), triggers=("catch_up",), future=None)
+    late = {run.key.job_id for run in await store.list_runs(where, len(ids) + QUEUE_MAX)}
+    return [replace(job, has_late_run=True) if job.id in late else job for job in due]
+
+
+async def with_listed_marks(
+    store: Store, catalog: Catalog, decisions: list[Decision], now_us: int
+) -> list[Decision]:
+    """Return decisions that list the slot of a one-time job as failed work, if it never ran."""
+
+    def gives_up_work(decision: Decision) -> bool:
+        if all(mark.state == "queued" for mark in decision.marks):
+            return False
+        entry = catalog.get(decision.job_id, decision.version)
+        return entry is not None and lists_its_slot(entry.job.definition)
+
+    ids = {decision.job_id for decision in decisions if decision.marks and gives_up_work(decision)}
+    if not ids or not await may_list_slots(store, now_us):
+        return decisions
+    return [replace(it, lists_marks=True) if it.job_id in ids else it for it in decisions]

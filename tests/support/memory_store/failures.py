@@ -1,0 +1,60 @@
+"""The rules for what is on the list of failed work, in memory."""
+
+from everbell.domain.pipelines.chain import FAILED
+from everbell.domain.run import FINAL
+from everbell.domain.runs.keys import comes_from_later, work_in_key
+from everbell.domain.runs.work import is_done, never_ran
+from support.memory_store.data import FailedRow
+
+
+def linked_runs(data, work):
+    return [run for key, first in data.links.items() if first == work and (run := data.run(key))]
+
+
+def _attempts(data, work):
+    """Return the linked runs of work, and for a slot the manual runs that do the same."""
+    manual = [
+        run
+        for run in (() if work.trigger_id else data.of_job(work.job_id).values())
+        if run.trigger in {"manual", "retry"} and not run.parent and run.key not in data.inputs
+        if not comes_from_later(run.key) and (run.finished_us or work.slot_us) >= work.slot_us
+    ]
+    return [*linked_runs(data, work), *manual]
+
+
+def _has_later_slot(data, work):
+    slots = [key.slot_us for key in data.of_job(work.job_id) if not key.trigger_id]
+    slots.append(data.jobs[work.job_id].next_slot_us or 0)
+    return not work.trigger_id and max(slots) > work.slot_us
+
+
+def is_made_good(data, work):
+    """Return whether work is done, or a later slot does it."""
+    runs = (data.run(work), *_attempts(data, work))
+    return any(is_done(run) for run in runs if run) or _has_later_slot(data, work)
+
+
+def is_retrying(data, work):
+    return any(run.state not in FINAL for run in _attempts(data, work))
+
+
+def has_left(data, work):
+    row = data.failed[work]
+    is_kept = row.is_dismissed and not work.trigger_id
+    return not (data.run(row.last) or is_retrying(data, work) or is_kept)
+
+
+def list_failure(data, key, listing, *, renews):
+    """List the work of a run; return whether that changed anything."""
+    run, work = data.run(key), data.links.get(key) or work_in_key(key) or key
+    if listing == "no" or run is None or is_made_good(data, work):
+        return False
+    if run.state not in FAILED and not never_ran(run):
+        return False
+    if work in data.failed:
+        if renews:
+            data.failed[work] = data.failed[work]._replace(last=key)
+        return renews
+    if listing == "yes" or key in data.inputs:
+        data.failed[work] = FailedRow(run.finished_us, key)
+    return work in data.failed
