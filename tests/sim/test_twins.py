@@ -59,7 +59,9 @@ DIFFERENCES = {
 
 STEP_S = 30
 """Each step begins at a multiple of this. Work is due halfway, so that no race decides."""
-STEPS, SEEDS = 24, 3
+STEPS = 24
+SEEDS = (1, 4, 9)
+"""Between them, these stories have an edit of failed work, and work that is due during a hold."""
 EQUAL = (("scheduler", "worker"),) * 2
 SEPARATE = (("worker",), ("worker",), ("scheduler",))
 WORKERS = range(2)
@@ -269,12 +271,12 @@ def assert_same(first, second):
         assert states == its_states, f"after {events}"
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_a_one_time_job_ends_like_a_run_with_a_time(seed):
     assert_same(played(OneTimeJob, EQUAL, seed), played(RunAtTime, EQUAL, seed))
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_separate_roles_do_what_equal_nodes_do(seed):
     equal = played(OneTimeJob, EQUAL, seed, with_recurring=True)
     assert_same(equal, played(OneTimeJob, SEPARATE, seed, with_recurring=True))
