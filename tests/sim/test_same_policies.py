@@ -176,9 +176,10 @@ def test_a_wait_for_retry_after_is_named_and_needs_attention():
     story(tell)
 
 
-def test_without_a_worker_a_slot_stays_undecided_and_says_why():
+@pytest.mark.parametrize("run_on", ["", "role=db"])
+def test_without_a_worker_a_slot_stays_undecided_and_says_why(run_on):
     async def tell(small):
-        job = await small.job("once", schedule=SOON)
+        job = await small.job("once", schedule=SOON, run_on=run_on)
         await passes(10)
         assert await small.rows(job) == []
         assert "role `worker`" in (await why(small.services, job)).verdict.text

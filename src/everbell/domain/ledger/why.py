@@ -226,8 +226,8 @@ def no_node_text(nodes: Sequence[Node], now_us: int, job: Job | None = None) -> 
     """Return why no node takes new runs, or those of ``job``; "" = at least one does."""
     alive = [node for node in nodes if node.lease_until_us >= now_us and not node.is_agent]
     if any(node.state == "up" for node in alive):
-        # A job that is bound to machines may run on an agent.
-        needs_worker = job is not None and not job.definition.run_on
+        has_agents = any(node.is_agent for node in nodes)
+        needs_worker = job is not None and not (job.definition.run_on and has_agents)
         has_worker = any(is_live_worker(node, now_us) for node in alive)
         return NO_WORKER if needs_worker and not has_worker else ""
     for node in alive:

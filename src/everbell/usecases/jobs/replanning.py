@@ -86,7 +86,7 @@ async def _unfinished_slot(services: Services, job: Job, now_us: int) -> list[st
 
 
 async def _retries_with_old_url(services: Services, old: Job, new: Job) -> list[str]:
-    """Return a warning if retries wait on nodes, which keep the version that they have claimed."""
+    """Return a warning if retries wait on nodes, which may keep the version that they claimed."""
     was, wanted = old.definition.action, new.definition.action
     if not isinstance(was, HttpAction) or (
         isinstance(wanted, HttpAction) and wanted.url == was.url
@@ -100,7 +100,7 @@ async def _retries_with_old_url(services: Services, old: Job, new: Job) -> list[
     others = f" (like {len(waiting) - 1:,} more)" if len(waiting) > 1 else ""
     return [
         (
-            f"run {first.id}{others} calls the old URL of `{new.name:.80}` again at"
+            f"run {first.id}{others} may call the old URL of `{new.name:.80}` again at"
             f" {time_text(first.due_us)}; to prevent that: `everbell run cancel {first.id}`"
         )
     ]
