@@ -26,8 +26,11 @@ if TYPE_CHECKING:
     from everbell.domain.run import Run
     from everbell.usecases.context import Services
 
-REQUEST_ID = re.compile(r"[0-9]{1,18}-[A-Za-z0-9]{16}")
-"""The requested time (us) and a random text. The id of its run also has the job in front."""
+REQUEST_ID = re.compile(r"[0-9]{1,18}-(?![0-9]+$)[A-Za-z0-9]{16}")
+"""The requested time (us) and a random text. The id of its run also has the job in front.
+
+The id of a slot's run looks alike, but has only digits after the hyphen.
+"""
 PAGE = 1000
 
 

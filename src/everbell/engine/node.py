@@ -101,9 +101,7 @@ class NodeEngine:
             run_loop=self.run_loop,
             placement=self.placement,
         )
-        self.agents = AgentSessions(
-            store, self.heartbeat, settings, self.run_loop.decided.on_agents_seen
-        )
+        self.agents = AgentSessions(store, self.heartbeat, settings, self._on_agents_seen)
         results = AgentResults(clock, settings, dependencies, self.run_loop, self.on_released)
         self.dispatcher = Dispatcher(
             clock,
@@ -380,6 +378,9 @@ class NodeEngine:
         self.watcher.wake()
         self.run_loop.poll_now()
         self.run_loop.needs.poll_soon()
+
+    def _on_agents_seen(self, agents: Sequence[Node]) -> None:
+        self.run_loop.decided.on_agents_seen(agents)
 
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Log once if the live nodes disagree on something."""

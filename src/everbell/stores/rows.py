@@ -21,7 +21,7 @@ from everbell.domain.ledger.marks import LATE_US, STATES, RunCount
 from everbell.domain.ledger.sums import RunSums
 from everbell.domain.records import Credential, Hold, Limit, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, UNFINISHED, Attempt, Run, RunKey
-from everbell.domain.runs.keys import INSTEAD, LATER, RETRY
+from everbell.domain.runs.keys import INSTEAD, LATER, OF_LATER, RETRY
 from everbell.domain.runs.lanes import ALERTS
 from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import Finish, JobFilter, JobOrder, OutputChunk, RunFilter
@@ -129,6 +129,9 @@ IS_RETRY, _IS_REPLACEMENT, IS_LATER = (
     f"substr(trigger_id, 1, {len(it)}) = '{it}'" for it in (RETRY, INSTEAD, LATER)
 )
 """Where a run comes from (``runs.keys``). Every index of runs on SQLite has this column."""
+COMES_FROM_LATER = (
+    f"({IS_LATER} OR {IS_RETRY} AND substr(trigger_id, length(trigger_id)) = '{OF_LATER}')"
+)
 IS_FOR_NOW = f"(trigger_id <> '' AND NOT {_IS_REPLACEMENT} AND NOT {IS_LATER})"
 """Whether a run was requested to start at once."""
 NOT_FUTURE = f"(slot_us <= {{}} OR NOT {IS_LATER})"

@@ -14,7 +14,7 @@ from everbell.domain.fields import DAY_S
 from everbell.domain.job import US
 from everbell.domain.ledger.decision import Decision
 from everbell.domain.run import Listing, NewRun, Run, RunKey
-from everbell.domain.runs.keys import BACKFILL, LATER, RETRY, work_in_key
+from everbell.domain.runs.keys import BACKFILL, RETRY, work_in_key
 from everbell.domain.runs.work import PASSED_OVER, FailedWork
 from everbell.ports.store import Finish, Verdict
 from everbell.ports.work import STAND_INS_MAX, Place, WorkFilter
@@ -28,7 +28,7 @@ NEVER_RAN = f"({{0}}.state = 'missed' OR {{0}}.state = 'skipped' AND {{0}}.reaso
 """``runs.work.never_ran`` for the row with this name."""
 _IS_PLAIN_MANUAL = (
     "r.cause IN ('manual', 'retry') AND r.input IS NULL AND r.parent = ''"
-    f" AND r.trigger_id NOT LIKE '{LATER}%' AND r.trigger_id NOT LIKE '{RETRY}%t'"
+    f" AND NOT {rows.COMES_FROM_LATER}"
 )
 """Whether a run was started by hand, without an input or a time of its own."""
 _MANUAL_BEFORE_US = DAY_S * US

@@ -184,3 +184,9 @@ def test_the_admin_shows_arguments_and_cancels_with_the_permission_to_run(tasks,
         assert (saved.enabled, saved.override, saved.tags) == (True, None, ("mail-output",))
         client.jobs.change(job, {"override_interval": "05:00"})
         assert "override_times" in viewer.get(address).text
+
+
+def test_the_id_of_a_slot_is_not_taken_for_a_request(shop):
+    from everbell.django.cancelling import run_id_of
+
+    assert run_id_of("27-1798619272625850") == "27-1798619272625850"

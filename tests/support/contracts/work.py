@@ -163,6 +163,7 @@ class WorkContract:
         await failed(store, job, "early", "", state="succeeded", finished_us=NOW - 1)
         await failed(store, job, "given", state="succeeded")
         await failed(store, job, "at-0a", "", state="succeeded")
+        await failed(store, job, "r1t", "", state="succeeded")
         await failed(store, job, "fails", "", listing="with_input")
         assert await store.count_failed(ALL) == FailedCount(failed=1)
         manual = await store.enqueue(new_run(job, "plain"), NOW)

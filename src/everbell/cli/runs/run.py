@@ -62,7 +62,7 @@ DETAILS: list[Column] = [
     ("NEEDS", "needs"),
 ]
 ONLY_FOR_PEOPLE: list[Column] = [
-    ("WAITED FOR", "waited_for"),
+    ("WAITED", "waited_for"),
     ("CPU MS", "cpu_ms"),
     ("MEMORY", "memory_bytes"),
     ("WORK ID", "first_run"),

@@ -24,6 +24,8 @@ from everbell.domain.run import RunKey
 
 BACKFILL, RETRY, INSTEAD, LATER = "backfill", "r", "i", "at-"
 """How trigger ids begin. ``stores.rows`` builds its conditions from these."""
+OF_LATER = "t"
+"""How the trigger id of a retry ends if its first run was requested for a time."""
 _OF_SLOT = re.compile(f"|{BACKFILL}[0-9]+|{RETRY}[0-9a-f]+")
 _LINK = re.compile(r"(?:then)?(\d+)-")
 
@@ -44,7 +46,7 @@ def retry_key(of: RunKey, now_us: int, unique: str) -> RunKey:
     The key ends with ``m`` if the first run was manual or chained, and so isn't that of a slot,
     and with ``t`` if it was requested for a time. ``unique`` has only hex digits.
     """
-    origin = "" if is_of_slot(of) else "t" if comes_from_later(of) else "m"
+    origin = "" if is_of_slot(of) else OF_LATER if comes_from_later(of) else "m"
     return RunKey(of.slot_us, of.job_id, f"{RETRY}{now_us:x}{unique}{origin}")
 
 
@@ -84,7 +86,7 @@ def is_later(key: RunKey) -> bool:
 
 def comes_from_later(key: RunKey) -> bool:
     """Return whether a run was requested for a time, or retries such a run."""
-    return is_later(key) or (is_retry(key) and key.trigger_id.endswith("t"))
+    return is_later(key) or (is_retry(key) and key.trigger_id.endswith(OF_LATER))
 
 
 def is_future(key: RunKey, now_us: int) -> bool:
