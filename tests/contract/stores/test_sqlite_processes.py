@@ -21,6 +21,7 @@ from support.contracts.processes import (
     race,
     work_until_killed,
 )
+from support.nodes import until
 
 
 async def test_of_several_processes_one_wins_each_slot(tmp_path: Path) -> None:
@@ -149,6 +150,8 @@ async def test_a_blocked_file_is_reported_at_once_with_the_process_that_blocks_i
     with pytest.raises(StoreUnavailable, match="locked"):
         await store.heartbeat(node())
     os.kill(worker.pid, signal.SIGSTOP)
+    status = Path(f"/proc/{worker.pid}/status")
+    until(lambda: "(stopped)" in status.read_text(), 10, "the process stops")
     blocked = rf"locked for 1\.\d s by process {worker.pid} \(.*, stopped\)"
     with pytest.raises(StoreUnavailable, match=blocked):
         await store.change_counter()
