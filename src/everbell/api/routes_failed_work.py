@@ -123,9 +123,8 @@ async def dismiss_failed(call: Call) -> Response:
 async def scan_failed(call: Call) -> Response:
     """Search a page of the history for work that an earlier version didn't list, and list it."""
     selection, cursor = _sent(call, await call.body(FailedScanIn), None)
-    return _answer(
-        call, await failed_work.scan(call.services, call.actor, selection, cursor), cursor
-    )
+    handled = await failed_work.scan(call.services, call.actor, selection, cursor)
+    return _answer(call, handled, cursor)
 
 
 def _asked(call: Call) -> Selection:

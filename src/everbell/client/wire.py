@@ -242,7 +242,7 @@ def notes(sent: Request, reply: Reply) -> tuple[str, ...]:
         return ()
     try:
         return msgspec.json.decode(reply.body, type=_Notes).notes
-    except msgspec.DecodeError:  # there is no body, or `data` reports that it is unreadable
+    except msgspec.DecodeError:  # the body is empty, or `data` reports that it is unreadable
         return ()
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import only_newer_serve
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import work_in_key
@@ -89,8 +89,7 @@ async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
 
 async def may_list_slots(store: Store, now_us: int) -> bool:
     """Return whether slots that never ran may be listed: no node would send them unasked."""
-    older = older_nodes(await store.list_nodes(), now_us, KNOWS_NEVER_RAN)
-    return all(node.is_finishing for node in older)  # such a node takes no requests
+    return only_newer_serve(await store.list_nodes(), now_us, KNOWS_NEVER_RAN)
 
 
 async def _stored(store: Store, key: RunKey) -> Run | None:

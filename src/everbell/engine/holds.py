@@ -74,8 +74,8 @@ class HoldEnds(Service):
             project_id=hold.target_id if hold.scope == "project" else await self._project_of(hold),
         )
         try:
-            # The hold applies to slots up to its end; the misfire policy to later ones.
             lists_slots = await may_list_slots(self._store, now_us)
+            # The hold applies to slots up to its end; the misfire policy to later ones.
             await self._store.audited(entry).release(
                 hold.id, hold.then, hold.until_us or now_us, lists_slots=lists_slots
             )

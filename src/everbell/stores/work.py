@@ -190,7 +190,9 @@ class Statements:
 
     def _matching(self, where: WorkFilter, after: Place | None) -> tuple[str, str, list[Any]]:
         """Return where to read the listed work of a filter, its condition, and the parameters."""
-        source, terms, values = "failed_work w", [_owned(where), self.is_listed], list[Any]()
+        source = "failed_work w"
+        terms = [_owned(where), self.is_listed]
+        values: list[Any] = []
         if where.keys is not None:
             source, values = self._given_work, [keys_json(where.keys)]
 

@@ -48,7 +48,7 @@ class Outbox(Protocol):
         ...
 
     def withdraw(self, given_id: str) -> str | None:
-        """Take a request out of the outbox. Return the run to cancel; None = there is no run."""
+        """Take a request out of the outbox. Return the run to cancel; None = it has none."""
         ...
 
 

@@ -270,3 +270,9 @@ def older_nodes(nodes: Iterable[Node], now_us: int, needed: int = FORMAT) -> lis
     """Return the live nodes whose format is below ``needed``."""
     alive = (node for node in nodes if node.state in LIVING and node.lease_until_us >= now_us)
     return [node for node in alive if node.format < needed and not node.is_agent]
+
+
+def only_newer_serve(nodes: Iterable[Node], now_us: int, needed: int) -> bool:
+    """Return whether every node that may get the next request has at least this format."""
+    older = older_nodes(nodes, now_us, needed)
+    return all(node.is_finishing for node in older)  # such a node takes no requests

@@ -42,7 +42,7 @@ class Step(Record, frozen=True, gc=False):
 
     ``lane``: that of its job, in which it waits and takes its place.
     ``connection``: the destination for which its connection counts; None = it needs none.
-    ``origin``: the URL of its request, without the path; "" = it is no HTTP request.
+    ``origin``: the URL of its request, without the path; "" = the step doesn't use HTTP.
     ``batch``: steps with the same value can share a request; None = it needs its own.
     """
 

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from everbell.domain.cluster.formats import FORMAT, new_parts, older_nodes, oldest_format
+from everbell.domain.cluster.formats import (
+    FORMAT,
+    new_parts,
+    older_nodes,
+    oldest_format,
+    only_newer_serve,
+)
 from everbell.domain.errors import OLDER_NODE, ConflictError, FieldProblem
 from everbell.domain.job import Definition
 from everbell.usecases.context import Actor, Services
@@ -49,5 +55,4 @@ async def refuse_new_parts(
 
 async def all_serve(services: Services, needed: int) -> bool:
     """Return whether every node that may get the next request has at least this format."""
-    older = older_nodes(await services.store.list_nodes(), services.clock.now_us(), needed)
-    return all(node.is_finishing for node in older)
+    return only_newer_serve(await services.store.list_nodes(), services.clock.now_us(), needed)

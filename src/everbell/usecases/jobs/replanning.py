@@ -87,10 +87,8 @@ async def _unfinished_slot(services: Services, job: Job, now_us: int) -> list[st
 
 async def _retries_with_old_url(services: Services, old: Job, new: Job) -> list[str]:
     """Return a warning if retries wait on nodes, which may keep the version that they claimed."""
-    was, wanted = old.definition.action, new.definition.action
-    if not isinstance(was, HttpAction) or (
-        isinstance(wanted, HttpAction) and wanted.url == was.url
-    ):
+    old_url = _url_of(old)
+    if old_url is None or old_url == _url_of(new):
         return []
     claimed = await services.store.list_runs(RunFilter(job_id=old.id, states=("claimed",)), _ROWS)
     waiting = [run for run in claimed if run.attempt > 1 and not run.cancel_requested]
@@ -104,6 +102,11 @@ async def _retries_with_old_url(services: Services, old: Job, new: Job) -> list[
             f" {time_text(first.due_us)}; to prevent that: `everbell run cancel {first.id}`"
         )
     ]
+
+
+def _url_of(job: Job) -> str | None:
+    action = job.definition.action
+    return action.url if isinstance(action, HttpAction) else None
 
 
 async def _replanned(
