@@ -17,6 +17,7 @@ from support.free_ports import free_port
 from support.nodes import STEADY_NODE, until
 from support.offline.loopback_only import python_path
 from support.pages import ROOT
+from support.redis_server import RedisServer
 
 PYTHON = Path(sys.prefix) / "lowest/bin/python"
 IMPORT_ALL = """
@@ -34,6 +35,24 @@ def show(*_, data, **__):
     raise requests.ConnectionError
 requests.Session.request = show
 chat.main()
+"""
+PROBE_REDIS = """
+import asyncio, sys
+from everbell.config.schema import Redis, RedisTls
+from everbell.queues.redis import open_redis
+from everbell.telemetry.clock import SystemClock
+async def main(*addresses):
+    tls = RedisTls(ca="ca.pem", cert="node.pem", key="node.key")
+    for addr in addresses:
+        parts = open_redis(Redis(addr=addr, tls=tls), SystemClock(), "node")
+        print(await parts.probe() and await parts.probe())
+        await parts.close()
+asyncio.run(main(*sys.argv[1:]))
+"""
+CHECK_PASSWORD = """
+from everbell.domain.rights.passwords import hashed, matches
+stored = hashed("right", bytes(16), b"pepper")
+print(matches("right", stored, b"pepper"), matches("wrong", stored, b"pepper"))
 """
 DJANGO = """
 SECRET_KEY, USE_TZ = "for-tests-only", True
@@ -139,6 +158,20 @@ def test_the_chat_library_resolves_an_incident(tmp_path):
     message = {"url": "pagerduty://abc123", "title": "", "text": "", "incidents": [incident]}
     sent = json.loads(python(tmp_path, "-c", PAGE, stdin=json.dumps(message)))
     assert (sent["event_action"], sent["dedup_key"]) == ("resolve", "job-7")
+
+
+def test_the_redis_driver_checks_the_name_in_a_certificate():
+    server = RedisServer(tls=True)
+    try:
+        other_name = f"127.0.0.1:{server.port}"
+        answers = python(server.directory, "-c", PROBE_REDIS, server.addr, other_name)
+    finally:
+        server.close()
+    assert answers.split() == ["True", "False"]
+
+
+def test_passwords_are_hashed_and_checked(tmp_path):
+    assert python(tmp_path, "-c", CHECK_PASSWORD).split() == ["True", "False"]
 
 
 def test_sqlite_does_not_have_the_bug_that_loses_commits_in_wal_mode(tmp_path):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
+import inspect
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any
@@ -32,6 +32,15 @@ from everbell.domain.errors import ConfigError, StoreError, StoreUnavailable, St
 Word = str | bytes | int
 LOST = (RedisError, OSError)
 """Errors that end a connection, including TimeoutError."""
+_ANONYMOUS: dict[str, None] = (
+    {"driver_info": None}
+    if "driver_info" in inspect.signature(AbstractConnection).parameters
+    else {"lib_name": None, "lib_version": None}
+)
+"""Keeps the driver from sending its name with CLIENT SETINFO, which the Redis user may not run.
+
+Newer drivers warn about the options of older ones, and older drivers refuse the new option.
+"""
 
 
 class _Progress:
@@ -119,8 +128,10 @@ class CommandConnection:
 
 async def _is_stale(connection: AbstractConnection) -> bool:
     """Return whether the server closed the connection while it was idle."""
+    # Version 8 of the driver renamed the method, and warns about its old name.
+    can_read = getattr(connection, "can_read", connection.can_read_destructive)
     try:
-        return not connection.is_connected or await connection.can_read()
+        return not connection.is_connected or await can_read()
     except LOST:
         return True
 
@@ -132,7 +143,7 @@ async def _send(connection: AbstractConnection, commands: Sequence[Sequence[Word
 
 async def _answer(connection: AbstractConnection) -> Any:
     try:
-        return await connection.read_response(timeout=math.inf)
+        return await connection.read_response()
     except ResponseError as error:
         return error
 
@@ -155,10 +166,10 @@ def connector(redis: Redis, path: Callable[[str], str]) -> Callable[[], Abstract
         "db": at.db or redis.db,
         "username": at.username or redis.username or None,
         "password": at.password or redis.password or None,
-        "socket_timeout": None,
+        "socket_timeout": None,  # ``CommandConnection`` limits the time of each call
         "socket_connect_timeout": redis.timeout,
-        "driver_info": None,
         "protocol": 2,
+        **_ANONYMOUS,
     }
     if at.path:
         return lambda: UnixDomainSocketConnection(path=at.path, **common)
@@ -171,6 +182,7 @@ def connector(redis: Redis, path: Callable[[str], str]) -> Callable[[], Abstract
         "ssl_ca_certs": files["ca"],
         "ssl_certfile": files["cert"],
         "ssl_keyfile": files["key"],
+        "ssl_check_hostname": True,  # by default, version 5 of the driver accepts any name
     }
     return lambda: SSLConnection(**common)
 
