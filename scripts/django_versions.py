@@ -22,7 +22,9 @@ NEWEST_PYTHON = 14
 # The schedulers that the importers read don't support all of these versions.
 IMPORTERS = "--ignore=tests/integration/django/test_importing.py"
 TESTS = ("tests/unit/django", "tests/integration/django", IMPORTERS)
-TOOLS = ("psycopg[binary]", "pytest", "pytest-asyncio", "pytest-timeout", "hypothesis")
+TOOLS = (
+    "psycopg[binary]", "pytest", "pytest-asyncio", "pytest-django", "pytest-timeout", "hypothesis",
+)  # fmt: skip
 
 
 def find_python(oldest: tuple[int, int]) -> str | None:

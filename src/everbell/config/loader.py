@@ -44,6 +44,7 @@ RESERVED_ENV = frozenset(
         "EVERBELL_SECRET_KEY",
         "EVERBELL_SERVER",
         "EVERBELL_SLOT",
+        "EVERBELL_TEST_DATABASE_URL",
         "EVERBELL_TOKEN",
         "EVERBELL_WORK_ID",
     }

@@ -7,5 +7,6 @@ the setting ``SCHEDULED_JOBS``. ``manage.py scheduled_jobs_runner`` runs them.
 from everbell.django.declared import around, scheduled
 from everbell.django.job_schedules import schedules
 from everbell.django.triggers import trigger_immediate_job_run
+from everbell.django.under_test import clear_test_database
 
-__all__ = ["around", "scheduled", "schedules", "trigger_immediate_job_run"]
+__all__ = ["around", "clear_test_database", "scheduled", "schedules", "trigger_immediate_job_run"]

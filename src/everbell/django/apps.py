@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.apps import AppConfig
-from django.core import checks, mail
+from django.core import checks
 from django.core.management.base import CommandError
 from django.db.models.signals import post_migrate
 
 from everbell.django.checks import check_jobs
+from everbell.django.under_test import temporary_database
 from everbell.domain.errors import EverbellError
+
+if TYPE_CHECKING:
+    from everbell.integrations.sync import Report
 
 
 class EverbellConfig(AppConfig):
@@ -28,11 +32,19 @@ class EverbellConfig(AppConfig):
         checks.register(check_jobs, "everbell")
         post_migrate.connect(register_jobs, sender=self)
 
+    async def store_jobs(self) -> Report:
+        """Store the jobs of the code; the database is created if needed."""
+        from everbell.django.registry import project_jobs
+
+        return await project_jobs().register()
+
 
 def register_jobs(using: str, verbosity: int, stdout: Any = sys.stdout, **_: Any) -> None:
     """Store the jobs of the code after ``manage.py migrate``; the database is created if needed."""
-    if using != "default" or hasattr(mail, "outbox"):
-        return  # another database, or the project's tests
+    if using != "default":
+        return
+    if temporary_database() is not None:
+        return  # most tests never need it, so it is created on first use
     from everbell.django.registry import project_jobs
 
     try:

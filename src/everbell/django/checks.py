@@ -5,18 +5,16 @@ Every process of the project loads this module, so it imports little.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 from django.core import checks
 from django.core.management import get_commands
 
+from everbell.django.under_test import django_command
 from everbell.domain.errors import ConfigError, EverbellError
 
 RUNNER = "scheduled_jobs_runner"
-PROGRAMS = ("manage.py", "django-admin")
 COMMANDS = ("check", "migrate", "runserver", "test")
 
 
@@ -26,8 +24,8 @@ def check_jobs(**_: Any) -> list[checks.CheckMessage]:
     Django does this before each command. This check imports all commands of the project, so only
     those commands wait for it that developers and deployments run anyway.
     """
-    program, *words = sys.argv
-    if Path(program).name in PROGRAMS and words and words[0] not in COMMANDS:
+    command = django_command()
+    if command is not None and command not in COMMANDS:
         return []
     return [*_settings()] or [*_runner(), *_jobs()]
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from django.apps import apps
 from django.conf import settings
 from django.db import connection
 from django.utils import timezone
@@ -21,7 +22,9 @@ from msgspec.structs import replace
 
 from everbell.compat import pgeu
 from everbell.config.loader import Loaded, load_settings
+from everbell.config.schema import Cluster, Database, Redis
 from everbell.config.secrets import Secrets, load_secrets
+from everbell.django import under_test
 from everbell.domain.errors import ConfigError, DatabaseMissing
 from everbell.domain.job import Record
 from everbell.domain.machines.machines import LABEL
@@ -96,11 +99,30 @@ def load() -> Loaded:
         "log.format": "text",
         "notifications.sender": parseaddr(sender)[1],
     }
-    if is_open("database.url"):
+    test_url = under_test.database_url()
+    if is_open("database.url") and not test_url:
         own["database.url"] = database_url()
     own = {name: value for name, value in own.items() if is_open(name)}
     labels = {"node.labels": [*first.settings.node.labels, named().label]}
-    return load_settings(None, os.environ, {**given, **own, **labels}, cwd=home, origin="EVERBELL")
+    overrides = {**given, **own, **labels}
+    loaded = load_settings(None, os.environ, overrides, cwd=home, origin="EVERBELL")
+    return _for_tests(loaded, test_url) if test_url else loaded
+
+
+def _for_tests(real: Loaded, url: str) -> Loaded:
+    """Return the settings with a database for tests, and without the servers of the real jobs."""
+    isolated = replace(
+        real.settings,
+        database=Database(url=url),
+        cluster=Cluster(),
+        redis=Redis(),
+        notifications=replace(real.settings.notifications, heartbeat_url=""),
+    )
+    origins = {**real.origins, "database.url": under_test.SETTING}
+    # A node records its database in the secrets file of this directory, if there is one.
+    temporary = under_test.temporary_database()
+    directory = str(temporary.directory) if temporary else real.directory
+    return replace(real, settings=isolated, origins=origins, directory=directory)
 
 
 async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
@@ -112,8 +134,14 @@ async def read_secrets(loaded: Loaded, *, create: bool = False) -> Secrets:
     """
     from everbell.bootstrap.storage import read_or_create_key
 
-    if (given := load_secrets(loaded.directory, os.environ)) is not None:
-        return given
+    temporary = under_test.temporary_database()
+    if temporary is None:
+        of_server = load_secrets(loaded.directory, os.environ)
+        if of_server is not None:
+            return of_server
+    elif not temporary.has_jobs and not create:
+        await apps.get_app_config("everbell").store_jobs()
+        temporary.has_jobs = True
     keys = (
         salted_hmac("everbell.secrets", "", secret=one, algorithm="sha256").hexdigest()
         for one in (settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS)
