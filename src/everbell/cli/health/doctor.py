@@ -29,7 +29,7 @@ from everbell.cli.health.doctor_checks import (
 )
 from everbell.cli.health.doctor_containers import containers
 from everbell.cli.health.doctor_crontabs import misread_commands
-from everbell.cli.health.doctor_sign_in import sign_in
+from everbell.cli.health.doctor_sign_in import password_hashing, sign_in
 from everbell.cli.messages import EXIT_FAILED, EXIT_OK, UsageError, plain, say
 from everbell.cli.output import print_json
 from everbell.config.fields import without_password
@@ -225,6 +225,7 @@ def _inside(loaded: Loaded, found: Checkup, now_us: int) -> Iterable[Finding]:
     if found.schema == found.newest:
         yield from asyncio.run(_work(loaded, now_us))
         yield from asyncio.run(_keys_of_values(loaded))
+        yield from asyncio.run(password_hashing(loaded))
     yield from interpreters(loaded.settings, found.interpreters)
 
 

@@ -6,11 +6,17 @@ import asyncio
 from collections.abc import Iterable
 
 from everbell.bootstrap.identity import identity_provider
+from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.sign_in import redirect_url
 from everbell.ports.identity import Flow, ProviderUnavailable
+from everbell.ports.store import Page
 from everbell.telemetry.clock import SystemClock
 from everbell.usecases.health.doctor import BAD, OK, WARN, Finding
+from everbell.usecases.rights.people import MAX_PEOPLE
+
+UNBLOCKING_CRYPTOGRAPHY = 50
+"""From this version on, other threads continue while a password is hashed."""
 
 
 def sign_in(settings: Settings) -> Iterable[Finding]:
@@ -28,3 +34,22 @@ def sign_in(settings: Settings) -> Iterable[Finding]:
         yield Finding(BAD, "sign-in", error.message, f"check sign_in.oidc.issuer, and {register}")
     else:
         yield Finding(OK, "sign-in", f"{settings.sign_in.oidc.issuer} answers; {register}")
+
+
+async def password_hashing(loaded: Loaded) -> list[Finding]:
+    """Recommend a newer cryptography, if people sign in with passwords or are invited to."""
+    import cryptography
+
+    from everbell.bootstrap.storage import open_read_only
+
+    version = cryptography.__version__
+    if int(version.partition(".")[0]) >= UNBLOCKING_CRYPTOGRAPHY:
+        return []
+    async with open_read_only(loaded) as store:
+        people, _ = await store.list_credentials(Page(limit=2 * MAX_PEOPLE), "person")
+    if all(person.archived for person in people):
+        return []
+    text = f"with cryptography {version}, each sign-in with a password briefly stops the whole node"
+    return [
+        Finding(WARN, "sign-in", text, f"pip install 'cryptography>={UNBLOCKING_CRYPTOGRAPHY}'")
+    ]

@@ -392,3 +392,16 @@ def test_a_node_that_a_full_disk_has_silenced_is_not_called_crashed(ready, monke
         ready(*words)
         assert "disk space. Fix that first" in ready.out + ready.err
         assert "crashed" not in ready.out
+
+
+def test_an_old_cryptography_matters_only_where_people_have_passwords(ready, monkeypatch):
+    monkeypatch.setattr("cryptography.__version__", "45.0.1")
+    assert levels(ready, "sign-in") == []
+    assert ready("person", "invite", "sam", "--role", "viewer") == 0, ready.err
+    assert levels(ready, "sign-in") == ["warn"]
+    assert "cryptography>=50" in ready.out
+    monkeypatch.setattr("cryptography.__version__", "50.0.0")
+    assert levels(ready, "sign-in") == []
+    monkeypatch.setattr("cryptography.__version__", "49.0.0")
+    assert ready("person", "remove", "sam", "--yes") == 0, ready.err
+    assert levels(ready, "sign-in") == []
