@@ -15,7 +15,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.recent import Pause
 
 QUERY_S, QUERY_ROWS = 0.03, 4000
-"""The most that one query should take and read."""
+"""The most that one query should take and read; a distant database gets more time."""
 SEARCH_S = 0.08
 """A search for runs ends after this time, even if its page isn't full."""
 FIRST_US = 600 * US
@@ -29,11 +29,24 @@ class Found(NamedTuple):
     before: RunKey | None
 
 
-def _next_length(length_us: int, took_s: float, rows: int = 0) -> int:
-    """Return how much time the next query should cover, from the cost of the last one."""
-    load = max(took_s / QUERY_S, rows / QUERY_ROWS, 1 / GROWTH)
-    # On a slow connection, every query takes long; shorter ones would only be more.
-    return max(FIRST_US, int(length_us / load))
+class _Pace:
+    """Decides how much time the next query covers, ``length_us``, from the cost of earlier ones."""
+
+    def __init__(self) -> None:
+        self.length_us = FIRST_US
+        self._fixed_s = 0.0  # what any query takes, such as the round trip to the database
+
+    def on_query(self, took_s: float, rows: int = 0) -> None:
+        """Adapt the length to a query that has covered it."""
+        if self.length_us == FIRST_US:
+            self._fixed_s = took_s  # each time, because a connection can become slower
+        else:
+            # That query may have been slow by chance. The factor ignores ordinary variation.
+            self._fixed_s = min(self._fixed_s, 2 * took_s)
+        # Shorter queries can't save the fixed time, so a query may always work as long as it waits.
+        allowed_s = max(QUERY_S, 2 * self._fixed_s)
+        load = max(took_s / allowed_s, rows / QUERY_ROWS, 1 / GROWTH)
+        self.length_us = max(FIRST_US, int(self.length_us / load))
 
 
 def _visible(actor: Actor, where: RunFilter) -> RunFilter:
@@ -74,11 +87,13 @@ async def read_in_parts(
     """
     where = _visible(actor, where)
     clock, from_us, to_us = services.clock, where.from_us or 0, where.to_us or 0
-    length_us = FIRST_US
+    pace = _Pace()
     while to_us >= from_us:
-        began_s, first_us = clock.monotonic(), max(from_us, to_us - length_us)
+        began_s = clock.monotonic()
+        first_us = max(from_us, to_us - pace.length_us)
         rows = await read(replace(where, from_us=first_us, to_us=to_us))
-        length_us, to_us = _next_length(length_us, clock.monotonic() - began_s, rows), first_us - 1
+        pace.on_query(clock.monotonic() - began_s, rows)
+        to_us = first_us - 1
         if pause is not None:
             await pause()
 
@@ -96,9 +111,12 @@ async def search(
     kept_us = now_us - int(services.settings.engine.history_days * 86_400 * US)
     has_index = where.job_id is not None or (where.states and FINAL.isdisjoint(where.states))
     from_us = to_us if has_index else min(to_us, max(where.from_us or 0, kept_us))
-    runs, length_us, last_us = list[Run](), FIRST_US, where.to_us
+    runs: list[Run] = []
+    last_us = where.to_us
+    pace = _Pace()
     while True:
-        began_s, first_us = clock.monotonic(), max(from_us, to_us - length_us)
+        began_s = clock.monotonic()
+        first_us = max(from_us, to_us - pace.length_us)
         # The first query includes the future, and the last one runs that are about to be deleted.
         is_last = first_us == from_us
         part = replace(where, from_us=where.from_us if is_last else first_us, to_us=last_us)
@@ -107,5 +125,5 @@ async def search(
             return Found(runs[:limit], runs[limit - 1].key)
         if is_last or clock.monotonic() > until_s:
             return Found(runs, None if is_last else RunKey(first_us, 0))
-        length_us = _next_length(length_us, clock.monotonic() - began_s)
+        pace.on_query(clock.monotonic() - began_s)
         to_us = last_us = first_us - 1

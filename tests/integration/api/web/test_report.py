@@ -5,7 +5,7 @@ import pytest
 from everbell.domain.ledger.sums import ORDERS
 from everbell.ports.store import Finish
 from everbell.shapes.times import iso
-from everbell.usecases.ledger import report
+from everbell.usecases.ledger import ledger, report
 from support.contracts.making import SEC, claimed
 
 
@@ -73,3 +73,51 @@ async def test_the_pages_show_what_runs_used(target, admin):
     assert text.index("1.0 GB") < text.index("900 ms")
     await admin.click("memory")
     assert "up to 1.0 GB" in (await admin.click("peak memory")).text
+
+
+async def queries_of_report(world, monkeypatch, cost_s):
+    """Return the virtual seconds of each query; ``cost_s`` gets its number and its hours."""
+    costs_s = []
+
+    async def sum_runs(where):
+        hours = (where.to_us - where.from_us) / (3600 * SEC)
+        costs_s.append(cost_s(len(costs_s), hours))
+        return {}
+
+    monkeypatch.setattr(world.store, "sum_runs", sum_runs)
+    monkeypatch.setattr(world.clock, "monotonic", lambda: sum(costs_s))
+    response = await world.local.get("/report")
+    assert response.status == 200, response.text
+    return costs_s
+
+
+@pytest.mark.parametrize(
+    "cost_s",
+    [
+        pytest.param(lambda *_: 0.03, id="30 ms"),
+        pytest.param(lambda *_: 0.05, id="50 ms"),
+        pytest.param(lambda *_: 0.5, id="500 ms"),
+        pytest.param(lambda number, _: 0.05 if number else 0.001, id="only the first is fast"),
+        pytest.param(lambda number, _: (0.05, 0.15, 0.08)[number % 3], id="uneven"),
+        pytest.param(lambda number, _: 0.05 if number % 5 == 4 else 0.12, id="rarely fast"),
+    ],
+)
+async def test_a_distant_database_gets_few_queries(memory_world, monkeypatch, cost_s):
+    assert len(await queries_of_report(memory_world, monkeypatch, cost_s)) <= 80
+
+
+@pytest.mark.parametrize("latency_s", [0.001, 0.05])
+async def test_many_runs_are_still_read_in_short_queries(memory_world, monkeypatch, latency_s):
+    def cost_s(_, hours):
+        return latency_s + hours * 0.01
+
+    costs_s = await queries_of_report(memory_world, monkeypatch, cost_s)
+    assert max(costs_s) <= 1.1 * max(ledger.QUERY_S, 2 * latency_s)
+
+
+async def test_one_slow_query_does_not_make_the_others_long(memory_world, monkeypatch):
+    def cost_s(number, hours):
+        return 2 if number == 0 else 0.001 + hours * 0.01
+
+    costs_s = await queries_of_report(memory_world, monkeypatch, cost_s)
+    assert max(costs_s[1:]) <= 2 * ledger.QUERY_S
