@@ -66,6 +66,10 @@ assert output_of(logs).count("from loguru") == 1, "the run that imports it"
 assert output_of(logs).count("from loguru") == 1, "a later run"
 sys.modules["loguru"].logger.remove(0)
 assert output_of(logs).count("from loguru") == 1, "without a handler that prints"
+sys.modules["loguru"].logger.remove()
+assert output_of(logs).count("from loguru") == 1, "after all handlers were removed"
+sys.modules["loguru"].logger.configure(handlers=[{"sink": sys.stderr}])
+assert output_of(logs).count("from loguru") == 1, "after they were replaced"
 assert len(app.call(app.services.store.list_nodes())) == 1
 """
 

@@ -135,7 +135,7 @@ class _Tee:
             return self.real.write(text)
         caller = sys._getframe(1)  # noqa: SLF001  (the only fast way to find the caller)
         writer = str(caller.f_globals.get("__name__")).partition(".")[0]
-        if writer == "logging" or (writer == "loguru" and HOOKS.has_loguru):
+        if writer == "logging" or (writer == "loguru" and HOOKS.loguru.is_attached):
             return self.real.write(text)  # the record has been captured already
         if writer in {"structlog", "loguru"}:  # it prints the application's log
             hide = LOG_HIDES.get()
@@ -153,28 +153,46 @@ class _Tee:
         return getattr(self.real, name)
 
 
-def _capture_loguru(logger: Any) -> Callable[[], None]:
-    """Copy loguru's lines to the output of their run; return how to end that."""
+class _LoguruSink:
+    """Copies loguru's lines to the output of their run, while it is attached to the logger."""
 
-    def write(line: str) -> None:
+    def __init__(self) -> None:
+        self._remove: Callable[[], None] | None = None
+
+    @property
+    def is_attached(self) -> bool:
+        """Whether loguru writes to it."""
+        return self._remove is not None
+
+    def attach(self, logger: Any) -> None:
+        """Become a handler of loguru's logger."""
+        handler = logger.add(
+            self,
+            level="INFO",
+            format="{time:YYYY-MM-DD HH:mm:ss,SSS} {level} {name}: {message}",
+            filter=lambda _: CAPTURE.get() is not None,
+            colorize=False,
+            backtrace=False,
+            diagnose=False,
+        )
+        self._remove = partial(logger.remove, handler)
+
+    def detach(self) -> None:
+        """Remove the handler, if the logger still has it."""
+        if (remove := self._remove) is not None:
+            with contextlib.suppress(ValueError):  # another thread has just removed it
+                remove()
+
+    def write(self, line: str) -> None:
+        """Store a line. Called by loguru."""
         # Many programs pass the records of `logging` to loguru. Those have been captured already.
         files = (frame.f_code.co_filename for frame, _ in traceback.walk_stack(None))
         if (capture := CAPTURE.get()) is not None and logging.__file__ not in files:
             capture.write("err", line)
 
-    def remove() -> None:
-        with contextlib.suppress(ValueError):  # the program has removed all handlers
-            logger.remove(handler)
-
-    handler = logger.add(
-        write,
-        level="INFO",
-        format="{time:YYYY-MM-DD HH:mm:ss,SSS} {level} {name}: {message}",
-        filter=lambda _: CAPTURE.get() is not None,
-        backtrace=False,
-        diagnose=False,
-    )
-    return remove
+    def stop(self) -> None:
+        """Note that the handler is gone. Called by loguru, also for ``logger.remove()``."""
+        self._remove = None
 
 
 class Hooks:
@@ -185,7 +203,7 @@ class Hooks:
 
     def __init__(self) -> None:
         self._users = 0
-        self.has_loguru = False
+        self.loguru = _LoguruSink()
         self._undo: list[Callable[[], None]] = []
         # Never freed: a thread inside print() has no reference to its stream (CPython issue
         # 130163), and may still use it after it was replaced.
@@ -222,10 +240,12 @@ class Hooks:
         self._undo.append(undo)
 
     def include_loguru(self) -> None:
-        """Capture loguru's records, once the program has imported it. Call it after ``install``."""
-        if not self.has_loguru and (loguru := loaded_module("loguru")) is not None:
-            self.has_loguru = True
-            self._undo.append(_capture_loguru(loguru.logger))
+        """Capture loguru's records, once the program has imported it.
+
+        Call it before each run, because the program may have removed all of loguru's handlers.
+        """
+        if not self.loguru.is_attached and (loguru := loaded_module("loguru")) is not None:
+            self.loguru.attach(loguru.logger)
 
     def remove(self) -> None:
         """Stop capturing when the last user has called this."""
@@ -234,7 +254,7 @@ class Hooks:
             for undo in self._undo:
                 undo()
             self._undo.clear()
-            self.has_loguru = False
+            self.loguru.detach()
 
 
 HOOKS = Hooks()
