@@ -263,6 +263,14 @@ async def answered_with(http, answer):
     return outcome, sink.text(), f"127.0.0.1:{port}"
 
 
+@pytest.mark.parametrize(("status", "is_retried"), [(400, False), (429, True), (503, True)])
+async def test_the_status_of_a_failure_counts_even_if_its_body_is_cut(http, status, is_retried):
+    answer = b"HTTP/1.1 %d No\r\nretry-after: 90\r\ncontent-length: 10\r\n\r\nabc" % status
+    outcome, _, _ = await answered_with(http, answer)
+    assert (outcome.state, outcome.code, outcome.retryable) == ("failed", status, is_retried)
+    assert outcome.retry_after_s == 90
+
+
 HINT = b"HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n"
 FINAL = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 

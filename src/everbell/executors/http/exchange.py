@@ -149,6 +149,8 @@ class Exchange:
         try:
             await _read_response(request, sending, response, outcome, sink)
         except Exception as error:  # noqa: BLE001 - the executor boundary
+            if outcome.state != "succeeded":
+                return outcome  # the status decides about a retry; the body only explains it
             return request.settled or _failure(error, request.target)
         finally:
             # A connection can only be reused if its response was read completely.
