@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import sys
 from datetime import UTC, datetime
 from typing import Any, Literal, get_args, get_origin, get_type_hints
@@ -162,12 +163,14 @@ def read_data(text: str) -> Any:
 def read_json(raw: str, source: str, kind: FileKind = PART_OF_JOB) -> Any:
     """Return a JSON value. Raises UsageError with line and column."""
 
-    def refuse(name: str) -> None:
-        raise UsageError(f"{source} contains {name}, which JSON doesn't have")
+    def finite(typed: str) -> float:
+        if not math.isfinite(number := float(typed)):
+            raise UsageError(f"{source} contains {typed:.40}, which is not a finite number")
+        return number
 
     kind.check(raw, "json", source)
     try:
-        value = json.loads(raw, parse_constant=refuse)
+        value = json.loads(raw, parse_float=finite, parse_constant=finite)
     except json.JSONDecodeError as error:
         message = f"{source} is not JSON: {error.msg} (line {error.lineno}, column {error.colno})"
         raise UsageError(message, hint='text needs double quotes: \'{"a": "b"}\'') from None

@@ -12,8 +12,10 @@ from typing import Any
 
 import msgspec
 
+from everbell.core.attempts.functions import Function, missing_arguments
 from everbell.domain.errors import FieldProblem, ScheduleError, ValidationError
 from everbell.domain.fields import MAX_TEXT
+from everbell.domain.finite import non_finite_places
 from everbell.domain.jobs.job_rules import own_problems, read_schedule, schedule_field
 from everbell.domain.schedule.builder import When, at, every, zone_name
 from everbell.shapes.job import Draft
@@ -66,6 +68,20 @@ def _warn_of_type(job: str, name: str) -> None:
         job,
         name,
     )
+
+
+def warn_of_non_finite(body: Mapping[str, Any]) -> None:
+    """Log each NaN and infinity in a job. An error would keep a working program from starting."""
+    for keys in non_finite_places(body):
+        text = "job %s: %s is not a finite number, so it is stored as None"
+        log.warning(text, body["name"], ".".join(keys))
+
+
+def warn_of_missing_arguments(job: str, function: Function, called: Mapping[str, Any]) -> None:
+    """Log that the planned runs of a job fail, if its function needs further arguments."""
+    if missing := missing_arguments(function, called["args"], called["kwargs"]):
+        text = "job %s has a schedule, but no value for %s, so its planned runs fail; set `kwargs`"
+        log.warning(text, job, ", ".join(missing))
 
 
 def policies(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -166,14 +166,17 @@ def _too_large(limit: int) -> LimitError:
 def _bad_json(body: bytes, message: str) -> JsonError:
     found = _BYTE.search(message)
     where = ""
+    hint = "check quotes and commas"
     if found:
         at = int(found.group(1))
         before = body[:at]
         line = before.count(b"\n") + 1
         column = at - (before.rfind(b"\n") + 1) + 1
         where = f" at line {line}, column {column}"
+        if body.startswith((b"NaN", b"Infinity"), at):  # Python's `json.dumps` writes these
+            hint = "JSON has no NaN or Infinity; send a finite number"
     reason = _BYTE.sub("", message).removeprefix("JSON is malformed: ").strip(" :")
-    return JsonError(f"the body is not JSON{where}: {reason}", hint="check quotes and commas")
+    return JsonError(f"the body is not JSON{where}: {reason}", hint=hint)
 
 
 def read_jobs(

@@ -393,3 +393,10 @@ async def test_a_wrong_field_under_another_schedulers_name_hides_no_other(memory
     body = {**JOB, "retryMax": 1000, "schedule": "x"}
     found = problem(await memory_world.local.post("/jobs", body), 422, "validation_failed")
     assert {one["pointer"] for one in found["errors"]} == {"/retryMax", "/schedule"}
+
+
+@pytest.mark.parametrize("number", ["nan", "inf", "-inf"])
+async def test_a_number_that_json_does_not_have_is_named(memory_world, number):
+    response = await memory_world.local.post("/jobs", {"name": "a", "timeout": float(number)})
+    assert response.status == 400
+    assert "JSON has no NaN or Infinity" in response.text

@@ -32,6 +32,7 @@ from everbell.cli.values import DURATION, count_option, read_data, read_json, re
 from everbell.client.errors import ApiError, BadRequest, Invalid, NotFound
 from everbell.core.importing import local_zone
 from everbell.domain.fields import NEXT_SLOTS
+from everbell.domain.finite import non_finite_places
 from everbell.domain.times import duration_text
 from everbell.shapes.times import zone_or_utc
 from everbell.telemetry.clock import SystemClock
@@ -133,7 +134,7 @@ def show_changed(answer: dict[str, Any], verb: str, *, new_url: bool = False) ->
     if state().form != "table":
         print_answer(answer, COLUMNS)
         return
-    data = answer["data"]
+    data = _without_next(answer["data"])
     next_run = local_time(str(data["next_run"] or ""), data["timezone"])
     following = f", next run {next_run}" if next_run else ""
     click.echo(f"job {data['id']} `{data['name']}` {verb}{following}")
@@ -437,6 +438,9 @@ def _run_body(given: dict[str, Any], kind: str) -> dict[str, Any]:
             kwargs[name] = json.loads(value)
         except json.JSONDecodeError:
             kwargs[name] = value
+        if next(non_finite_places(kwargs), ()):
+            hint = f"to pass it as text, write --arg '{name}=\"NaN\"'"
+            raise UsageError(f"--arg {name} contains a number that is not finite", hint=hint)
     return body
 
 

@@ -6,7 +6,7 @@ import contextlib
 import importlib
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -83,6 +83,23 @@ def _decides_about_loop(wrapper: Callable[..., Any]) -> bool:
     has_loop = "run" in names and not names.isdisjoint(("asyncio", "anyio", "uvloop"))
     has_loop |= not names.isdisjoint(("run_until_complete", "async_to_sync"))
     return has_loop or inspect.iscoroutinefunction(wrapper)
+
+
+def missing_arguments(function: Function, args: Sequence[Any], names: Iterable[str]) -> list[str]:
+    """Return the required parameters that a call with ``args`` and these keyword names lacks."""
+    try:
+        # A decorator may supply arguments, so only the outermost signature is certain.
+        signature = inspect.signature(function.call, follow_wrapped=False)
+        supplied = {*signature.bind_partial(*args).arguments, *names, function.wants_context}
+    except (TypeError, ValueError):
+        return []  # too many arguments, or a built-in function without a signature
+    return [
+        name
+        for name, parameter in signature.parameters.items()
+        if parameter.default is parameter.empty
+        and parameter.kind not in {parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD}
+        and name not in supplied
+    ]
 
 
 def imported(path: str) -> Any:

@@ -189,3 +189,30 @@ def test_the_time_zone_of_the_server_is_the_default(ready, apply, tmp_path, monk
     monkeypatch.setenv("EVERBELL_SERVER_TIMEZONE", "Asia/Tokio")
     assert ready("job", "list") == 2
     assert "`server.timezone`" in ready.err
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "where"),
+    [
+        ("a.json", '[{"name": "a",\n"timeout": NaN}]', "line 2: job `a`: timeout"),
+        ("a.json", '[{"name": "a",\n"retry": {"delay": Infinity}}]', "job `a`: retry.delay"),
+        ("a.json", '[{"name": "a",\n"data": [1, -1e999]}]', "line 2: job `a`: data.1"),
+        ("a.yaml", "- name: a\n  timeout: .nan", "line 2: job `a`: timeout"),
+        ("a.yaml", "defaults:\n  timeout: .inf\njobs: [{name: a}]", "line 2: job `a`: timeout"),
+        ("a.toml", '[[jobs]]\nname = "a"\ntimeout = nan', "line 3: job `a`: timeout"),
+    ],
+)
+def test_a_number_that_is_not_finite_is_refused(read, name, text, where):
+    with pytest.raises(UsageError, match=f"{where} must be a finite number"):
+        read(name, text)
+
+
+def test_nan_can_be_the_text_of_a_variable(read):
+    [job] = read("a.toml", "[[jobs]]\naction.env.A = nan").body["jobs"]
+    assert job["action"]["env"] == {"A": "nan"}
+
+
+@pytest.mark.parametrize("number", ["NaN", "-Infinity", "1e999"])
+def test_json_in_other_commands_has_only_finite_numbers(number):
+    with pytest.raises(UsageError, match=f"--data contains {number}"):
+        read_json(f'{{"a": {number}}}', "--data")

@@ -14,6 +14,7 @@ from everbell.cli.files.job_file.syntax import Fraction, parse
 from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.messages import UsageError
 from everbell.domain.fields import FILE_FORMAT
+from everbell.domain.finite import non_finite_places
 from everbell.domain.job import Action
 
 KEYS = ("format_version", "project", "owner", "defaults", "jobs")
@@ -75,6 +76,9 @@ def read_job_file(file: str) -> JobFile:
     calendars = CalendarFiles(Path(file).parent)
     for index, job in enumerate(read.body["jobs"]):
         calendars.fill(job)
+        if field := next(non_finite_places(job), ()):
+            message = f"{read.place(index, field)}: {'.'.join(field)} must be a finite number"
+            raise UsageError(message, hint="NaN and infinity can't be stored; write a number")
         if field := _not_text(job):
             message = f"{read.place(index, field)}: {'.'.join(field)} must be text or a number"
             raise UsageError(message, hint='put it in quotes; an empty value is ""')
