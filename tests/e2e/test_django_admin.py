@@ -147,6 +147,14 @@ def test_users_see_only_what_they_can_do(visit):
     assert "every day at 07:30:15 and 23:05" in page.locator("#job_form").inner_text()
 
 
+def test_a_long_name_leaves_all_columns_in_sight_on_a_small_laptop(visit):
+    page = visit(viewport={"width": 1280, "height": 800})
+    name = "bookmarks.services.background_tasks.schedule_bookmarks_without_snapshots_task"
+    page.locator("#result_list .field-job a").first.evaluate(f"link => link.text = '{name}'")
+    hidden = page.locator(".results").evaluate("list => list.scrollWidth - list.clientWidth")
+    assert hidden == 0
+
+
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_a_failed_job_is_readable_in_both_themes(visit, scheme):
     page = visit(color_scheme=scheme)

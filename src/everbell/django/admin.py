@@ -8,15 +8,23 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.contrib import admin
+from django.contrib import admin, messages
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.loader import render_to_string
 from django.templatetags.static import static
 from django.utils.html import format_html
 
-from everbell.client.records import PythonAction
 from everbell.django import waiting
-from everbell.django.job_form import JobForm
+from everbell.django.job_facts import (
+    TASKS_STILL_RUN,
+    argument_problem,
+    can_be_switched,
+    is_retired,
+    is_stopped,
+    is_unscheduled_task,
+    task_of,
+)
+from everbell.django.job_form import JobForm, override_text
 from everbell.django.job_list import (
     RUNS,
     AppFilter,
@@ -24,11 +32,8 @@ from everbell.django.job_list import (
     JobList,
     StateFilter,
     is_failing,
-    is_unscheduled_task,
     latest_runs,
-    needs_arguments,
     read_jobs,
-    task_of,
 )
 from everbell.django.job_pages import (
     JobPages,
@@ -85,7 +90,7 @@ class JobAdmin(JobPages):
 
     def has_delete_permission(self, request: HttpRequest, obj: Job | None = None) -> bool:
         """Only jobs that are no longer in the code can be deleted."""
-        return bool(obj and is_retired(obj) and super().has_delete_permission(request, obj))
+        return bool(obj and is_retired(obj.record) and super().has_delete_permission(request, obj))
 
     # --- columns and fields ----------------------------------------------------------------------
 
@@ -117,6 +122,8 @@ class JobAdmin(JobPages):
     @admin.display(ordering="next_run")
     def next_run(self, job: Job) -> str:
         """The next planned run."""
+        if job.record.enabled and is_stopped(job.record):
+            return "stopped"
         return "on hold" if job.is_held else when(job.record.next_run)
 
     @admin.display(ordering="last_run")
@@ -145,6 +152,16 @@ class JobAdmin(JobPages):
         return OUTPUT_TAG in job.record.tags
 
     @admin.display
+    def override_times(self, job: Job) -> str:
+        """The times of an override; for users who can't change it."""
+        return override_text(job.record, "times") or "-"
+
+    @admin.display
+    def override_interval(self, job: Job) -> str:
+        """The interval of an override; for users who can't change it."""
+        return override_text(job.record, "interval") or "-"
+
+    @admin.display
     def default(self, job: Job) -> str:
         """The schedule in the code, in words."""
         return schedule_words(job.record, job.record.schedule)
@@ -167,10 +184,12 @@ class JobAdmin(JobPages):
         return request.scheduled_jobs
 
     def get_fieldsets(self, request: HttpRequest, obj: Job | None = None) -> Any:
-        """Leave out the schedule of a task that has none, and ``enabled``, which stops no task."""
-        if obj is not None and is_unscheduled_task(obj.record):
-            return ((None, {"fields": ("notify_on_success",)}),)
-        return super().get_fieldsets(request, obj)
+        """Leave out ``enabled`` where it is of no use, and the schedule of a task without one."""
+        fieldsets = super().get_fieldsets(request, obj)
+        if obj is None or can_be_switched(obj.record):
+            return fieldsets
+        only_mail = (None, {"fields": ("notify_on_success",)})
+        return (only_mail,) if is_unscheduled_task(obj.record) else (only_mail, *fieldsets[1:])
 
     def get_form(self, request: HttpRequest, *args: Any, **options: Any) -> type[JobForm]:
         """Return the form; it checks schedules through Everbell."""
@@ -200,13 +219,22 @@ class JobAdmin(JobPages):
 
     @admin.action(description="Enable selected jobs", permissions=["change"])
     def enable(self, request: HttpRequest, jobs: JobList) -> None:
-        """Enable jobs."""
-        self._each(request, jobs, "enabled", request.everbell.jobs.enable)
+        """Enable jobs, unless they are no longer in the code."""
+        in_code = JobList()
+        for job in jobs:
+            if is_retired(job.record):
+                text = f"{job} is no longer in the code, so it can't be enabled."
+                self.message_user(request, text, messages.ERROR)
+            else:
+                in_code.append(job)
+        self._each(request, in_code, "enabled", request.everbell.jobs.enable)
 
     @admin.action(description="Disable selected jobs", permissions=["change"])
     def disable(self, request: HttpRequest, jobs: JobList) -> None:
         """Disable jobs."""
         self._each(request, jobs, "disabled", request.everbell.jobs.disable)
+        if any(task_of(job.record) for job in jobs):
+            self.message_user(request, TASKS_STILL_RUN, messages.WARNING)
 
     @admin.action(description="Hold selected jobs", permissions=["hold"])
     def hold(self, _: HttpRequest, jobs: JobList) -> HttpResponse:
@@ -256,6 +284,7 @@ class JobAdmin(JobPages):
         if not is_unscheduled_task(record):
             facts = {"Next run": self.next_run(listed), **facts}
             facts["Last skipped"] = self.last_skipped(listed)
+        problem = argument_problem(record)
         backlogs = {backlog.job: backlog for backlog in waiting.backlogs()}
         context |= {
             "title": job.name,
@@ -269,8 +298,11 @@ class JobAdmin(JobPages):
             "before": listed.before,
             "runs": runs,
             "is_failing": is_failing(job),
-            "is_retired": is_retired(job),
-            "can_run": can_run and not needs_arguments(record),
+            "is_retired": is_retired(record),
+            "tasks_still_run": TASKS_STILL_RUN if is_task and not record.enabled else "",
+            # Tasks usually have arguments, and their pages offer neither a run nor a schedule.
+            "argument_problem": "" if is_unscheduled_task(record) else problem,
+            "can_run": can_run and not problem,
             "can_retry": can_run and is_task,
             "can_hold": self.has_hold_permission(request),
         }
@@ -285,9 +317,3 @@ class JobAdmin(JobPages):
     def delete_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         """Delete a job that is no longer in the code."""
         return super().delete_view(request, *args, **kwargs)
-
-
-def is_retired(job: Job) -> bool:
-    """Return whether a job is no longer in the code."""
-    action = job.record.action
-    return isinstance(action, PythonAction) and bool(action.retired)

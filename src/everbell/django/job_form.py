@@ -7,9 +7,17 @@ from typing import Any, NamedTuple
 from django import forms
 
 from everbell.client.errors import Invalid
+from everbell.client.records import Job as Record
 from everbell.client.records import Preview, Slot
 from everbell.client.sync.client import Client
-from everbell.django.job_list import is_unscheduled_task
+from everbell.django.job_facts import (
+    TASKS_STILL_RUN,
+    argument_problem,
+    can_be_switched,
+    is_stopped,
+    is_unscheduled_task,
+    task_of,
+)
 from everbell.django.models import Job
 from everbell.django.templatetags.everbell import schedule_words
 from everbell.domain.job import OUTPUT_TAG
@@ -19,11 +27,18 @@ SLOTS = 5
 
 
 class Explained(NamedTuple):
-    """A schedule in words, with its next slots and warnings."""
+    """A schedule in words, with its next slots and warnings. ``is_active``: the slots will run."""
 
     words: str
     slots: tuple[Slot, ...] = ()
     warnings: tuple[str, ...] = ()
+    is_active: bool = True
+
+
+def override_text(record: Record, kind: str) -> str:
+    """Return what was typed for a job's override of this kind; "" = it has none, or another."""
+    stored_kind, _, text = (record.override or "").partition(" ")
+    return text if stored_kind == kind else ""
 
 
 class JobForm(forms.ModelForm):
@@ -53,16 +68,17 @@ class JobForm(forms.ModelForm):
         super().__init__(*args, instance=instance, **options)
         self.record = instance.record
         self.override = self.record.override
-        kind, _, text = (self.override or "").partition(" ")
         self.initial |= {
             "enabled": self.record.enabled,
             "notify_on_success": OUTPUT_TAG in self.record.tags,
-            **{f"override_{one}": text if one == kind else "" for one in OVERRIDES},
+            **{f"override_{kind}": override_text(self.record, kind) for kind in OVERRIDES},
         }
-        if is_unscheduled_task(self.record):
-            # Its page leaves these out. A disabled field keeps its value when the form is saved.
-            for name in ("enabled", "override_times", "override_interval"):
-                self.fields[name].disabled = True
+        # The page leaves these fields out. A disabled field keeps its value when the form is saved.
+        self.fields["enabled"].disabled = not can_be_switched(self.record)
+        for kind in OVERRIDES:
+            self.fields[f"override_{kind}"].disabled = is_unscheduled_task(self.record)
+        if task_of(self.record) and self.record.enabled:  # otherwise the top of the page says it
+            self.fields["enabled"].help_text = TASKS_STILL_RUN
 
     def clean(self) -> dict[str, Any]:
         """Check an override as Everbell will."""
@@ -77,13 +93,18 @@ class JobForm(forms.ModelForm):
             self.override = None
             for kind, text in given.items():
                 self.override = f"{kind} {text}"
-                try:
-                    self._preview()
-                except Invalid as error:
-                    hint = f" ({error.hint})" if error.hint else ""
-                    self.add_error(f"override_{kind}", f"{error.message}{hint}")
+                if problem := argument_problem(self.record) or self._schedule_problem():
+                    self.add_error(f"override_{kind}", problem)
                     self.override = self.record.override
         return self.cleaned_data
+
+    def _schedule_problem(self) -> str:
+        """Return why Everbell refuses the override; "" = it is valid."""
+        try:
+            self._preview()
+        except Invalid as error:
+            return f"{error.message} ({error.hint})" if error.hint else error.message
+        return ""
 
     def explain(self) -> Explained | None:
         """Explain the schedule that is used after saving the form; None = there is none."""
@@ -91,7 +112,9 @@ class JobForm(forms.ModelForm):
         if schedule is None:
             return None
         preview = self._preview()
-        return Explained(schedule_words(self.record, schedule), preview.next, preview.warnings)
+        is_active = self.record.enabled and not is_stopped(self.record)
+        words = schedule_words(self.record, schedule)
+        return Explained(words, preview.next, preview.warnings, is_active)
 
     def _preview(self) -> Preview:
         """Return the next slots. Raises Invalid."""

@@ -6,7 +6,6 @@ plain list with the few methods of a queryset that the admin calls.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Self
 
@@ -15,7 +14,6 @@ from django.contrib import admin
 from django.contrib.admin.views.main import ChangeList
 from django.core.management import get_commands
 from django.http import HttpRequest
-from django.utils.module_loading import import_string
 from msgspec.structs import replace
 
 from everbell.client.errors import BadRequest, Invalid
@@ -23,6 +21,7 @@ from everbell.client.records import FINAL_STATES, PythonAction, Run
 from everbell.client.records import Job as Record
 from everbell.client.sync.client import Client
 from everbell.django.client import list_jobs
+from everbell.django.job_facts import task_of
 from everbell.django.models import Job
 
 RUNS = 15
@@ -49,33 +48,6 @@ def as_model(record: Record) -> Job:
     job = Job(id=record.id, name=record.name)
     job.record = record
     return job
-
-
-def task_of(record: Record) -> str:
-    """Return ``module.function`` of the task whose runs a job has; "" = it is another job."""
-    action = record.action
-    if isinstance(action, PythonAction) and action.function == "everbell.django.backend:run_task":
-        return str(action.kwargs["task"])
-    return ""
-
-
-def is_unscheduled_task(record: Record) -> bool:
-    """Return whether a job belongs to a task, and only runs on request."""
-    return bool(task_of(record)) and record.schedule is None and record.override is None
-
-
-def needs_arguments(record: Record) -> bool:
-    """Return whether a job belongs to a task that can't be called without arguments."""
-    if not (path := task_of(record)):
-        return False
-    try:
-        task = import_string(path)
-        inspect.signature(task.func).bind(*[None] * task.takes_context)
-    except (ImportError, AttributeError):
-        return False  # its run reports that the task is gone
-    except TypeError:
-        return True
-    return False
 
 
 def latest_runs(client: Client, record: Record) -> list[Run]:

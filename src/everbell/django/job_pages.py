@@ -5,6 +5,7 @@ They run, hold and release jobs, and show and cancel runs and waiting requests.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
 from functools import partial, wraps
@@ -33,7 +34,8 @@ from everbell.django.client import (
     release,
     runners,
 )
-from everbell.django.job_list import NOT_SKIPPED, JobList, as_model, needs_arguments, task_of
+from everbell.django.job_facts import argument_problem, next_run_of, task_of
+from everbell.django.job_list import NOT_SKIPPED, JobList, as_model
 from everbell.django.models import Job
 from everbell.domain.errors import DatabaseMissing, EverbellError, NotFoundError
 
@@ -46,6 +48,8 @@ CHOICES = {
 }
 """What can happen to runs that were missed during a hold."""
 FAILED = {"failed", "timed_out", "missed", "lost"}
+_TASK_STATE_LINE = re.compile(r" django[._]tasks: Task id=\S+ path=\S+ state=")
+"""Django logs this at the start and at the end of every task."""
 
 View = Callable[..., HttpResponse]
 
@@ -106,7 +110,7 @@ def situation(client: Client, jobs: Sequence[Job] = (), job: Record | None = Non
 
 def _due_before(jobs: Iterable[Record], limit: datetime) -> set[int]:
     """Return the ids of the jobs whose next planned run is before ``limit``."""
-    return {job.id for job in jobs if job.next_run is not None and job.next_run < limit}
+    return {job.id for job in jobs if (at := next_run_of(job)) is not None and at < limit}
 
 
 class ShownRun(NamedTuple):
@@ -124,8 +128,9 @@ class ShownRun(NamedTuple):
 
     @property
     def last_line(self) -> str:
-        """The end of the output, where errors are."""
-        return self.output.rstrip().rpartition("\n")[2]
+        """The end of the output, where errors are, without the lines that all tasks have."""
+        lines = reversed(self.output.rstrip().split("\n"))
+        return next((line for line in lines if not _TASK_STATE_LINE.search(line)), "Django's log")
 
 
 def with_output(
@@ -215,12 +220,14 @@ class JobPages(admin.ModelAdmin):
     @admin.action(description="Run selected jobs now", permissions=["run"])
     def run_now(self, request: HttpRequest, jobs: JobList) -> None:
         """Queue a run of each job."""
-        tasks = [job for job in jobs if needs_arguments(job.record)]
-        for job in tasks:
-            text = f"{job} needs arguments: use “Retry” beside one of its runs."
-            self.message_user(request, text, messages.ERROR)
-        others = JobList(job for job in jobs if job not in tasks)
-        self._queue(request, others, request.everbell.jobs.run)
+        runnable = JobList()
+        for job in jobs:
+            if problem := argument_problem(job.record):
+                hint = " Use “Retry” beside one of its runs." if task_of(job.record) else ""
+                self.message_user(request, problem + hint, messages.ERROR)
+            else:
+                runnable.append(job)
+        self._queue(request, runnable, request.everbell.jobs.run)
 
     def _queue(self, request: HttpRequest, jobs: JobList, start: Callable[[Record], Any]) -> None:
         """Queue a run of each job, and say what the runs wait for."""

@@ -132,6 +132,8 @@ async def test_a_job_that_left_the_code_gets_no_advice_to_enable_or_run_it(world
     answer = await asked(world, job_id)
     assert answer["blocked"] == "the job is disabled, and no longer in the code of its program"
     assert answer["hint"] == ""
+    enabled = await world.local.post(f"/jobs/{job_id}/enable")
+    assert "is enabled, but no longer in the code" in enabled.text
 
 
 async def test_a_gap_is_called_one(world):

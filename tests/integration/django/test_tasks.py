@@ -272,7 +272,7 @@ def test_the_admin_repeats_a_task_with_its_arguments(tasks):
     page, retry = f"{home}{job.id}/change/", f"{home}runs/{run.id}/retry/"
     assert "Run now" in admin.get(f"{home}{plain.id}/change/").text
     assert "Run now" not in admin.get(page).text
-    assert "needs arguments" in admin.post(f"{home}{job.id}/run/", follow=True).text
+    assert "needs a value for" in admin.post(f"{home}{job.id}/run/", follow=True).text
     assert (retry in admin.get(page).text, retry in viewer.get(page).text) == (True, False)
     assert (viewer.post(retry).status_code, admin.get(retry).status_code) == (403, 405)
     assert "Queued: " in admin.post(retry, follow=True).text

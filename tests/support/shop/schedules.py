@@ -29,5 +29,13 @@ def count_outside(minimum):
     return User.objects.count() + minimum
 
 
+def remind(user, *, about, context):
+    """Only tests make it a job, because it needs arguments."""
+
+
+async def remind_async(user, context):
+    """The same, as a coroutine."""
+
+
 async def name_job(context):
     return context.job

@@ -19,6 +19,7 @@ from everbell.domain.job import Definition, Job, compile_schedule, needed_names
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.script_hints import hides_failures
+from everbell.domain.ledger.why import is_retired
 from everbell.domain.pipelines.needs import has_given_up, obstacle
 from everbell.domain.pipelines.needs_warnings import warnings_of
 from everbell.domain.run import RunKey
@@ -48,6 +49,11 @@ async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list
         found += [f"job `{name:.80}` can't run: {why}" for name, why in waiting.items()]
     for job in jobs:
         found += [*job_warnings(services, job.definition), *_executed_secrets(job.definition)]
+        if job.enabled and is_retired(job):
+            found.append(
+                f"job `{job.name:.80}` is enabled, but no longer in the code of its program, so its"
+                " runs may wait or fail"
+            )
         if job.id and job.definition.on_each:
             where = RunFilter(job_id=job.id, future=True, now_us=now_us)
             if await store.count_future_runs(where):

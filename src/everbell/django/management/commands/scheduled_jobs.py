@@ -20,6 +20,13 @@ from everbell.client.sync.client import Client
 from everbell.django import conf, waiting
 from everbell.django.apps import command_error
 from everbell.django.client import connect, held_by, hold_all, list_jobs, release, runners
+from everbell.django.job_facts import (
+    TASKS_STILL_RUN,
+    argument_problem,
+    is_retired,
+    next_run_of,
+    task_of,
+)
 from everbell.domain.errors import EverbellError
 from everbell.domain.records import ReleaseChoice
 
@@ -114,9 +121,11 @@ class Command(BaseCommand):
         for job in jobs:
             schedule = f"{job.override} (override)" if job.override else job.schedule or "-"
             status = job.last_status or "-"
+            if job.parked:
+                status = "parked"
             if not job.enabled:
                 status = "disabled"
-            times = [_shown(one) for one in (job.next_run, job.last_run, job.last_skipped)]
+            times = [_shown(at) for at in (next_run_of(job), job.last_run, job.last_skipped)]
             rows.append([job.name, schedule, times[0], times[1], status, times[2]])
         rows += [[name, "-", "-", "-", "-", "-"] for name in unstored]
         if backlogs:
@@ -140,7 +149,7 @@ class Command(BaseCommand):
         """Print the next planned runs of all jobs."""
         found = []
         for job in list_jobs(client):
-            if job.next_run is not None:
+            if next_run_of(job) is not None:
                 found += [(slot.at, job.name) for slot in client.jobs.next(job, n=options["n"])]
         found = sorted(found)[: options["n"]]
         for at, name in found:
@@ -153,19 +162,24 @@ class Command(BaseCommand):
         job = _job(client, options["name"])
         run = client.jobs.run(job)
         self.say(options, f"{job.name} is queued as run {run.id}")
+        self._warn_of_arguments(job)
         self._warn(client, job)
         return run
 
     def enable(self, client: Client, options: dict[str, Any]) -> Any:
         """Enable a job."""
         job = client.jobs.enable(_job(client, options["name"]))
-        self.say(options, f"{job.name} is enabled, next run {_shown(job.next_run)}")
+        self.say(options, f"{job.name} is enabled, next run {_shown(next_run_of(job))}")
+        if is_retired(job):
+            self.stderr.write(f"{job.name} is no longer in the code, so its runs may wait or fail")
         return job
 
     def disable(self, client: Client, options: dict[str, Any]) -> Any:
         """Disable a job."""
         job = client.jobs.disable(_job(client, options["name"]))
         self.say(options, f"{job.name} is disabled")
+        if task_of(job):
+            self.stderr.write(TASKS_STILL_RUN)
         return job
 
     def override(self, client: Client, options: dict[str, Any]) -> Any:
@@ -179,7 +193,9 @@ class Command(BaseCommand):
             patch = {"override_interval": options["interval"]}
         job = client.jobs.change(job, patch)
         used = job.override or job.schedule or "no schedule"
-        self.say(options, f"{job.name} runs on `{used}`, next run {_shown(job.next_run)}")
+        self.say(options, f"{job.name} runs on `{used}`, next run {_shown(next_run_of(job))}")
+        if job.override:
+            self._warn_of_arguments(job)
         return job
 
     def hold(self, client: Client, options: dict[str, Any]) -> Any:
@@ -246,6 +262,11 @@ class Command(BaseCommand):
         if jobs.problems or any(changes.values()):
             sys.exit(1)
         self.say(options, f"{len(jobs.jobs)} jobs are stored as in the code")
+
+    def _warn_of_arguments(self, job: Job) -> None:
+        """Say on standard error that runs will fail. An error would break existing scripts."""
+        if problem := argument_problem(job):
+            self.stderr.write(problem)
 
     def _warn(self, client: Client, job: Job | None = None) -> None:
         """Say on standard error why no job starts."""

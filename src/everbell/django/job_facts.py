@@ -1,0 +1,91 @@
+"""What the admin and ``manage.py scheduled_jobs`` read from the record of a job."""
+
+from __future__ import annotations
+
+import inspect
+from datetime import datetime
+
+from django.utils.module_loading import import_string
+
+from everbell.client.records import Job as Record
+from everbell.client.records import PythonAction
+from everbell.django import conf
+
+TASKS_STILL_RUN = "Enqueued tasks still run while the job is disabled. To pause them, hold the job."
+_RUN_TASK = "everbell.django.backend:run_task"
+_RUN_FUNCTION = "everbell.django.calls:run_function"
+_RUN_WITH_CONTEXT = "everbell.django.backend:run_with_context"
+
+
+def task_of(record: Record) -> str:
+    """Return ``module.function`` of the task whose runs a job has; "" = it is another job."""
+    action = record.action
+    if isinstance(action, PythonAction) and action.function == _RUN_TASK:
+        return str(action.kwargs["task"])
+    return ""
+
+
+def is_unscheduled_task(record: Record) -> bool:
+    """Return whether a job belongs to a task, and only runs on request."""
+    return bool(task_of(record)) and record.schedule is None and record.override is None
+
+
+def is_retired(record: Record) -> bool:
+    """Return whether a job is no longer in the code."""
+    return isinstance(record.action, PythonAction) and bool(record.action.retired)
+
+
+def can_be_switched(record: Record) -> bool:
+    """Return whether the page of a job offers to enable and disable it."""
+    if is_retired(record):
+        return record.enabled  # only to disable it
+    return not is_unscheduled_task(record)
+
+
+def is_stopped(record: Record) -> bool:
+    """Return whether a job is parked or quarantined, so that it has no planned runs."""
+    return bool(record.parked or record.quarantined)
+
+
+def next_run_of(record: Record) -> datetime | None:
+    """Return the next planned run. For a stopped job, the API has the slot where it continues."""
+    return None if is_stopped(record) else record.next_run
+
+
+def argument_problem(record: Record) -> str:
+    """Return why a planned or manual run would fail for lack of arguments; "" = it wouldn't."""
+    try:
+        missing = _missing_arguments(record)
+    except (Exception, SystemExit):  # noqa: BLE001  (an import runs the project's code)
+        return ""  # its run reports that the function is gone or broken
+    if not missing:
+        return ""
+    return (
+        f"{record.name} needs a value for {', '.join(missing)}, so a run without arguments fails."
+    )
+
+
+def _missing_arguments(record: Record) -> list[str]:
+    """Return the parameters for which a job has no value. Raises what importing its code raises."""
+    # The admin is loaded by every process of the project, and most never need these.
+    from everbell.core.attempts.functions import describe, imported, missing_arguments
+    from everbell.django.calls import target
+
+    action = record.action
+    if path := task_of(record):
+        task = import_string(path)
+        function = describe(path, inspect.unwrap(task.func))
+        return missing_arguments(function, [None] * task.takes_context, ())
+    # The functions of other programs must not be imported here.
+    if not isinstance(action, PythonAction) or action.app != conf.named().app:
+        return []
+    path = action.function.partition("#")[0]  # further jobs of a function have a suffix
+    args = list(action.args)
+    names = list(action.kwargs)
+    if path in {_RUN_FUNCTION, _RUN_WITH_CONTEXT}:
+        # These get the function and its arguments as their own arguments.
+        context = [None] if path == _RUN_WITH_CONTEXT else []
+        path, own_args, own_kwargs = action.args[:3]
+        args = [*context, *own_args]
+        names += own_kwargs
+    return missing_arguments(describe(path, target(imported(path))), args, names)
