@@ -8,15 +8,25 @@ import importlib
 import selectors
 import sys
 import weakref
-from collections.abc import Coroutine, Iterator
-from typing import Any, TypeVar
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from typing import Any, NamedTuple, TypeVar
 
 from everbell.core.libraries import loaded_module
 
 T = TypeVar("T")
 
-_hidden_loops: dict[object, asyncio.AbstractEventLoop | None] = {}
-"""For each greenlet with its own loop: that loop while it waits, else the loop of the others."""
+
+class _AsyncState(NamedTuple):
+    """What Python stores for each thread about the code that awaits. Greenlets share a thread."""
+
+    loop: asyncio.AbstractEventLoop | None = None
+    task: asyncio.Task[Any] | None = None
+    on_generator_started: Callable[[AsyncGenerator[Any, Any]], None] | None = None
+    on_generator_dropped: Callable[[AsyncGenerator[Any, Any]], None] | None = None
+
+
+_hidden_states: dict[object, _AsyncState] = {}
+"""For each greenlet with its own loop: its state while it waits, else the state of the others."""
 _traced_hubs: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
@@ -47,7 +57,7 @@ def _cooperative_loop() -> asyncio.AbstractEventLoop:
 
 @contextlib.contextmanager
 def _private_loop() -> Iterator[None]:
-    """Hide the loop that the block runs from other greenlets.
+    """Hide the loop that the block runs from other greenlets, and their loops from the block.
 
     The running loop belongs to the thread, so Django would take every view for async code.
     """
@@ -58,24 +68,43 @@ def _private_loop() -> Iterator[None]:
 
         def on_switch(event: str, origin_and_target: tuple[object, object]) -> None:
             for side in origin_and_target:
-                _swap_loop(side)
+                _swap_state(side)
             if earlier is not None:
                 earlier(event, origin_and_target)
 
         greenlet.settrace(on_switch)
     current = greenlet.getcurrent()
-    _hidden_loops[current] = None
-    _swap_loop(current)
+    _hidden_states[current] = _AsyncState()
+    _swap_state(current)
     try:
         yield
     finally:
-        _swap_loop(current)
-        del _hidden_loops[current]
+        _swap_state(current)
+        del _hidden_states[current]
 
 
-def _swap_loop(owner: object) -> None:
-    if owner in _hidden_loops:
-        # asyncio exports these two for the authors of event loops.
-        hidden = _hidden_loops[owner]
-        _hidden_loops[owner] = asyncio._get_running_loop()  # noqa: SLF001
-        asyncio._set_running_loop(hidden)  # noqa: SLF001
+def _swap_state(owner: object) -> None:
+    if owner in _hidden_states:
+        hidden = _hidden_states[owner]
+        _hidden_states[owner] = _take_state()
+        _restore_state(hidden)
+
+
+def _take_state() -> _AsyncState:
+    """Return the state of this thread, and leave its current task."""
+    # asyncio exports the functions with an underscore for the authors of event loops.
+    loop = asyncio._get_running_loop()  # noqa: SLF001
+    task = None if loop is None else asyncio.current_task(loop)
+    if task is not None:
+        # Since Python 3.14, no loop of this thread can run a task while another task is current.
+        asyncio._leave_task(loop, task)  # noqa: SLF001
+    # Through these hooks, a loop adopts async generators. It closes them when it ends.
+    hooks = sys.get_asyncgen_hooks()
+    return _AsyncState(loop, task, hooks.firstiter, hooks.finalizer)
+
+
+def _restore_state(state: _AsyncState) -> None:
+    asyncio._set_running_loop(state.loop)  # noqa: SLF001
+    if state.loop is not None and state.task is not None:
+        asyncio._enter_task(state.loop, state.task)  # noqa: SLF001
+    sys.set_asyncgen_hooks(state.on_generator_started, state.on_generator_dropped)
