@@ -8,6 +8,7 @@ import aiohttp
 from yarl import URL
 
 from everbell.config.schema import Callbacks
+from everbell.core.libraries import untraced
 from everbell.executors.http.proxy import proxy_for
 
 log = logging.getLogger(__name__)
@@ -20,7 +21,7 @@ async def call_monitor(url: str, callbacks: Callbacks) -> None:
     try:
         proxy = proxy_for(callbacks, URL(url))
         async with (
-            aiohttp.ClientSession(timeout=TIMEOUT) as session,
+            untraced(aiohttp.ClientSession(timeout=TIMEOUT)) as session,
             session.get(url, proxy=proxy) as answer,
         ):
             if not answer.ok:

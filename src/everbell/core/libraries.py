@@ -1,9 +1,28 @@
-"""Finds the libraries that the application has imported, without importing any."""
+"""Deals with the libraries that the application has imported, without importing any."""
 
 from __future__ import annotations
 
 import sys
 from types import ModuleType
+from typing import Any, Protocol, TypeVar
+
+
+class _HttpSession(Protocol):
+    @property
+    def trace_configs(self) -> list[Any]: ...
+
+
+Session = TypeVar("Session", bound=_HttpSession)
+
+
+def untraced(session: Session) -> Session:
+    """Return a new session of aiohttp, whose requests the application's tools no longer see.
+
+    Sentry and OpenTelemetry add themselves to each session of the process, and record whole URLs.
+    The URLs of callbacks, alerts and monitors contain secrets.
+    """
+    session.trace_configs.clear()
+    return session
 
 
 def loaded_module(name: str) -> ModuleType | None:

@@ -18,6 +18,7 @@ from joserfc.jws import JWSRegistry
 
 from everbell.config.schema import Oidc
 from everbell.config.sign_in import is_protected
+from everbell.core.libraries import untraced
 from everbell.domain.errors import AuthenticationError
 from everbell.domain.job import US
 from everbell.domain.rights.claims import Identity, identity_of
@@ -188,9 +189,10 @@ class OidcProvider:
     ) -> T:
         """Return the JSON of a GET, or of a POST of ``form``. Raises ProviderUnavailable."""
         method, body = "POST" if form else "GET", b""
+        timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
         try:
             async with (
-                aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S)) as session,
+                untraced(aiohttp.ClientSession(timeout=timeout)) as session,
                 session.request(
                     method, url, headers=headers, data=form, allow_redirects=False
                 ) as answer,

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
+from everbell.core.libraries import untraced
 from everbell.domain.machines.containers import EngineError
 from everbell.ports.clock import Clock
 from everbell.ports.executor import OutputSink
@@ -90,11 +91,10 @@ class EngineApi:
         import aiohttp
 
         origin = f"http://{self._tcp.netloc if self._tcp else 'localhost'}"
+        connector = None if self._tcp else aiohttp.UnixConnector(self._path)
         async with (
             self._reaching(aiohttp.ClientError),
-            aiohttp.ClientSession(
-                connector=None if self._tcp else aiohttp.UnixConnector(self._path)
-            ) as session,
+            untraced(aiohttp.ClientSession(connector=connector)) as session,
             session.request(method, origin + target, json=body, allow_redirects=False) as reply,
         ):
             content = bytearray()

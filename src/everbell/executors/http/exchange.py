@@ -15,6 +15,7 @@ from msgspec import Struct
 from yarl import URL
 
 from everbell.config.schema import Callbacks
+from everbell.core.libraries import untraced
 from everbell.domain.attempts.body_text import BodyText
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import US
@@ -227,7 +228,7 @@ class Exchange:
                 force_close=is_fresh,
                 keepalive_timeout=None if is_fresh else KEEP_ALIVE_S,
             )
-            self._sessions[to_proxy, is_fresh] = aiohttp.ClientSession(
+            session = aiohttp.ClientSession(
                 connector=connector,
                 headers={"accept-encoding": "identity", "user-agent": self._user_agent},
                 cookie_jar=aiohttp.DummyCookieJar(),
@@ -236,6 +237,7 @@ class Exchange:
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=None),
                 **_HEAD_LIMITS,
             )
+            self._sessions[to_proxy, is_fresh] = untraced(session)
         return self._sessions[to_proxy, is_fresh]
 
 

@@ -9,6 +9,7 @@ import asyncio
 import html
 import importlib.util
 import logging
+import os
 import re
 import sys
 from typing import Any
@@ -114,7 +115,12 @@ async def send(message: ChatMessage, cancel: asyncio.Event) -> Outcome:
     """Send a message, and return whether the service accepted it."""
     pipe = asyncio.subprocess.PIPE
     command = (python_program(), "-P", "-m", "everbell.executors.chat")
-    process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, stderr=pipe)
+    # `opentelemetry-instrument` also traces each Python that the application starts, and the URLs
+    # of chat services contain their tokens.
+    env = {**os.environ, "OTEL_SDK_DISABLED": "true"}
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=pipe, stdout=pipe, stderr=pipe, env=env
+    )
     service = message.url.partition(":")[0]
     deadline = Deadline(cancel, TIMEOUT_S)
     try:
