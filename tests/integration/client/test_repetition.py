@@ -24,6 +24,7 @@ from everbell.client import (
 
 pytestmark = pytest.mark.timeout(60)
 SCRIPT = list[bytes | None]
+KEEP_ALIVE = b"connection: keep-alive"
 
 
 class Server:
@@ -45,12 +46,13 @@ class Server:
             except OSError:
                 return
             with connection, connection.makefile("rb") as lines:
-                self._one(connection, lines)
+                while KEEP_ALIVE in self._answer_request(connection, lines):
+                    pass
 
-    def _one(self, connection: socket.socket, lines: Any) -> None:
+    def _answer_request(self, connection: socket.socket, lines: Any) -> bytes:
         first = lines.readline().decode().strip()
         if not first:
-            return
+            return b""
         headers: dict[str, str] = {}
         while line := lines.readline().decode().strip():
             name, _, value = line.partition(":")
@@ -61,6 +63,7 @@ class Server:
         answer = self.script.pop(0)
         if answer is not None:
             connection.sendall(answer)
+        return answer or b""
 
     def close(self) -> None:
         self._socket.shutdown(socket.SHUT_RDWR)
@@ -152,6 +155,15 @@ def test_what_was_not_done_is_repeated_whatever_it_is(make_face: Any, server: Se
     run = face_of(make_face, server).do(lambda c: c.runs.retry("1-2"))
     assert run.state == "succeeded"
     assert server.times[1] - server.times[0] >= 1.0
+
+
+def test_aiohttp_does_not_repeat_a_deletion(make_face: Any, server: Server) -> None:
+    """If aiohttp repeated it, the client would take the 404 for the answer to its first try."""
+    opening = MADE.replace(b"connection: close", KEEP_ALIVE)
+    server.script = [opening, None, problem(404, "not_found")]
+    face = face_of(make_face, server)
+    face.do(lambda c: c.projects.get("ops"))
+    assert face.do(lambda c: c.jobs.delete(1)) is None
 
 
 def test_a_deletion_whose_answer_was_lost_is_done(make_face: Any, server: Server) -> None:

@@ -7,7 +7,7 @@ import random
 import ssl
 import time
 from collections.abc import AsyncGenerator
-from types import TracebackType
+from types import SimpleNamespace, TracebackType
 from typing import Self
 
 import aiohttp
@@ -48,10 +48,9 @@ class AsyncTransport:
     ) -> aiohttp.client._RequestContextManager:
         if self._session is None:
             # Proxies from the environment aren't used, because they must not see the key.
-            self._session = aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar())
-            # aiohttp repeats PUT and DELETE automatically, even conditional ones, and has no public
-            # option to disable that. Only AsyncCore decides on retries.
-            self._session._retry_connection = False  # noqa: SLF001
+            self._session = aiohttp.ClientSession(
+                cookie_jar=aiohttp.DummyCookieJar(), trace_configs=[_without_repetition()]
+            )
         return self._session.request(
             request.method,
             URL(request.url, encoded=True),
@@ -79,6 +78,27 @@ class AsyncTransport:
     def random(self) -> float:
         """Return a random number from 0 to 1."""
         return random.random()
+
+
+def _without_repetition() -> aiohttp.TraceConfig:
+    """Return hooks that refuse a second connection for a request that was sent.
+
+    aiohttp repeats PUT and DELETE automatically, even conditional ones, and has no public option
+    to disable that. Only AsyncCore decides on retries.
+    """
+
+    async def on_sent(_session: object, request: SimpleNamespace, _details: object) -> None:
+        request.was_sent = True
+
+    async def on_connection(_session: object, request: SimpleNamespace, _details: object) -> None:
+        if hasattr(request, "was_sent"):
+            raise aiohttp.ServerDisconnectedError
+
+    hooks = aiohttp.TraceConfig()
+    hooks.on_request_headers_sent.append(on_sent)
+    hooks.on_connection_create_start.append(on_connection)
+    hooks.on_connection_reuseconn.append(on_connection)
+    return hooks
 
 
 class AsyncStream:
