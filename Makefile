@@ -39,7 +39,7 @@ RUFF_FLAGS :=
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test test-dates test-deep test-image test-programs test-setup lint format bench bench-count bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis bench-outage screenshots sim sim-soak cluster-soak fuzz mutants schema docs site release lock clean
+.PHONY: help setup run check test test-dates test-deep test-image test-programs test-setup lint format bench bench-count bench-cluster bench-rqlite bench-attacks bench-dashboard bench-region bench-redis bench-web bench-outage screenshots sim sim-soak cluster-soak fuzz mutants schema docs site release lock clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -126,6 +126,9 @@ bench-region: setup ## 10,000,000 stored jobs and 1,000 callbacks each second: t
 
 bench-redis: test-setup ## three nodes on PostgreSQL, with and without Redis: ten minutes
 	$(BIN)/python bench/redis_bench.py $(ARGS)
+
+bench-web: test-setup ## memory and connections of nodes in gunicorn's workers (ARGS=--quick: one minute)
+	$(BIN)/python bench/web_bench.py $(ARGS)
 
 bench-outage: test-setup ## callbacks beside services that are down or hang, and on a slow node (ARGS=--postgres, or --one-time)
 	$(BIN)/python bench/outage.py $(ARGS)

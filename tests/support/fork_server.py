@@ -69,6 +69,7 @@ def _import_everything() -> None:
     for name in (
         *(place.partition(":")[0] for place, _ in COMMANDS.values()),
         "everbell.bootstrap.running",
+        "everbell.bootstrap.embedded",
         "everbell.bootstrap.standalone",
         "everbell.queues.redis",
         "everbell.stores.postgres",

@@ -1,31 +1,26 @@
-"""Creates a node and its API from the settings."""
+"""Creates a node from the settings."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from everbell import __version__
-from everbell.api.app import create_app
-from everbell.api.routes_metrics import metrics_route
 from everbell.bootstrap.containers import check_container_settings
 from everbell.bootstrap.identity import identity_provider
 from everbell.bootstrap.own_problems import own_problems
 from everbell.config.addresses import is_shared
-from everbell.config.fields import schema_source
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
     Secrets,
 )
 from everbell.core.attempts.functions import Functions
 from everbell.domain.machines.machines import ALONE, CONTAINERS, labels_of
-from everbell.domain.runs.waiting import Wait
 from everbell.engine.dependencies import NodeDependencies, Transports
 from everbell.engine.heartbeat import Identity
 from everbell.engine.node import NodeEngine
@@ -37,30 +32,20 @@ from everbell.executors.registry import build_executors
 from everbell.ports.clock import Clock, Entropy
 from everbell.ports.executor import Executor, ProgramMail
 from everbell.ports.load import LoadMeter
-from everbell.ports.store import JobFilter, Page, SharedStore
+from everbell.ports.store import SharedStore
 from everbell.ports.wakeups import HasWakeups, ReportsWrites
 from everbell.telemetry.clock import SystemClock, SystemEntropy, thread_cpu_s
 from everbell.telemetry.disk import DatabaseDisk
 from everbell.telemetry.instruments import Instruments, open_instruments
 from everbell.telemetry.load import SystemLoad
-from everbell.telemetry.metrics import MAX_JOBS, JobReading, Metrics, Reading
 from everbell.telemetry.traces import Traces
 from everbell.telemetry.zone_rules import rules_version
 from everbell.usecases.context import AgentDesk, Services
-from everbell.usecases.health import job_health
-from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.offload import Offload, RequestThreads
-from everbell.web.app import routes as dashboard_routes
 
 if TYPE_CHECKING:
-    from starlette.applications import Starlette
-
     from everbell.ports.store import Store
     from everbell.queues.redis import RedisParts
-
-
-FAILING = 200
-"""Maximum failing jobs that ``/metrics`` lists."""
 
 
 class Program(NamedTuple):
@@ -87,6 +72,15 @@ class Machine(NamedTuple):
     offload: Callable[[str], Offload]
 
 
+class AssembledNode(NamedTuple):
+    """A node that is not started yet, and the parts that it shares with its API."""
+
+    engine: NodeEngine
+    services: Services
+    instruments: Instruments
+    offload: Callable[[str], Offload]
+
+
 def assemble(
     settings: Settings,
     secrets: Secrets,
@@ -97,8 +91,8 @@ def assemble(
     pid: int | None = None,
     machine: Machine | None = None,
     disk: Path | None = None,
-) -> tuple[NodeEngine, Starlette, Services]:
-    """Return a node that is not started yet, its API, and the services that both use.
+) -> AssembledNode:
+    """Return a node that is not started yet.
 
     ``pid``: the process to signal in order to stop the node, if that isn't this one.
     ``machine``: None = the real one. ``disk``: the directory of a local database.
@@ -147,7 +141,7 @@ def assemble(
             own_problems, engine, identity.name, DatabaseDisk(disk, identity.name)
         ),
     )
-    return engine, _create_api(engine, services, instruments, offload), services
+    return AssembledNode(engine, services, instruments, offload)
 
 
 def _real(
@@ -179,89 +173,6 @@ def _transports(store: Store, redis: RedisParts | None) -> Transports:
     return Transports(redis.ready, (redis.wakeups, *store_wakeups), redis.registry)
 
 
-def _create_api(
-    engine: NodeEngine,
-    services: Services,
-    instruments: Instruments,
-    offload: Callable[[str], Offload],
-) -> Starlette:
-    """Return the API and the dashboard of a node, with ``/metrics`` if it is enabled."""
-
-    def ready() -> str:
-        return not_ready_reason(engine)
-
-    _load_before_upgrade()
-    pages = dashboard_routes(services, offload)
-    metrics = instruments.metrics
-    exposition = instruments.exposition(lambda: _reading(engine, app), __version__)
-    if metrics is None or exposition is None:
-        app = create_app(
-            services, ready=ready, notices=engine.notices, extra_routes=pages, offload=offload
-        )
-        return app
-    names = partial(_names_of_jobs, engine, metrics)
-
-    async def render(accept: str) -> tuple[bytes, str]:
-        store, now_us = services.store, services.clock.now_us()
-        long = await long_runs(store, now_us, node=engine.node_id)
-        attention = await job_health.search(store, now_us, limit=FAILING)
-        failing, _ = await store.list_jobs(JobFilter(failing=True), Page(limit=FAILING))
-        by_job = metrics.by_job is not None
-        successes_us = await job_health.last_successes(services, MAX_JOBS) if by_job else {}
-        ids = {it.id for it in (*failing, *(one.job for one in attention.problems))}
-        reading = JobReading(
-            now_us=now_us,
-            names=await names([*ids, *successes_us, *(one.run.key.job_id for one in long)]),
-            long=long,
-            attention=attention.total,
-            problems=attention.problems,
-            failures={job.id: job.failures for job in failing},
-            successes_us=successes_us,
-        )
-        return exposition.text(accept, reading)
-
-    route = metrics_route(services, render)
-    app = create_app(
-        services,
-        ready=ready,
-        notices=engine.notices,
-        answered=metrics.answered,
-        extra_routes=[route, *pages],
-        offload=offload,
-    )
-    return app
-
-
-async def _names_of_jobs(
-    engine: NodeEngine, metrics: Metrics, more: Sequence[int]
-) -> dict[int, tuple[str, str]]:
-    found: dict[int, tuple[str, str]] = {}
-    for job in await engine.dependencies.store.get_jobs([*metrics.jobs(), *more]):
-        project = await engine.catalog.project(job.project_id)
-        found[job.id] = (project.name if project is not None else "", job.name)
-    return found
-
-
-def _reading(engine: NodeEngine, app: Starlette) -> Reading:
-    """Return the node's current readings for ``/metrics``."""
-    states, inflight = engine.health(), engine.run_loop.inflight
-    destinations = engine.run_loop.admission.destinations.values()
-    return Reading(
-        live=sum(not attempt.only_waits for attempt in inflight.running.values()),
-        waiting=inflight.count("ready"),
-        timed=inflight.count("waiting"),
-        ending=inflight.count("ending"),
-        workers=engine.settings.engine.max_workers,
-        lease_age_s=engine.heartbeat.lease_age_s(),
-        lease_s=engine.settings.node.lease,
-        healthy={one.name: states[one.name] == "ok" for one in engine.services()},
-        throttled=bool(engine.heartbeat.throttled),
-        breakers=[destination.state for destination in destinations],
-        rate_limited=inflight.ready.count_waiting_for(Wait.RATE),
-        followers=app.state.limits.followers,
-    )
-
-
 async def close_traces(engine: NodeEngine) -> None:
     """Send the remaining spans."""
     if isinstance(engine.dependencies.tracer, Traces):
@@ -290,10 +201,3 @@ def _identity(settings: Settings, address: str, pid: int, program: Program | Non
         labels=labels_of(host, (*user_labels(settings.execution), *given, *alone)),
         program_labels=tuple if program is None else program.labels,
     )
-
-
-def _load_before_upgrade() -> None:
-    """Load what requests need later, when an upgrade may have replaced the node's files."""
-    schema_source()
-    for name in ("everbell.usecases.health.doctor", "everbell.usecases.importing.crontabs"):
-        import_module(name)

@@ -1,4 +1,4 @@
-"""Runs a node: as a process, or inside another program."""
+"""Runs a node as a process, with its listeners and signals."""
 
 from __future__ import annotations
 
@@ -11,26 +11,32 @@ import resource
 import socket
 import sys
 from collections.abc import AsyncIterator, Callable, Collection
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 import uvloop
 
-from everbell.bootstrap.own_problems import OwnAlerts
+from everbell.bootstrap import SWITCH_S
+from everbell.bootstrap.assembly import Program, assemble, close_traces
+from everbell.bootstrap.blocked_loop import lease_kept
+from everbell.bootstrap.cluster import cluster_server
+from everbell.bootstrap.commands import answer_commands
+from everbell.bootstrap.finishing import marked, why_not_finishing
+from everbell.bootstrap.node_api import create_api
+from everbell.bootstrap.node_start import refuse_shared_user, start_watches
+from everbell.bootstrap.processes import Member, supervise
+from everbell.bootstrap.storage import never_had_database, open_connections
 from everbell.bus import bus_listener, serve_bus
-from everbell.config.loader import Loaded, without_password
+from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
 from everbell.config.secrets import (
     Secrets,
 )
-from everbell.core.machines import watch_labels
 from everbell.domain.errors import ConfigError, StoreError
 from everbell.domain.machines.machines import EXPOSED_HINT, exposed_secrets
 from everbell.engine.node import NodeEngine
 from everbell.executors.launcher.linux import keep_capabilities
-from everbell.executors.notify.executor import NotifyExecutor
 from everbell.executors.process import users
 from everbell.executors.process.environment import remove_leftovers
 from everbell.ports.store import Store
@@ -49,65 +55,11 @@ from everbell.telemetry.logs import set_up, stop_rotating
 from everbell.telemetry.metrics import Metrics
 from everbell.telemetry.signals import catch_restart, catch_signals
 from everbell.telemetry.systemd import Supervisor
-from everbell.usecases.alerts.alerts import watch as watch_alerts
 from everbell.usecases.context import Services
-from everbell.usecases.machines import boot, container_labels
-from everbell.usecases.machines.machines import keep_copies
-from everbell.usecases.rights.credentials import with_exec
+from everbell.usecases.machines import boot
 from everbell.usecases.secrets import MISSING_KEY_HINT, missing_key
 
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp
-
-
-from everbell.bootstrap import SWITCH_S
-from everbell.bootstrap.assembly import Program, assemble, close_traces, not_ready_reason
-from everbell.bootstrap.blocked_loop import lease_kept
-from everbell.bootstrap.cluster import cluster_server
-from everbell.bootstrap.commands import answer_commands
-from everbell.bootstrap.containers import label_reader
-from everbell.bootstrap.finishing import marked, why_not_finishing
-from everbell.bootstrap.monitor import call_monitor
-from everbell.bootstrap.processes import Member, supervise
-from everbell.bootstrap.storage import never_had_database, open_connections
-
 log = logging.getLogger(__name__)
-
-
-class Embedded(NamedTuple):
-    """A node inside another program, and its API, which has no listener."""
-
-    engine: NodeEngine
-    services: Services
-    api: ASGIApp
-
-
-@contextlib.asynccontextmanager
-async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncIterator[Embedded]:
-    """Run a node in this loop, without listener and signal handlers, until the block ends.
-
-    Creates a missing database, unless the secrets say that it existed before.
-    """
-    known = without_password(loaded.settings.database.url) in secrets.databases
-    async with (
-        open_connections(loaded, secrets, create=not known) as outside,
-        contextlib.AsyncExitStack() as until_stopped,
-    ):
-        await _refuse_shared_user(loaded.settings, outside[0])
-        engine, app, services = assemble(
-            loaded.settings, secrets, outside, "", program, disk=loaded.database_directory
-        )
-        await program.prepare(services)
-        await engine.start()
-        until_stopped.enter_context(lease_kept(engine, loaded))
-        watches = start_watches(engine, services, program)
-        try:
-            yield Embedded(engine, services, app)
-        finally:
-            for watch in watches:
-                watch.cancel()
-            await engine.stop()
-            await close_traces(engine)
 
 
 def tune_garbage_collector() -> None:
@@ -203,7 +155,7 @@ async def _serve_on(
         await _prepare_commands(settings, outside[0])
         if problem := await missing_key(outside[0], secrets.keys_of_values):
             log.error("%s; %s", problem, MISSING_KEY_HINT)
-        engine, app, services = assemble(
+        node = assemble(
             settings,
             secrets,
             outside,
@@ -212,6 +164,8 @@ async def _serve_on(
             pid=member and member.supervisor_pid,
             disk=loaded.database_directory,
         )
+        engine, services = node.engine, node.services
+        app = create_api(node)
         if program is not None:
             await program.prepare(services)
         await engine.start()
@@ -295,14 +249,14 @@ async def _prepare_commands(settings: Settings, store: Store) -> None:
     """Warn if the commands of jobs can read the secrets of this node.
 
     Raises ConfigError if ``execution.user`` is set but doesn't prevent it, or if
-    ``_refuse_shared_user`` does, and RefusedError if the node can't start commands as that user.
+    ``refuse_shared_user`` does, and RefusedError if the node can't start commands as that user.
     """
     execution = settings.execution
     exposed = exposed_secrets(users.user_labels(execution))
     if execution.user and exposed:
         message = f"execution.user is {execution.user!r}, so {exposed}"
         raise ConfigError(message, hint="set it to a user that owns no files, or leave it empty")
-    await _refuse_shared_user(settings, store)
+    await refuse_shared_user(settings, store)
     if "worker" not in settings.node.roles:
         return
     if execution.user:
@@ -313,54 +267,6 @@ async def _prepare_commands(settings: Settings, store: Store) -> None:
     remove_leftovers()
     if exposed:
         log.warning("%s; %s", exposed, EXPOSED_HINT)
-
-
-async def _refuse_shared_user(settings: Settings, store: Store) -> None:
-    """Raise ConfigError if this node would run commands of separate projects as the same user.
-
-    ``execution.project_uids`` may be missing on one node, or have been removed.
-    """
-    if settings.execution.project_uids or "worker" not in settings.node.roles:
-        return
-    if names := await with_exec(store):
-        more = f" and {len(names) - 1} more" if len(names) > 1 else ""
-        message = f"credential {names[0]}{more} of one project may store commands, and this node"
-        message += " would run them as the same user as those of other projects"
-        hint = "set execution.project_uids as on the other nodes, or revoke the credential"
-        raise ConfigError(message, hint=hint)
-
-
-def start_watches(
-    engine: NodeEngine, services: Services, program: Program | None = None, *, is_first: bool = True
-) -> list[asyncio.Task[None]]:
-    """Start what every node does besides running jobs. ``is_first``: among those of one port."""
-    loop = asyncio.get_running_loop()
-    url = services.settings.notifications.heartbeat_url
-    ping = partial(call_monitor, url, services.settings.callbacks) if url else None
-    watches = [
-        loop.create_task(keep_copies(services, engine.rest.ended)),
-        loop.create_task(watch_alerts(services, lambda: not not_ready_reason(engine), ping)),
-    ]
-    if program is not None and program.watch is not None:
-        watches.append(loop.create_task(program.watch(engine, services)))
-    if is_first and isinstance(notify := engine.dependencies.executors["notify"], NotifyExecutor):
-        watches.append(loop.create_task(OwnAlerts(engine, services, notify).watch()))
-    settings = services.settings
-    if is_first and settings.containers.labels:
-        store = partial(
-            container_labels.update, services, settings.node.host, settings.containers.project
-        )
-        watches.append(
-            loop.create_task(watch_labels(services.clock, label_reader(settings), store))
-        )
-    for watch in watches:
-        watch.add_done_callback(_log_crash)
-    return watches
-
-
-def _log_crash(watch: asyncio.Task[None]) -> None:
-    if not watch.cancelled() and (error := watch.exception()) is not None:
-        log.error("a part of this node has a bug and stopped", exc_info=error)
 
 
 @contextlib.asynccontextmanager

@@ -237,6 +237,11 @@ class ProjectJobs(Everbell):
                 forwarder.stop()
                 await has_ended.wait()
 
+    def run_in_thread(self) -> None:
+        """Start the runner's node in a thread, because Django's reloader needs the main one."""
+        self._owns_process = True
+        self.start_background(delay_s=0)
+
     def _on_forwarder_failure(self, error: Exception) -> None:
         if self.node is not None:
             self.node.engine.on_failure("requested runs", error)

@@ -39,7 +39,7 @@ from everbell.usecases.context import Actor, Services
 
 if TYPE_CHECKING:
     from everbell.bootstrap.assembly import Program
-    from everbell.bootstrap.running import Embedded
+    from everbell.bootstrap.embedded import Embedded
     from everbell.integrations.asgi import AsgiApp
 
 log = logging.getLogger(__name__)
@@ -94,6 +94,7 @@ class Everbell:
         self._retire = retire
         self._defaults = policies
         self._node: Embedded | None = None
+        self._owns_process = False
         # The fields of the jobs that name no time zone, until the settings are known.
         self._without_zone: dict[str, dict[str, Any]] = {}
         self._storing: set[Future[None]] = set()
@@ -170,6 +171,9 @@ class Everbell:
         job = AppJob(self, function, self._draft(body, "UTC"))
         if not is_child_of_run():
             declare.warn_of_changed_types(job.name, called)
+            declare.warn_of_non_finite(body)
+            if job.draft.definition.schedule is not None:
+                declare.warn_of_missing_arguments(job.name, describe(job.name, function), called)
         if "timezone" not in body:
             self._without_zone[job.name] = body
         self.jobs[job.name] = job
@@ -325,7 +329,7 @@ class Everbell:
         Raises ConfigError, StoreError or ConflictError if it can't start. If the node fails later,
         the program continues; the log and ``failure`` have the reason.
         """
-        from everbell.bootstrap.running import embedded
+        from everbell.bootstrap.embedded import as_guest, embedded
 
         if self._node is not None:
             raise ConflictError(f"{self.name} is already running in this process")
@@ -333,7 +337,7 @@ class Everbell:
             async with contextlib.nullcontext() if self.link.current else self.link.opened():
                 yield self
             return
-        loaded = self.load()
+        loaded = self.load() if self._owns_process else as_guest(self.load())
         secrets = await self.read_secrets(loaded)
         try:
             async with embedded(loaded, secrets, self.program()) as node:
@@ -387,6 +391,7 @@ class Everbell:
             hint = 'call app.run() only under `if __name__ == "__main__":`'
             raise ConflictError(f"the child process of a run can't be a node: {hint}", hint=hint)
         sys.setswitchinterval(SWITCH_S)
+        self._owns_process = True
         return run_in_new_loop(self._until_signal())
 
     async def _until_signal(self) -> int:

@@ -20,7 +20,7 @@ from typing import Any, Literal
 
 from everbell.bootstrap.loops import run_in_new_loop
 from everbell.core.attempts.functions import is_child_of_run
-from everbell.domain.errors import ConflictError
+from everbell.domain.errors import ConfigError, ConflictError
 from everbell.integrations import servers
 from everbell.integrations.host import Host
 
@@ -70,15 +70,25 @@ class Background:
         if process.role == "helper":
             self._log_no_node(logging.WARNING, process.why)
         elif process.role == "master":
+            self._share_code_with_workers()
             process.in_workers(partial(self.start, 0, force=True))
             self._log_no_node(logging.INFO, "each worker of the server starts a node")
         else:
             servers.at_exit(partial(self.stop, STOP_S))
             self._start_thread()
 
+    def _share_code_with_workers(self) -> None:
+        """Import the node before the fork. Otherwise, each worker has its own copy in memory."""
+        if servers.patches_after_fork():
+            return  # modules that were imported earlier would keep unpatched locks and TLS contexts
+        from everbell.bootstrap.embedded import load_code
+
+        with contextlib.suppress(ConfigError):  # each worker reports it
+            load_code(self._app.load().settings)
+
     def _start_thread(self) -> None:
         # Import it now: after a fork during an import, the child would have half a module.
-        importlib.import_module("everbell.bootstrap.running")
+        importlib.import_module("everbell.bootstrap.embedded")
         self.state = "pending"
         self._thread = threading.Thread(target=self._serve, name="everbell", daemon=True)
         self._thread.start()

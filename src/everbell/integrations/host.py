@@ -6,13 +6,14 @@ from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from everbell.config.loader import Loaded
 from everbell.core.attempts.functions import Functions
 from everbell.integrations.link import Link
 from everbell.shapes.job import Draft
 from everbell.usecases.context import Actor, Services
 
 if TYPE_CHECKING:
-    from everbell.bootstrap.running import Embedded
+    from everbell.bootstrap.embedded import Embedded
 
 T = TypeVar("T")
 
@@ -39,6 +40,10 @@ class Host(Protocol):
     @property
     def node(self) -> Embedded | None:
         """The node, while it is running."""
+        ...
+
+    def load(self) -> Loaded:
+        """Read the settings. Raises ConfigError."""
         ...
 
     def running(self) -> AbstractAsyncContextManager[object]:

@@ -85,6 +85,16 @@ def announces_forks() -> bool:
     return _uwsgi() is None
 
 
+def patches_after_fork() -> bool:
+    """Return whether gevent may patch the standard library in the workers, but hasn't here."""
+    monkey = loaded_module("gevent.monkey")
+    if monkey is not None and monkey.is_module_patched("socket"):
+        return False
+    options = getattr(_uwsgi(), "opt", {})
+    # gunicorn imports the class of its workers, and with it gevent, before the application.
+    return loaded_module("gevent") is not None or any("gevent" in name for name in options)
+
+
 def at_exit(stop: Callable[[], None]) -> None:
     """Call ``stop`` when a server ends this worker without waiting for Python's threads."""
     if (uwsgi := _uwsgi()) is not None:

@@ -113,3 +113,21 @@ async def test_new_jobs_get_the_zone_of_the_server_and_stored_ones_keep_theirs(p
     in_tokyo = program(settings={"server.timezone": "Asia/Tokyo"})
     assert await zones(in_tokyo, "old", "new") == ["UTC", "Asia/Tokyo"]
     assert "job old keeps the time zone UTC" in caplog.text
+
+
+def test_numbers_that_json_does_not_have_are_reported(caplog):
+    Everbell("shop").add(double, timeout=float("inf"), kwargs={"number": [float("nan")]})
+    assert "job double: timeout is not a finite number" in caplog.text
+    assert "job double: action.kwargs.number.0 is not a finite number" in caplog.text
+
+
+def test_a_schedule_without_a_required_argument_is_reported(caplog):
+    app = Everbell("shop")
+    app.add(double, name="on request")
+    app.add(double, every.hour, name="by position", args=(1,))
+    app.add(double, every.hour, name="by name", kwargs={"number": 1})
+    app.add(with_own_loop, every.hour, name="by its decorator")
+    app.add(lambda context: context, every.hour, name="context")
+    assert not caplog.records
+    app.add(double, every.hour)
+    assert "job double has a schedule, but no value for number" in caplog.text

@@ -13,7 +13,8 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.bootstrap.assembly import Machine, assemble
-from everbell.bootstrap.running import start_watches
+from everbell.bootstrap.node_api import create_api
+from everbell.bootstrap.node_start import start_watches
 from everbell.config.schema import Execution, NodeSettings, Settings, SignIn, Telemetry
 from everbell.config.secrets import Secrets
 from everbell.domain.agents.agents import PROTOCOL, Token
@@ -140,9 +141,10 @@ class Node(_Process):
             "notify": NotifyExecutor(settings.notifications, clock, world.target, store),
         }
         machine = Machine(clock, SimEntropy(self.seed), SimLoad(), executors, lambda _: InPlace())
-        self.engine, self.app, self.services = assemble(
+        node = assemble(
             settings, Secrets("k" * 64), (store, None), "", None, pid=1, machine=machine
         )
+        self.engine, self.app, self.services = node.engine, create_api(node), node.services
         self.watches = []
 
     async def start(self):

@@ -42,7 +42,7 @@ class Command(BaseCommand):
                 _log_problems()
                 asyncio.run(jobs.read_secrets(loaded))  # a background thread can't end the command
             autoreload.autoreload_started.connect(_watch_jobs)
-            autoreload.run_with_reloader(jobs.start_background, delay_s=0)
+            autoreload.run_with_reloader(jobs.run_in_thread)
         except EverbellError as error:
             raise command_error(error) from error
 

@@ -1,0 +1,89 @@
+"""Runs a node inside another program."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+from collections.abc import AsyncIterator
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from everbell.bootstrap.assembly import AssembledNode, Program, assemble, close_traces
+from everbell.bootstrap.blocked_loop import lease_kept
+from everbell.bootstrap.node_start import refuse_shared_user, start_watches
+from everbell.bootstrap.storage import open_connections
+from everbell.config.loader import Loaded, without_password
+from everbell.config.schema import Settings
+from everbell.config.secrets import Secrets
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+
+GUEST_CONNECTIONS = 2
+"""The default of ``database.connections`` inside another program. Each worker of a web server is a
+node, and together they must leave most connections of PostgreSQL to the application."""
+
+
+class Embedded:
+    """A node inside another program."""
+
+    def __init__(self, node: AssembledNode) -> None:
+        self.engine = node.engine
+        self.services = node.services
+        self._node = node
+
+    @cached_property
+    def api(self) -> ASGIApp:
+        """The node's API, without a listener. Its code takes memory, so it is loaded on demand."""
+        from everbell.bootstrap.node_api import create_api
+
+        return create_api(self._node)
+
+
+def load_code(settings: Settings) -> None:
+    """Import what a node with these settings would import later, without starting one."""
+    names = ["uvloop"]
+    if settings.database.url.startswith("postgres"):
+        names.append("everbell.stores.postgres")
+    for name in names:
+        with contextlib.suppress(ImportError):  # the node explains a missing extra
+            importlib.import_module(name)
+
+
+def as_guest(loaded: Loaded) -> Loaded:
+    """Return the settings for a node that shares its process with an application."""
+    if loaded.origins["database.connections"] != "default":
+        return loaded
+    database = replace(loaded.settings.database, connections=GUEST_CONNECTIONS)
+    return replace(loaded, settings=replace(loaded.settings, database=database))
+
+
+@contextlib.asynccontextmanager
+async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncIterator[Embedded]:
+    """Run a node in this loop, without listener and signal handlers, until the block ends.
+
+    Creates a missing database, unless the secrets say that it existed before.
+    """
+    known = without_password(loaded.settings.database.url) in secrets.databases
+    async with (
+        open_connections(loaded, secrets, create=not known) as outside,
+        contextlib.AsyncExitStack() as until_stopped,
+    ):
+        await refuse_shared_user(loaded.settings, outside[0])
+        node = assemble(
+            loaded.settings, secrets, outside, "", program, disk=loaded.database_directory
+        )
+        engine, services = node.engine, node.services
+        await program.prepare(services)
+        await engine.start()
+        until_stopped.enter_context(lease_kept(engine, loaded))
+        watches = start_watches(engine, services, program)
+        try:
+            yield Embedded(node)
+        finally:
+            for watch in watches:
+                watch.cancel()
+            await engine.stop()
+            await close_traces(engine)

@@ -1,0 +1,114 @@
+"""Creates the API and the dashboard of a node. A node inside a program often needs neither."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from everbell import __version__
+from everbell.api.app import create_app
+from everbell.api.routes_metrics import metrics_route
+from everbell.bootstrap.assembly import AssembledNode, not_ready_reason
+from everbell.config.fields import schema_source
+from everbell.domain.runs.waiting import Wait
+from everbell.engine.node import NodeEngine
+from everbell.ports.store import JobFilter, Page
+from everbell.telemetry.metrics import MAX_JOBS, JobReading, Metrics, Reading
+from everbell.usecases.health import job_health
+from everbell.usecases.health.long_runs import long_runs
+from everbell.web.app import routes as dashboard_routes
+
+if TYPE_CHECKING:
+    from starlette.applications import Starlette
+
+FAILING = 200
+"""Maximum failing jobs that ``/metrics`` lists."""
+
+
+def create_api(node: AssembledNode) -> Starlette:
+    """Return the API and the dashboard of a node, with ``/metrics`` if it is enabled."""
+    engine, services = node.engine, node.services
+    instruments, offload = node.instruments, node.offload
+
+    def ready() -> str:
+        return not_ready_reason(engine)
+
+    _load_before_upgrade()
+    pages = dashboard_routes(services, offload)
+    metrics = instruments.metrics
+    exposition = instruments.exposition(lambda: _reading(engine, app), __version__)
+    if metrics is None or exposition is None:
+        app = create_app(
+            services, ready=ready, notices=engine.notices, extra_routes=pages, offload=offload
+        )
+        return app
+    names = partial(_names_of_jobs, engine, metrics)
+
+    async def render(accept: str) -> tuple[bytes, str]:
+        store, now_us = services.store, services.clock.now_us()
+        long = await long_runs(store, now_us, node=engine.node_id)
+        attention = await job_health.search(store, now_us, limit=FAILING)
+        failing, _ = await store.list_jobs(JobFilter(failing=True), Page(limit=FAILING))
+        by_job = metrics.by_job is not None
+        successes_us = await job_health.last_successes(services, MAX_JOBS) if by_job else {}
+        ids = {it.id for it in (*failing, *(one.job for one in attention.problems))}
+        reading = JobReading(
+            now_us=now_us,
+            names=await names([*ids, *successes_us, *(one.run.key.job_id for one in long)]),
+            long=long,
+            attention=attention.total,
+            problems=attention.problems,
+            failures={job.id: job.failures for job in failing},
+            successes_us=successes_us,
+        )
+        return exposition.text(accept, reading)
+
+    route = metrics_route(services, render)
+    app = create_app(
+        services,
+        ready=ready,
+        notices=engine.notices,
+        answered=metrics.answered,
+        extra_routes=[route, *pages],
+        offload=offload,
+    )
+    return app
+
+
+async def _names_of_jobs(
+    engine: NodeEngine, metrics: Metrics, more: Sequence[int]
+) -> dict[int, tuple[str, str]]:
+    found: dict[int, tuple[str, str]] = {}
+    for job in await engine.dependencies.store.get_jobs([*metrics.jobs(), *more]):
+        project = await engine.catalog.project(job.project_id)
+        found[job.id] = (project.name if project is not None else "", job.name)
+    return found
+
+
+def _reading(engine: NodeEngine, app: Starlette) -> Reading:
+    """Return the node's current readings for ``/metrics``."""
+    states, inflight = engine.health(), engine.run_loop.inflight
+    destinations = engine.run_loop.admission.destinations.values()
+    return Reading(
+        live=sum(not attempt.only_waits for attempt in inflight.running.values()),
+        waiting=inflight.count("ready"),
+        timed=inflight.count("waiting"),
+        ending=inflight.count("ending"),
+        workers=engine.settings.engine.max_workers,
+        lease_age_s=engine.heartbeat.lease_age_s(),
+        lease_s=engine.settings.node.lease,
+        healthy={one.name: states[one.name] == "ok" for one in engine.services()},
+        throttled=bool(engine.heartbeat.throttled),
+        breakers=[destination.state for destination in destinations],
+        rate_limited=inflight.ready.count_waiting_for(Wait.RATE),
+        followers=app.state.limits.followers,
+    )
+
+
+def _load_before_upgrade() -> None:
+    """Load what requests need later, when an upgrade may have replaced the node's files."""
+    schema_source()
+    for name in ("everbell.usecases.health.doctor", "everbell.usecases.importing.crontabs"):
+        import_module(name)

@@ -1,0 +1,73 @@
+"""What every node does at its start, as a process or inside another program."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+
+from everbell.bootstrap.assembly import Program, not_ready_reason
+from everbell.bootstrap.containers import label_reader
+from everbell.bootstrap.monitor import call_monitor
+from everbell.bootstrap.own_problems import OwnAlerts
+from everbell.config.schema import Settings
+from everbell.core.machines import watch_labels
+from everbell.domain.errors import ConfigError
+from everbell.engine.node import NodeEngine
+from everbell.executors.notify.executor import NotifyExecutor
+from everbell.ports.store import Store
+from everbell.usecases.alerts.alerts import watch as watch_alerts
+from everbell.usecases.context import Services
+from everbell.usecases.machines import container_labels
+from everbell.usecases.machines.machines import keep_copies
+from everbell.usecases.rights.credentials import with_exec
+
+log = logging.getLogger(__name__)
+
+
+async def refuse_shared_user(settings: Settings, store: Store) -> None:
+    """Raise ConfigError if this node would run commands of separate projects as the same user.
+
+    ``execution.project_uids`` may be missing on one node, or have been removed.
+    """
+    if settings.execution.project_uids or "worker" not in settings.node.roles:
+        return
+    if names := await with_exec(store):
+        more = f" and {len(names) - 1} more" if len(names) > 1 else ""
+        message = f"credential {names[0]}{more} of one project may store commands, and this node"
+        message += " would run them as the same user as those of other projects"
+        hint = "set execution.project_uids as on the other nodes, or revoke the credential"
+        raise ConfigError(message, hint=hint)
+
+
+def start_watches(
+    engine: NodeEngine, services: Services, program: Program | None = None, *, is_first: bool = True
+) -> list[asyncio.Task[None]]:
+    """Start what every node does besides running jobs. ``is_first``: among those of one port."""
+    loop = asyncio.get_running_loop()
+    url = services.settings.notifications.heartbeat_url
+    ping = partial(call_monitor, url, services.settings.callbacks) if url else None
+    watches = [
+        loop.create_task(keep_copies(services, engine.rest.ended)),
+        loop.create_task(watch_alerts(services, lambda: not not_ready_reason(engine), ping)),
+    ]
+    if program is not None and program.watch is not None:
+        watches.append(loop.create_task(program.watch(engine, services)))
+    if is_first and isinstance(notify := engine.dependencies.executors["notify"], NotifyExecutor):
+        watches.append(loop.create_task(OwnAlerts(engine, services, notify).watch()))
+    settings = services.settings
+    if is_first and settings.containers.labels:
+        store = partial(
+            container_labels.update, services, settings.node.host, settings.containers.project
+        )
+        watches.append(
+            loop.create_task(watch_labels(services.clock, label_reader(settings), store))
+        )
+    for watch in watches:
+        watch.add_done_callback(_log_crash)
+    return watches
+
+
+def _log_crash(watch: asyncio.Task[None]) -> None:
+    if not watch.cancelled() and (error := watch.exception()) is not None:
+        log.error("a part of this node has a bug and stopped", exc_info=error)
