@@ -16,7 +16,7 @@ from everbell.domain.records import Hold
 from everbell.domain.run import NewRun, RunKey
 from everbell.engine import rest
 from everbell.ports.store import JobFilter, Page
-from everbell.stores.sqlite import SqliteStore
+from everbell.stores.sqlite import SqliteStore, checkup, migration_source
 from everbell.telemetry.clock import SystemClock
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports writes")
@@ -108,3 +108,54 @@ async def test_a_step_of_the_clock_ends_the_rest(resting, monkeypatch):
     real = SystemClock.now_us
     monkeypatch.setattr(SystemClock, "now_us", lambda self: real(self) - 3600 * US)
     await until(lambda: not resting.engine.rest.is_resting)
+
+
+@pytest.fixture
+async def with_default_lease(tmp_path, monkeypatch):
+    """The engine of a node that has taken the long lease of a rest."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(rest, "AWAKE_S", 0.05)
+    app = Everbell("shop", database="sqlite:///shop.db")
+
+    @app.job
+    async def lease():
+        await until(lambda: lease_s(app.node.engine) < 10)
+
+    async with app.running():
+        await until(lambda: lease_s(app.node.engine) > 30)
+        yield app
+
+
+def lease_s(engine):
+    sent = engine.heartbeat.last_sent
+    return (sent.lease_until_us - sent.heartbeat_us) / US
+
+
+async def test_a_run_ends_the_long_lease_of_a_rest(with_default_lease):
+    run = await with_default_lease.jobs["lease"].run_now()
+    assert (await run.wait(20)).state == "succeeded"  # sooner than the next heartbeat of a rest
+
+
+async def test_a_chosen_lease_also_applies_at_rest(resting):
+    await beats(resting.engine, 2)
+    assert lease_s(resting.engine) == pytest.approx(60, abs=1)
+
+
+async def test_a_killed_node_loses_its_long_lease_at_once(with_default_lease, tmp_path):
+    engine, path = with_default_lease.node.engine, tmp_path / "shop.db"
+    other = await SqliteStore.open(path)
+    now_us = engine.clock.now_us()
+
+    async def who_sees_it_alive():
+        views = {
+            "list": await other.list_nodes(),
+            "poll": await other.current_nodes(),
+            "doctor": checkup.check_up(path, now_us).nodes,
+        }
+        alive = {name for name, [node] in views.items() if node.lease_until_us > now_us + US}
+        return alive | ({"migrate"} if migration_source.inspect(path, now_us).nodes else set())
+
+    assert await who_sees_it_alive() == {"list", "poll", "doctor", "migrate"}
+    engine.dependencies.store._presence.close()  # what the kernel does when a process ends
+    assert await who_sees_it_alive() == set()
+    await other.close()

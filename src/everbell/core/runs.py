@@ -89,7 +89,7 @@ async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
 
 async def may_list_slots(store: Store, now_us: int) -> bool:
     """Return whether slots that never ran may be listed: no node would send them unasked."""
-    return only_newer_serve(await store.list_nodes(), now_us, KNOWS_NEVER_RAN)
+    return only_newer_serve(await store.current_nodes(), now_us, KNOWS_NEVER_RAN)
 
 
 async def _stored(store: Store, key: RunKey) -> Run | None:

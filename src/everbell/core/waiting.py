@@ -19,7 +19,7 @@ async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> 
         return None
     machines = {
         node.id: node
-        for node in await store.list_nodes()
+        for node in await store.current_nodes()
         if is_online(node, now_us) and can_run(node, job.definition, job.project_id)
         if node.id == node_id or (not node_id and node.state != "draining")
     }

@@ -94,7 +94,7 @@ class ClockCorrection(Service):
         They can't be moved back at once: nodes that haven't followed the clock yet would declare
         each other dead.
         """
-        nodes = await self._store.list_nodes()
+        nodes = await self._store.current_nodes()
         now_us, now_s = self.clock.now_us(), self.clock.monotonic()
         ends_s: dict[int, float] = {}
         for node in nodes:

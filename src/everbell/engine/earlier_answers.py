@@ -29,7 +29,7 @@ class EarlierAnswers(Service):
 
     async def step(self) -> float:
         """Encrypt one batch."""
-        if older_nodes(await self._store.list_nodes(), self.clock.now_us(), FORMAT):
+        if older_nodes(await self._store.current_nodes(), self.clock.now_us(), FORMAT):
             return POLL_S
         count = await reseal_batch(self._store, self._keys, self._entropy, PLAIN)
         return BATCH_PAUSE_S if count else AGAIN_S

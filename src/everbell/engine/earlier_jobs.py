@@ -49,4 +49,4 @@ class EarlierJobs(Service):
         return POLL_S
 
     async def _is_upgrading(self) -> bool:
-        return bool(older_nodes(await self._store.list_nodes(), self.clock.now_us(), 1))
+        return bool(older_nodes(await self._store.current_nodes(), self.clock.now_us(), 1))

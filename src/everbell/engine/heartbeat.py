@@ -28,6 +28,12 @@ log = logging.getLogger(__name__)
 MEMORY_SHARE = 0.7
 """Share of ``max_memory`` at which a node takes no new work (Scheduler0's documented rule)."""
 FINISHING = "finishing its runs after a restart"
+REST_S = 28.0
+"""How much longer the lease of a resting node is, and the time until its next heartbeat.
+
+Heartbeats are all that it writes, which wears out an SD card. It has no runs that another node
+would have to take over, and its lock file still shows at once if it was killed.
+"""
 
 
 class Identity(Record, frozen=True):
@@ -88,7 +94,10 @@ class Heartbeat(Service):
         self.node_id = ""
         self.started_us = clock.now_us()
         self._joined_s = clock.monotonic()
-        self._renewed_s = self._sent_s = clock.monotonic()
+        # When (monotonic) the usual lease begins, and that of `last_sent`; at rest, in the future.
+        self._renewed_s = self._sent_begins_s = clock.monotonic()
+        self._sent_s = clock.monotonic()
+        self._is_resting = False
         # The time at the last heartbeat without a jump of the clock.
         self._steady_us = clock.now_us()
         self._steady_s = clock.monotonic()
@@ -108,7 +117,7 @@ class Heartbeat(Service):
         self._machine_cpu = 0.0
         self._readings = 0
         self.last_sent: Node | None = None
-        self._stored_us = 0  # the time of the last heartbeat that the database accepted
+        self._stored_us = 0  # like `_renewed_s`, but by the time in the database
 
     def take_new_id(self) -> None:
         """Continue as a new node. Other nodes take over the claims of the old id."""
@@ -124,6 +133,16 @@ class Heartbeat(Service):
         self._identity = replace(self._identity, pid=pid, address="", roles=roles)
         self._is_stopping = self.is_finishing = True
         self.wake()
+
+    def pause_polls(self) -> None:
+        """Take the long lease of a rest from the next heartbeat on; heartbeats never pause."""
+        self._is_resting = True
+
+    def resume_polls(self) -> None:
+        """Return to the usual lease now, before the node has runs again."""
+        self._is_resting = False
+        if self._sent_begins_s > self._sent_s:
+            self.wake()
 
     def join(self, nodes: Sequence[Node]) -> None:
         """Note the nodes that were there first. Each of them may run by another time."""
@@ -169,8 +188,8 @@ class Heartbeat(Service):
         return self.lease_age_s() < self._settings.lease - self._margin_s
 
     def lease_age_s(self) -> float:
-        """Return the seconds since the lease was renewed."""
-        return self.clock.monotonic() - self._renewed_s
+        """Return the seconds since the lease was renewed, without the extra time of a rest."""
+        return max(self.clock.monotonic() - self._renewed_s, 0.0)
 
     def sent_age_s(self) -> float:
         """Return the seconds since ``last_sent`` was sent."""
@@ -178,7 +197,8 @@ class Heartbeat(Service):
 
     def needs_new_heartbeat(self) -> bool:
         """Return whether the lease is in doubt, even after the reply to ``last_sent``."""
-        return self.sent_age_s() >= self._settings.lease - self._margin_s
+        age_s = self.clock.monotonic() - self._sent_begins_s
+        return age_s >= self._settings.lease - self._margin_s
 
     def lease_checks_reliable(self) -> bool:
         """Return whether this node can judge if leases of other nodes have expired.
@@ -229,7 +249,11 @@ class Heartbeat(Service):
         rss, cpu = self._load.rss_bytes(), self._load.cpu_percent()
         self._check_load(rss, cpu)
         begun_s = self._sent_s = self.clock.monotonic()
-        self.last_sent = self._node(rss, cpu)
+        extra_s = REST_S if self._is_resting else 0.0
+        self._sent_begins_s = begun_s + extra_s
+        # After a rest, this heartbeat shortens the lease, even if its reply is lost.
+        self._renewed_s = min(self._renewed_s, self._sent_begins_s)
+        self.last_sent = self._node(rss, cpu, extra_s)
         reply = await self._store.heartbeat(self.last_sent)
         # 2. Declared dead: all runs belong to other nodes now. Rejoin as a new node.
         if not reply.accepted:
@@ -239,14 +263,15 @@ class Heartbeat(Service):
             self._run_loop.abandon()
             self.take_new_id()
             self._run_loop.wake()
-            self.on_nodes_seen(await self._store.list_nodes())
+            self.on_nodes_seen(await self._store.current_nodes())
             return 0.0
         # 3. The lease is valid again only after the claims were checked: some may be gone.
         self.clock.compare(begun_s, reply.store_us, elsewhere=reply.elsewhere)
         if not self.lease_holds():
             await self._run_loop.claims.verify()
             self.reliable_from_s = self.clock.monotonic() + self._settings.lease
-        self._renewed_s, self._stored_us = begun_s, now_us
+        self._renewed_s = begun_s + extra_s
+        self._stored_us = now_us + int(extra_s * US)
         if self.lease_checks_reliable():
             self._note_steady_clock()
         # 4. Act on the database's reply.
@@ -261,7 +286,7 @@ class Heartbeat(Service):
                 text = "could not return claims, retrying at the next heartbeat: %s"
                 log.warning(text, error)
         self._run_loop.start_ready()
-        return 0.0 if self.needs_new_heartbeat() else self._settings.heartbeat
+        return 0.0 if self.needs_new_heartbeat() else self._settings.heartbeat + extra_s
 
     def _check_schema(self, schema: int | None) -> None:
         if self._schema is None:
@@ -285,7 +310,7 @@ class Heartbeat(Service):
             self.wake()
         self.drained = drained
 
-    def _node(self, rss: int, cpu: float) -> Node:
+    def _node(self, rss: int, cpu: float, extra_s: float) -> Node:
         lag_us = self.clock.lag_us()
         now = self.clock.now_us() + lag_us
         inflight = self._run_loop.inflight
@@ -305,7 +330,7 @@ class Heartbeat(Service):
             version=self._identity.version,
             started_us=self.started_us,
             heartbeat_us=now,
-            lease_until_us=self._lease_start_us(now) + int(self._settings.lease * US),
+            lease_until_us=self._lease_start_us(now) + int((self._settings.lease + extra_s) * US),
             state=state,
             workers=self._identity.workers,
             running=len(inflight.running),

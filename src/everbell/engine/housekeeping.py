@@ -41,7 +41,8 @@ PURGE_MAX = 2000
 WRONG_CLOCK_S = 5.0
 """Pause while the clock is wrong."""
 DAY_US = 86_400 * US
-HOUR_US = 3600 * US
+UNLINKED_S = 60.0
+"""Pause beside a node that doesn't list its failed work, so that this one soon does it instead."""
 
 
 class Recovery(Service):
@@ -273,7 +274,8 @@ class Retention(Service):
 
     name = "retention"
     clock: NodeClock
-    period_s = 60.0
+    period_s = 3600.0
+    """A step reads all failed work and all nodes, and history expires only once a day."""
 
     def __init__(
         self,
@@ -286,7 +288,7 @@ class Retention(Service):
         self._store = store
         self._history_us = int(history_days * DAY_US)
         self._audit_us = int(audit_days * DAY_US)
-        self._audit_purged_us = 0
+        self._has_unlinked_runs = False
         self._has_more_history = False
         self._last_work: RunKey | None = None
 
@@ -300,24 +302,26 @@ class Retention(Service):
         if not self._has_more_history and await self._forget_settled_work():
             return 0.1
         deleted = await self._store.purge(before_us - before_us % DAY_US, PURGE_MAX)
+        self._has_more_history = deleted >= PURGE_MAX
+        if self._has_more_history:
+            return 0.1
         for node in await self._store.list_nodes():
             if node.heartbeat_us < now_us - DAY_US:
                 await self._store.remember(name_scope(node.id), node.name, b"", now_us)
         await nodes_without_history_until_us(self._store, keep=True)
         await self._store.prune_nodes(now_us - DAY_US)
-        if now_us - self._audit_purged_us >= HOUR_US:
-            self._audit_purged_us = now_us
-            await self._store.purge_audit(now_us - self._audit_us)
-            await self._store.purge_credentials(now_us)
-        self._has_more_history = deleted >= PURGE_MAX
-        return 0.1 if self._has_more_history else self.period_s
+        await self._store.purge_audit(now_us - self._audit_us)
+        await self._store.purge_credentials(now_us)
+        return UNLINKED_S if self._has_unlinked_runs else self.period_s
 
     async def _forget_settled_work(self) -> bool:
         """Check the next page of failed work, and return whether there is more."""
         store = self._store
         if self._last_work is None:
             nodes = await store.list_nodes()  # also those that stopped within the last day
-            if any(node.format < LINKS_RUNS and not node.is_agent for node in nodes):
+            older = [node for node in nodes if node.format < LINKS_RUNS and not node.is_agent]
+            self._has_unlinked_runs = any(node.state in LIVING for node in older)
+            if older:
                 await link_earlier_runs(store)
         page = await store.settled_work(PURGE_MAX, self._last_work)
         if settled := [key for key, is_settled in page.items() if is_settled]:

@@ -159,7 +159,7 @@ class WaitingRuns(Service):
                 self._blocked.setdefault(first.job_id, {})[key] = job.version
                 self._poll_at_s = min(self._poll_at_s, self.clock.monotonic() + self.period_s)
         # An older node that claimed one of these would let it give up at once.
-        nodes = await self._store.list_nodes() if replaced else []
+        nodes = await self._store.current_nodes() if replaced else []
         ready += [] if older_nodes(nodes, self.clock.now_us(), REPLACED_FORMAT) else replaced
         if ready and await self._store.advance(ready, self.clock.now_us()):
             self._on_advanced()

@@ -140,8 +140,12 @@ class NodeEngine:
         loop, given = self.run_loop, self.dependencies
         polling: list[Service] = [self.watcher, self.placement, self.recovery, self.reconciler]
         polling += [self.clock_correction, self.holds, loop.needs]
-        if self.settings.engine.poll == Settings().engine.poll:  # else the user has chosen it
+        # Times that the user has chosen also apply at rest.
+        node, defaults = self.settings.node, Settings()
+        if self.settings.engine.poll == defaults.engine.poll:
             polling.append(loop)
+        if (node.heartbeat, node.lease) == (defaults.node.heartbeat, defaults.node.lease):
+            polling.append(self.heartbeat)
 
         def is_working() -> bool:
             return self.may_claim() and all(it.healthy for it in polling)

@@ -87,7 +87,7 @@ class Placement(Service):
             self._loads.disown(self._handed_over)
             self._handed_over = set()
             self._run_loop.set_share(self.share)
-        nodes = await self._store.list_nodes()
+        nodes = await self._store.current_nodes()
         self._on_nodes_seen(nodes)
         if not self._run_loop.is_scheduler:
             return self.period_s
@@ -125,6 +125,7 @@ class Placement(Service):
         if new.epoch == old.epoch:
             return
         names = {node.id: node.name for node in nodes}
+        names |= {node.id: node.name for node in await self._ended_owners(old, nodes)}
         able = {node.id for node in nodes if node.state == "up"}
         for shard, (before, after) in enumerate(zip(old.owners, new.owners, strict=False)):
             if before == after:
@@ -133,6 +134,16 @@ class Placement(Service):
                 self._homes.setdefault(shard, names[before])
             if self._homes.get(shard) == names.get(after) or before in able:
                 self._homes.pop(shard, None)
+
+    async def _ended_owners(
+        self, assignment: ShardAssignment, current: Sequence[Node]
+    ) -> list[NodeCapacity]:
+        """Return the owners that have ended. A restarted node inherits shards by their names."""
+        ids = set(assignment.owners) - {node.id for node in current}
+        if not ids:
+            return []
+        ended = [node for node in await self._store.list_nodes() if node.id in ids]
+        return [NodeCapacity(id=node.id, name=node.name, capacity=0.0) for node in ended]
 
     async def _renew(self, nodes: Sequence[Node], found: Sequence[NodeCapacity]) -> bool:
         """Compute the assignment and store it if it changed; False if another node was faster."""
@@ -145,7 +156,9 @@ class Placement(Service):
         loads = await self._store.shard_loads() | self._own_loads()
         is_mixed = older_nodes(nodes, self.clock.now_us(), USES_FORMAT)
         uses = NO_USES if is_mixed else await self._store.shard_uses()
-        capacities, owners = self._debounce_capacities(found), self._assignment.owners
+        ended = await self._ended_owners(self._assignment, nodes)
+        capacities = [*self._debounce_capacities(found), *ended]
+        owners = self._assignment.owners
         if (inputs := (capacities, loads, owners, uses)) != self._even:
             owners = place(capacities, loads, owners, self._homes, uses)
         rebalance_at, self._rebalance_at = min(self._rebalance_at, now + UNEVEN_S), math.inf

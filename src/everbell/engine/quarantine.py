@@ -111,7 +111,7 @@ class Quarantine(Service):
                 self._noted[due.id] = due.version
         others = [
             node
-            for node in await self._store.list_nodes()
+            for node in await self._store.current_nodes()
             if node.id != self._node_id and node.is_up and "scheduler" in node.roles
         ]
         notes = await self._store.recall([_scope(due) for due, _ in left])

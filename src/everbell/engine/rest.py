@@ -1,7 +1,7 @@
 """Lets a node sleep while it is alone and has nothing to do.
 
-A rest only pauses polls that would find nothing. It ends before the next run is claimed, and the
-heartbeat continues, so claims and leases follow the same rules as without it.
+A rest only pauses polls that would find nothing. It ends before the next run is claimed. The
+heartbeat continues, less often and with a longer lease, which ends with the rest.
 """
 
 from __future__ import annotations
@@ -117,10 +117,10 @@ class Rest(Service):
     async def _next_work_us(self) -> int:
         """Return when the next run is due or a hold ends; 0 = something needs polls now."""
         store, now_us = self._store, self.clock.now_us()
-        due_us = await self._run_loop.next_due_us()
+        due_us = await self._run_loop.next_due_us(now_us + LONGEST_US)
         if due_us is not None and due_us - EARLY_US <= now_us:
             return 0
-        self.on_nodes_seen(await store.list_nodes())
+        self.on_nodes_seen(await store.current_nodes())
         if await store.list_runs(RunFilter(states=ACTIVE), 1) or await store.waiting_runs(
             now_us, 1
         ):

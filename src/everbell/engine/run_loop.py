@@ -549,17 +549,20 @@ class RunLoop(Service):
         """Return how many offers of queued runs to take; 0 while this node may not claim."""
         return self._queued.offers_wanted() if self.is_worker and self._may_claim() else 0
 
-    async def next_due_us(self) -> int | None:
-        """Return when the next slot or queued run for this node is due; None = there is none."""
+    async def next_due_us(self, until_us: int) -> int | None:
+        """Return when this node's next slot, or next queued run up to a time, is due; or None."""
         share, labels = self._decided_share(), self.decided.labels
-        return await self._store.next_due_us(share, queued=self.is_worker, labels=labels)
+        return await self._store.next_due_us(
+            share, queued=self.is_worker, labels=labels, queued_until_us=until_us
+        )
 
     async def _pause(self, wait_us: int | None, *, progress: bool) -> float:
         """Return the seconds until more can be decided; blocked slots can be at ``wait_us``."""
         now_us, ahead_us = self.clock.now_us(), self._planning.look_ahead_us
-        next_us = await self.next_due_us()
+        next_poll_us = now_us + ahead_us + int(self._poll_s * US)
+        next_us = await self.next_due_us(next_poll_us)
         self._has_overdue = next_us is not None and next_us <= now_us
-        self._is_idle = next_us is None or next_us > now_us + ahead_us + int(self._poll_s * US)
+        self._is_idle = next_us is None or next_us > next_poll_us
         if next_us is None:
             return self._poll_s
         if next_us > self._begun_us:

@@ -33,6 +33,8 @@ log = logging.getLogger(__name__)
 
 ANNOUNCES_PROGRAM = 4
 """The first format whose nodes say which program they run."""
+STARTING_US = 60 * US
+"""How long after its start time a node may first appear in the database."""
 TOGETHER = 8
 """How many schedules are updated at the same time."""
 
@@ -61,6 +63,7 @@ class Deployment:
         self._seen: set[Version] = set()
         self._seen_as = ""
         self._seen_ids: set[str] = set()
+        self._checked_us = 0
         # What `_step` still has to do.
         self._must_store = self._must_restore = self._must_retire = self._must_follow = False
 
@@ -99,6 +102,7 @@ class Deployment:
         Schedules from run time are left to ``watch``, so that their number doesn't delay a start.
         """
         self._version = None
+        self._checked_us = services.clock.now_us()
         nodes = await self._nodes(services)
         peers, self._seen_ids = _living(nodes), {node.id for node, _ in nodes}
         gone, kept = await self._undeclared(services, peers, is_node=is_node)
@@ -126,7 +130,8 @@ class Deployment:
                     await engine.rest.ended()
 
     async def _step(self, services: Services, node_id: str) -> None:
-        stored, nodes = self._stored(services), await self._nodes(services)
+        stored, now_us = self._stored(services), services.clock.now_us()
+        nodes = await self._nodes(services)
         peers = _living(nodes)
         alike = [node.id for node, version in peers if version == self.version]
         if node_id not in alike:
@@ -134,6 +139,7 @@ class Deployment:
         # 1. Note what has changed. A node may have come and gone since the last step.
         arrived = {version for node, version in nodes if node.id not in self._seen_ids}
         self._seen_ids = {node.id for node, _ in nodes}
+        self._checked_us = now_us
         versions = {version for _, version in peers}
         is_newest = [version for _, version in peers if version != UNKNOWN][-1] == self.version
         if (self._seen | arrived) - versions:
@@ -183,7 +189,9 @@ class Deployment:
         return _living(await self._nodes(services))
 
     async def _nodes(self, services: Services) -> Peers:
-        nodes = await services.store.list_nodes()
+        """Return the live nodes, and those that may have come and gone since the last step."""
+        since_us = (self._checked_us or services.clock.now_us()) - STARTING_US
+        nodes = await services.store.current_nodes(since_us)
         peers, prefix = [], self._prefix
         for node in sorted(nodes, key=lambda node: (node.started_us, node.id)):
             if node.is_agent:

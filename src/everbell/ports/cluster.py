@@ -18,6 +18,8 @@ __all__ = [
     "Share",
 ]
 
+NO_END_US = (1 << 63) - 1
+"""Later than any time."""
 UNSEEN_MAX_S = 0.25
 """Other nodes declare a process dead after its connection was missing for 0.4 s."""
 
@@ -71,7 +73,8 @@ class ClusterStore(Protocol):
     - ``heartbeat`` stores the node, except ``drained``, which belongs to the name. A node that
       isn't accepted must drop all its runs. Any process may store an agent, so only its lease
       decides whether it is alive. Unlike a node, it is accepted again after it was declared dead.
-    - ``list_nodes`` is sorted by (name, started). ``prune_nodes`` deletes nodes that are long gone.
+    - Lists of nodes are sorted by (name, started). On SQLite, they end the lease of a node whose
+      process has ended. ``prune_nodes`` deletes nodes that are long gone.
     - ``declare_dead``: nodes whose lease has expired and, if the store ``sees_deaths``, nodes whose
       process has ended, because the kernel or the database server has released their lock. This
       ends their lease, so that ``orphans`` lists their runs. A live node that lost its lock, or
@@ -120,6 +123,13 @@ class ClusterStore(Protocol):
 
     async def list_nodes(self) -> list[Node]:
         """Return all nodes."""
+        ...
+
+    async def current_nodes(self, started_us: int = NO_END_US) -> list[Node]:
+        """Return the nodes that haven't ended, and those that started at or after a time.
+
+        Polls use this, because a web server that replaces its workers leaves thousands of nodes.
+        """
         ...
 
     async def replication(self) -> Replication | None:

@@ -9,7 +9,7 @@ from everbell.domain.job import AlertOn, Record
 from everbell.domain.remembered import Topic
 
 RECENT_ROWS = 100_000
-"""How many rows of the ledger one search reads."""
+"""How many lost, missed or otherwise unusual runs one search reads."""
 
 
 class PendingReport(Record, frozen=True):
@@ -43,8 +43,8 @@ class HealthStore(Protocol):
 
         - a cursor at most ``before_us``, which ``due`` would list
         - an unfinished run whose slot and due time are at most ``before_us``
-        - among the ``RECENT_ROWS`` rows up to ``now_us``, and without a success of a later slot: a
-          run that gave up, was lost, missed, cancelled, or skipped against a person's intention
+        - a run that gave up, was lost, missed, cancelled, or skipped against a person's intention,
+          without a success of a later slot; only the ``RECENT_ROWS`` latest up to ``now_us`` count
         - ``run_on: each``, and no enabled copy although the job is enabled
         - their id as a key of the topic ``attention``, unless the job runs and counts failures
 

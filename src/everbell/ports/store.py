@@ -38,7 +38,7 @@ from everbell.domain.remembered import Topic
 from everbell.domain.run import Attempt, Listing, NewRun, Run, RunKey, State
 from everbell.ports.answers import AnswerStore
 from everbell.ports.audit import AuditStore
-from everbell.ports.cluster import ClusterStore, HeartbeatReply, ShardAssignment, Share
+from everbell.ports.cluster import NO_END_US, ClusterStore, HeartbeatReply, ShardAssignment, Share
 from everbell.ports.health import HealthStore
 from everbell.ports.job_filter import JobFilter, Page
 from everbell.ports.limits import LimitStore
@@ -323,6 +323,9 @@ class Finished(Record, frozen=True, gc=False):
     run: Run | None = None
 
 
+BEGUN_AHEAD_US = 3_600_000_000
+"""A run that has begun has no slot later than this from now, unless a clock was wrong. So the
+search for a job's last run needn't pass its future runs, of which there may be a million."""
 BOUND_MAX = 256
 
 
@@ -411,8 +414,13 @@ class RunStore(Protocol):
         *,
         queued: bool = True,
         labels: Collection[str] | None = None,
+        queued_until_us: int = NO_END_US,
     ) -> int | None:
-        """Return when the next slot or, with ``queued``, the next queued run is due, or None."""
+        """Return when the next slot or, with ``queued``, the next queued run is due, or None.
+
+        Queued runs that are due after ``queued_until_us`` aren't read. Polls must set it, because
+        a held job may have any number of future runs, and each would be read to be passed over.
+        """
         ...
 
     async def decide(self, node: str, decisions: Sequence[Decision], now_us: int) -> list[Decided]:
@@ -505,7 +513,8 @@ class RunStore(Protocol):
     ) -> dict[int, tuple[Run | None, Run | None]]:
         """Return for each job its newest started or ended run, and its newest skipped one.
 
-        Runs that were requested for a time after ``now_us`` don't count.
+        Runs that were requested for a time after ``now_us`` don't count. If ``now_us`` isn't 0,
+        neither do started or ended runs whose slot is more than ``BEGUN_AHEAD_US`` after it.
         """
         ...
 

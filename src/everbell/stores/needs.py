@@ -31,7 +31,7 @@ def waiting_query(runs: str, mark: str) -> str:
     return (
         f"SELECT {rows.KEY}, due_us, (SELECT version FROM jobs WHERE id = job_id), version"
         f" FROM {runs} WHERE state = 'queued' AND ({_ORDER}) > ({due}, {slot}, {job}, {trigger})"
-        f" AND {WAITS} ORDER BY {_ORDER} LIMIT {limit}"
+        f" AND {rows.WAITING_FROM} = 0 AND {WAITS} ORDER BY {_ORDER} LIMIT {limit}"
     )
 
 

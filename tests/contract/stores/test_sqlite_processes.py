@@ -11,7 +11,7 @@ import pytest
 from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import RunKey
 from everbell.ports.store import RunFilter
-from everbell.stores.sqlite import SqliteStore
+from everbell.stores.sqlite import SqliteStore, connection
 from support.contracts.making import NOW, add_job, add_jobs, claimed, new_job, node
 from support.contracts.processes import (
     SPAWN,
@@ -164,3 +164,19 @@ async def test_a_blocked_file_is_reported_at_once_with_the_process_that_blocks_i
     assert await store.change_counter() > 0
     assert "no longer locked" in caplog.text
     await store.close()
+
+
+async def test_the_whole_file_is_checked_only_while_no_node_runs(tmp_path, monkeypatch):
+    checked = []
+    monkeypatch.setattr(connection, "_check_pages", lambda db, path: checked.append(path))
+
+    async def is_checked_by_a_command():
+        checked.clear()
+        await (await SqliteStore.open(tmp_path / "e.db")).close()
+        return bool(checked)
+
+    store = await SqliteStore.open(tmp_path / "e.db")
+    await store.heartbeat(node())
+    assert not await is_checked_by_a_command()
+    await store.close()  # as after a crash, its row and its lock file stay
+    assert await is_checked_by_a_command()

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, NotFoundError
-from everbell.domain.records import AGENT_ROLES
+from everbell.domain.records import AGENT_ROLES, LIVING
 from everbell.ports.store import Store
 from support.contracts.making import NOW, add_job, claimed, node
 
@@ -24,6 +24,19 @@ class ClusterContract:
         for name, started in (("b", 1), ("a", 2), ("a", 1)):
             await store.heartbeat(replace(node(f"{name}{started}"), name=name, started_us=started))
         assert [it.id for it in await store.list_nodes()] == ["a1", "a2", "b1"]
+
+    async def test_current_nodes_leave_out_ended_ones_unless_they_started_lately(
+        self, store: Store
+    ) -> None:
+        for state in LIVING:
+            await store.heartbeat(node(state, state=state))
+        await store.heartbeat(replace(node("dead", lease=NOW - 1), started_us=5))
+        await store.heartbeat(replace(node("left"), started_us=6))
+        await store.leave("left", NOW)
+        await store.declare_dead(NOW)
+        assert {row.id for row in await store.current_nodes()} == LIVING
+        assert {row.id for row in await store.current_nodes(6)} == LIVING | {"left"}
+        assert await store.current_nodes(5) == await store.list_nodes()
 
     async def test_a_node_whose_lease_is_over_is_declared_dead_once(self, store: Store) -> None:
         for name, lease in (("z", NOW - 1), ("a", NOW - 2), ("ok", NOW)):

@@ -235,6 +235,12 @@ class QueueContract:
         await store.change_job(replace(off, enabled=True, parked=""), 2, NOW)
         assert [run.trigger for run in await store.take_queued("n1", NOW, 10)] == ["chain"]
 
+    async def test_a_poll_reads_queued_runs_only_up_to_its_time(self, store: Store) -> None:
+        job = await add_job(store, cursor=None)
+        await store.enqueue(new_run(job, due=NOW + SEC), NOW)
+        assert await store.next_due_us(queued_until_us=NOW + SEC) == NOW + SEC
+        assert await store.next_due_us(queued_until_us=NOW + SEC - 1) is None
+
     async def test_of_held_jobs_none_is_taken(self, store: Store) -> None:
         job = await add_job(store, cursor=None)
         await store.enqueue(new_run(job), NOW)

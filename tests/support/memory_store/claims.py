@@ -16,6 +16,7 @@ from everbell.domain.ledger.decision import Claim, Decision, DueJob, blocked
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ALERTS, lane_of
+from everbell.ports.cluster import NO_END_US
 from everbell.ports.store import BOUND_MAX, BoundRun, Decided, NewRun, Share
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
@@ -72,6 +73,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
         *,
         queued: bool = True,
         labels: Collection[str] | None = None,
+        queued_until_us: int = NO_END_US,
     ) -> int | None:
         """See RunStore."""
         data = self._data
@@ -82,6 +84,7 @@ class MemoryClaims(MemoryDefinitions, MemoryWaiting):
             if job.next_slot_us is not None and data.may_plan(job) and _runs_on(job, labels)
         ]
         waiting = [run.due_us for run, _ in self._takeable(labels)] if queued else []
+        waiting = [due_us for due_us in waiting if due_us <= queued_until_us]
         return min(planned + waiting, default=None)
 
     async def bound_queue(self, labels: Collection[str], now_us: int) -> list[BoundRun]:

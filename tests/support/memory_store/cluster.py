@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from everbell.domain.cluster.resources import NO_USES, Uses, load_rows, uses_in
 from everbell.domain.errors import no_such, node_alive
-from everbell.domain.records import Node
-from everbell.ports.cluster import HeartbeatReply, ShardAssignment
+from everbell.domain.records import LIVING, Node
+from everbell.ports.cluster import NO_END_US, HeartbeatReply, ShardAssignment
 from support.memory_store.audit import noted
 from support.memory_store.data import Data
 
@@ -69,6 +69,11 @@ class MemoryCluster:
         for node_id in over:
             nodes[node_id] = replace(nodes[node_id], state="dead")
         return over
+
+    async def current_nodes(self, started_us: int = NO_END_US) -> list[Node]:
+        """See ClusterStore."""
+        nodes = await self.list_nodes()
+        return [node for node in nodes if node.state in LIVING or node.started_us >= started_us]
 
     async def list_nodes(self) -> list[Node]:
         """See ClusterStore."""

@@ -16,8 +16,10 @@ from everbell.domain.remembered import ATTENTION
 from everbell.domain.run import FINAL, Attempt, Run, RunKey
 from everbell.domain.runs.keys import is_future
 from everbell.domain.runs.run_rules import may_plan
+from everbell.ports.cluster import NO_END_US
 from everbell.ports.run_filter import MINUTE_US
 from everbell.ports.store import OutputChunk, RunFilter
+from everbell.stores.rows import last_slot_us
 from support.memory_store.cluster import MemoryCluster
 from support.memory_store.ledger import MemoryLedger
 from support.memory_store.rewind import MemoryRewind
@@ -204,14 +206,14 @@ class MemoryStore(MemoryLedger, MemoryCluster, MemoryRewind):
         """See RunStore."""
         return {
             job_id: (
-                self._newest(job_id, _BEGUN, now_us),
-                self._newest(job_id, frozenset({"skipped"}), now_us),
+                self._newest(job_id, _BEGUN, now_us, last_slot_us(now_us)),
+                self._newest(job_id, frozenset({"skipped"}), now_us, NO_END_US),
             )
             for job_id in job_ids
         }
 
-    def _newest(self, job_id: int, states: frozenset[str], now_us: int) -> Run | None:
-        runs = self._data.runs.get(job_id, {}).values()
+    def _newest(self, job_id: int, states: frozenset[str], now_us: int, last_us: int) -> Run | None:
+        runs = [run for run in self._data.of_job(job_id).values() if run.key.slot_us <= last_us]
         found = [run for run in runs if run.state in states and not is_future(run.key, now_us)]
         return max(found, key=lambda run: run.key, default=None)
 

@@ -66,7 +66,8 @@ def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retri
         assert await retry_all(small) == 0
         assert Counter((call.data, call.work_id) for call in small.given) == Counter(ids.items())
         assert await undone(small) == FailedCount()
-        await passes(61)
+        small.cluster.lives[0].engine.retention.wake()  # it would wait for an hour
+        await passes(1)
         assert await small.store.settled_work(10) == {}
 
     story(tell)

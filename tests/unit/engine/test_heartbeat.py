@@ -31,6 +31,8 @@ class HeartbeatStore(FakeStore):
     async def list_nodes(self):
         return []
 
+    current_nodes = list_nodes
+
     async def heartbeat(self, node):
         await self._maybe()
         return HeartbeatReply(accepted=self.alive)
@@ -147,6 +149,8 @@ class Answers:
     async def list_nodes(self) -> list[Node]:
         return []
 
+    current_nodes = list_nodes
+
 
 def clocked_heartbeat(store: Answers, machine: HandClock) -> Heartbeat:
     identity = Identity(name="n", host="h", pid=1, version="1", workers=3, tzdata="2026a")
@@ -175,6 +179,27 @@ async def test_a_drained_node_says_so_and_hands_back_at_each_beat(machine: HandC
     await one.step()
     assert (store.seen[-1].state, store.seen[-1].reason) == ("up", "")
     assert len(handed) == 2
+
+
+async def test_a_lost_reply_after_a_rest_ends_the_trust_in_its_long_lease(machine) -> None:
+    store = Answers()
+    one = clocked_heartbeat(store, machine)
+    one.pause_polls()
+    pause_s = await one.step()
+    machine.go(10)
+    assert (pause_s, one.lease_holds(), one.lease_age_s()) == (30, True, 0)
+
+    async def stored_without_reply(node):
+        store.seen.append(node)
+        raise StoreUnavailable("no reply")
+
+    one.resume_polls()
+    store.heartbeat = stored_without_reply
+    with pytest.raises(StoreUnavailable):
+        await one.step()
+    machine.go(6)
+    assert store.seen[-1].lease_until_us <= machine.wall
+    assert not one.lease_holds()
 
 
 async def test_a_wrong_clock_drains_the_node_and_a_right_one_ends_that(machine: HandClock) -> None:

@@ -121,7 +121,7 @@ async def test_compacting_shrinks_older_jobs_and_keeps_everything(tmp_path):
     size, done = path.stat().st_size, []
     compact(path, done.append)
     assert done == [1000]
-    assert path.stat().st_size < size / 3
+    assert path.stat().st_size < size / 2  # empty tables and indexes keep a page each
     assert 0.7 < spare / (size - path.stat().st_size) < 1.3
     assert texts(path)[0][2] == '{"newer": 1}'
     store = await SqliteStore.open(path)

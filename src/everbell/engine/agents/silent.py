@@ -63,7 +63,7 @@ class SilentAgents:
         reliable_from_s = self._heartbeat.reliable_from_s
         if reliable_from_s == self._extended_for_s:
             return False
-        nodes = await self._store.list_nodes()
+        nodes = await self._store.current_nodes()
         until_us = self._heartbeat.lease_times_us()[1] + self._lease_us
         results = await asyncio.gather(
             *(

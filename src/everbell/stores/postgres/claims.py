@@ -15,6 +15,7 @@ from everbell.domain.ledger.decision import (
     with_releases,
 )
 from everbell.domain.run import Run, RunKey
+from everbell.ports.cluster import NO_END_US
 from everbell.ports.store import BoundRun, Decided, Share
 from everbell.stores import bound, rows, waiting
 from everbell.stores.postgres import arrays
@@ -51,9 +52,11 @@ TAKEABLE = (
 )
 _PLANNED = f"SELECT next_slot_us FROM jobs WHERE {OPEN} AND next_slot_us IS NOT NULL"
 _FIRST = f"{_PLANNED} AND {MATCHES_LABELS} ORDER BY next_slot_us LIMIT 1"
+# The inner LIMIT makes PostgreSQL look up each run's job, instead of comparing it with all jobs.
 _QUEUED = (
-    "SELECT due_us FROM runs r JOIN jobs ON id = job_id"
-    f" WHERE state = 'queued' AND {TAKEABLE} AND {MATCHES_LABELS} ORDER BY due_us LIMIT 1"
+    "SELECT due_us FROM runs r, LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs"
+    f" WHERE state = 'queued' AND due_us <= {{1}} AND {TAKEABLE} AND {MATCHES_LABELS}"
+    " ORDER BY due_us LIMIT 1"
 )
 # The first job of any node counts ``behind_us`` later. Only jobs in this node's shards can come
 # before it, so later jobs aren't searched.
@@ -62,8 +65,8 @@ _FIRST_SHARED = (
     f" AND {_OWN.format('$3::bytea')} ORDER BY next_slot_us LIMIT 1), f.next_slot_us + $2)"
     f" FROM ({_FIRST}) f"
 )
-_NEXT = f"SELECT least(({_FIRST}), ({_QUEUED}))".format("$1")
-_NEXT_SHARED = f"SELECT least(({_FIRST_SHARED}), ({_QUEUED}))".format("$1")
+_NEXT = f"SELECT least(({_FIRST}), ({_QUEUED}))".format("$1", "$2")
+_NEXT_SHARED = f"SELECT least(({_FIRST_SHARED}), ({_QUEUED}))".format("$1", "$4")
 _BOUND = bound.query(TAKEABLE, "run_on = ANY ($1::text[])", "$2")
 _CLAIMS = arrays.from_literals("int8 int8 int8 int8 int8 int8 text int8", first=3)
 _DECIDE_FAST = f"SELECT * FROM decide_fast_5($1, $2, {_CLAIMS})"
@@ -153,16 +156,19 @@ async def next_due_us(
     *,
     queued: bool = True,
     labels: Collection[str] | None = None,
+    queued_until_us: int = NO_END_US,
 ) -> int | None:
     """See RunStore.next_due_us."""
-    found: int | None
-    mine = _listed(labels)
+    values: list[Any] = [_listed(labels)]
     if share is None:
-        found = await sql.value(_NEXT if queued else _FIRST.format("$1"), mine)
+        query = _NEXT if queued else _FIRST.format("$1")
     else:
-        wanted = (mine, share.behind_us, _mask(share))
-        found = await sql.value(_NEXT_SHARED if queued else _FIRST_SHARED.format("$1"), *wanted)
-    return found
+        query = _NEXT_SHARED if queued else _FIRST_SHARED.format("$1")
+        values += [share.behind_us, _mask(share)]
+    if queued:
+        values.append(queued_until_us)
+    next_us: int | None = await sql.value(query, *values)
+    return next_us
 
 
 async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[BoundRun]:

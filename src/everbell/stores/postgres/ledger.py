@@ -74,7 +74,7 @@ async def orphans(sql: Sql, now_us: int, limit: int) -> list[Run]:
     """See RunStore.orphans."""
     found = await sql.rows(
         f"SELECT {rows.RUN} FROM runs WHERE {ACTIVE} AND node <> ALL (ARRAY("
-        f"SELECT id FROM nodes WHERE {LEASE} >= $1 AND state NOT IN ('dead', 'left')))"
+        f"SELECT id FROM nodes WHERE {LEASE} >= $1 AND {rows.IS_LIVING}))"
         f" ORDER BY {rows.KEY} LIMIT $2",
         now_us,
         limit,

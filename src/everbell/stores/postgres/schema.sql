@@ -1759,6 +1759,8 @@ CREATE INDEX definitions_needs ON definitions USING btree (owner_id, job_id) WHE
 
 CREATE INDEX definitions_notify ON definitions USING btree (job_id) WHERE (substr(definition, (instr(definition, '"action":'::text) + 10), 15) = '"kind":"notify"'::text);
 
+CREATE INDEX ended_runs_odd ON ONLY ended_runs USING btree (slot_us) WHERE ((state = ANY (ARRAY['lost'::text, 'missed'::text, 'cancelled'::text])) OR ((state = 'failed'::text) AND (reason = 'needs'::text)) OR ((state = 'skipped'::text) AND (started_us IS NULL) AND (reason <> ALL (ARRAY['disabled'::text, 'held'::text, 'needs'::text, 'nothing_to_do'::text, 'quarantined'::text, 'rescheduled'::text])) AND (NOT ((reason = 'by_hand'::text) OR (substr(reason, 1, 9) = 'by_hand: '::text)))));
+
 CREATE INDEX ended_runs_of_job ON ONLY ended_runs USING btree (job_id, slot_us, trigger_id);
 
 CREATE INDEX ended_runs_rest_job_id_slot_us_trigger_id_idx ON ended_runs_rest USING btree (job_id, slot_us, trigger_id);
@@ -1766,6 +1768,8 @@ CREATE INDEX ended_runs_rest_job_id_slot_us_trigger_id_idx ON ended_runs_rest US
 CREATE INDEX ended_runs_skipped ON ONLY ended_runs USING btree (job_id, slot_us, trigger_id) WHERE (state = 'skipped'::text);
 
 CREATE INDEX ended_runs_rest_job_id_slot_us_trigger_id_idx1 ON ended_runs_rest USING btree (job_id, slot_us, trigger_id) WHERE (state = 'skipped'::text);
+
+CREATE INDEX ended_runs_rest_slot_us_idx ON ended_runs_rest USING btree (slot_us) WHERE ((state = ANY (ARRAY['lost'::text, 'missed'::text, 'cancelled'::text])) OR ((state = 'failed'::text) AND (reason = 'needs'::text)) OR ((state = 'skipped'::text) AND (started_us IS NULL) AND (reason <> ALL (ARRAY['disabled'::text, 'held'::text, 'needs'::text, 'nothing_to_do'::text, 'quarantined'::text, 'rescheduled'::text])) AND (NOT ((reason = 'by_hand'::text) OR (substr(reason, 1, 9) = 'by_hand: '::text)))));
 
 CREATE INDEX failed_work_in_order ON failed_work USING btree (failed_us, slot_us, job_id, trigger_id);
 
@@ -1782,6 +1786,8 @@ CREATE INDEX jobs_copies ON jobs USING btree (copy_of) WHERE (copy_of <> 0);
 CREATE INDEX jobs_due ON jobs USING btree (next_slot_us, id) WHERE (enabled AND (parked = ''::text) AND (quarantined = ''::text) AND (held = 0) AND (next_slot_us IS NOT NULL));
 
 CREATE INDEX jobs_failing ON jobs USING btree (id) WHERE (failures > 0);
+
+CREATE INDEX nodes_by_state ON nodes USING btree (state, started_us);
 
 CREATE INDEX output_of_job ON ONLY output USING btree (job_id);
 
@@ -1805,6 +1811,12 @@ CREATE INDEX run_links_of_work ON run_links USING btree (job_id, work_slot_us, w
 
 CREATE INDEX runs_active ON runs USING btree (job_id) WHERE (state = ANY (ARRAY['claimed'::text, 'running'::text]));
 
+CREATE INDEX runs_by_waiting_from ON runs USING btree ((
+CASE
+    WHEN (substr(trigger_id, 1, 3) = 'at-'::text) THEN slot_us
+    ELSE (0)::bigint
+END), due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
+
 CREATE INDEX runs_in_lane ON runs USING btree (project_id, (((lane_hash * 65536) + line)), due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
 
 CREATE INDEX runs_in_line ON runs USING btree (project_id, line, due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
@@ -1814,6 +1826,8 @@ CREATE INDEX runs_of_job ON runs USING btree (job_id, slot_us, trigger_id);
 CREATE INDEX runs_queued ON runs USING btree (due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
 
 CREATE INDEX runs_queued_of ON runs USING btree (project_id, due_us, slot_us, job_id, trigger_id) WHERE (state = 'queued'::text);
+
+CREATE INDEX runs_skipped ON runs USING btree (job_id, slot_us, trigger_id) WHERE (state = 'skipped'::text);
 
 CREATE INDEX runs_to_cancel ON runs USING btree (node) WHERE (cancel_requested AND (state = ANY (ARRAY['claimed'::text, 'running'::text])));
 
@@ -1828,6 +1842,8 @@ ALTER INDEX ended_runs_of_job ATTACH PARTITION ended_runs_rest_job_id_slot_us_tr
 ALTER INDEX ended_runs_skipped ATTACH PARTITION ended_runs_rest_job_id_slot_us_trigger_id_idx1;
 
 ALTER INDEX ended_runs_pkey ATTACH PARTITION ended_runs_rest_pkey;
+
+ALTER INDEX ended_runs_odd ATTACH PARTITION ended_runs_rest_slot_us_idx;
 
 ALTER INDEX output_of_job ATTACH PARTITION output_rest_job_id_idx;
 

@@ -40,15 +40,24 @@ _OF_LANES = (
 )
 _OPEN_LANES = _OF_LANES.format(waiting.lanes_of("$5"))
 _ALERTS = _OF_LANES.format(f"SELECT number FROM (VALUES ({ALERTS}::bigint)) v (number) WHERE true")
-# Find the projects with queued runs first, with one index lookup for each.
-_WAITING = (
-    "WITH RECURSIVE p (project) AS ("
-    "(SELECT project_id FROM runs WHERE state = 'queued' ORDER BY project_id LIMIT 1)"
-    " UNION ALL SELECT (SELECT project_id FROM runs WHERE state = 'queued'"
-    " AND project_id > p.project ORDER BY project_id LIMIT 1) FROM p WHERE p.project IS NOT NULL)"
-    " SELECT w.* FROM p CROSS JOIN LATERAL"
-    f" ({_FIRST_RUNS.format('r.project_id = p.project', '')}) w"
-)
+_WAITING = f"""
+    WITH RECURSIVE first_due AS MATERIALIZED (
+        SELECT project_id FROM runs WHERE state = 'queued' AND due_us <= $1
+        ORDER BY due_us LIMIT {waiting.FEW_DUE}
+    ), with_queued_runs (project) AS (
+        -- One index lookup for each project, and only if `first_due` may have left some out.
+        (SELECT project_id FROM runs
+            WHERE state = 'queued' AND (SELECT count(*) FROM first_due) = {waiting.FEW_DUE}
+            ORDER BY project_id LIMIT 1)
+        UNION ALL
+        SELECT (SELECT project_id FROM runs WHERE state = 'queued' AND project_id > project
+            ORDER BY project_id LIMIT 1)
+        FROM with_queued_runs WHERE project IS NOT NULL
+    )
+    SELECT w.*
+    FROM (SELECT project FROM with_queued_runs UNION SELECT project_id FROM first_due) p
+    CROSS JOIN LATERAL ({_FIRST_RUNS.format("r.project_id = p.project", "")}) w
+"""
 _WANTED = (
     f"SELECT {_COLUMNS} FROM unnest($4::bigint[], $5::bigint[], $6::text[]) AS a (slot, job, what)"
     " JOIN runs r ON r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.what"

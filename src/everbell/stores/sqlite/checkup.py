@@ -18,6 +18,7 @@ from everbell.stores.sqlite import cluster, moved
 from everbell.stores.sqlite.compact import spare_bytes
 from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrations
 from everbell.stores.sqlite.errors import translated
+from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.rewind import NEVER_RAN
 
 CHECKED_BYTES = 2 * 1024**3
@@ -37,8 +38,10 @@ def check_up(path: Path, now_us: int) -> Checkup:
         version, newest = db.pragma("user_version"), migrations()[-1][0]
         if version != newest:  # its tables are from another version
             return _file_checkup((size, wal), (version, newest), integrity)
+        checkup = examine(db.cursor(), now_us)
         return replace(
-            examine(db.cursor(), now_us),
+            checkup,
+            nodes=tuple(Presence(str(path)).as_seen(checkup.nodes)),
             size_bytes=size,
             spare_bytes=spare_bytes(db),
             wal_bytes=wal.stat().st_size if wal.exists() else 0,

@@ -18,6 +18,7 @@ from everbell.domain.database.upgrade import Announce, announce_upgrade, unannou
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.errors import RESTORE, translated
+from everbell.stores.sqlite.presence import Presence
 
 APPLICATION_ID = 0x45564231
 """``EVB1`` in the file's header, to recognize databases of other programs."""
@@ -157,6 +158,7 @@ def open_read_only_file(path: str) -> apsw.Connection:
         db = connect(uri, flags)
         try:
             _check_header(db, path)
+            _check_pages(db, path)
             if db.pragma("application_id") != APPLICATION_ID:
                 message = f"{path} is not an Everbell database"
                 raise StoreCorrupt(message, hint="name an Everbell database, or a backup")
@@ -206,6 +208,8 @@ def _prepare(
 ) -> None:
     db.set_busy_timeout(int(busy_timeout_s * 1000))
     _check_header(db, path)
+    if not _is_checked(db, path):
+        _check_pages(db, path)
     moved.refuse(db, path)
     announce_upgrade(upgrade, path, db.pragma("user_version"), migrations()[-1][0])
     db.execute("PRAGMA foreign_keys = ON")
@@ -235,7 +239,7 @@ def _use_log(db: apsw.Connection, busy_timeout_s: float) -> None:
 
 
 def _check_header(db: apsw.Connection, path: str) -> None:
-    """Raise StoreCorrupt if a file is damaged, another program's, or has a newer schema."""
+    """Raise StoreCorrupt if a file is another program's, or has a newer schema."""
     with db:  # one query: another process may be creating the tables
         version = moved.schema_of(db.pragma("user_version"))
         owner = db.pragma("application_id")
@@ -247,8 +251,18 @@ def _check_header(db: apsw.Connection, path: str) -> None:
     if version > newest:
         message = f"{path} has schema version {version}, this Everbell knows {newest}"
         raise StoreCorrupt(message, hint="use the newer everbell, or a backup from before it")
-    pages = db.pragma("page_count") * db.pragma("page_size")
-    if tables and pages <= QUICK_CHECK_MAX_BYTES:
+
+
+def _is_checked(db: apsw.Connection, path: str) -> bool:
+    """Return whether a running node has checked the file, and no upgrade is about to change it."""
+    is_current = db.pragma("user_version") == migrations()[-1][0]
+    return is_current and Presence(path).has_node()
+
+
+def _check_pages(db: apsw.Connection, path: str) -> None:
+    """Read the whole file, unless it is large. Raises StoreCorrupt if it is damaged."""
+    size = db.pragma("page_count") * db.pragma("page_size")
+    if size <= QUICK_CHECK_MAX_BYTES:
         found = db.execute("PRAGMA quick_check(1)").get
         if found != "ok":
             what = str(found).removeprefix("*** in database main ***").strip()

@@ -320,7 +320,7 @@ def orphans(sql: apsw.Cursor, now_us: int, limit: int) -> list[Run]:
     """See RunStore.orphans."""
     found = sql.execute(
         f"SELECT {rows.RUN} FROM runs INDEXED BY runs_active WHERE {_ACTIVE} AND node NOT IN"
-        " (SELECT id FROM nodes WHERE lease_until_us >= ? AND state NOT IN ('dead', 'left'))"
+        f" (SELECT id FROM nodes WHERE lease_until_us >= ? AND {rows.IS_LIVING})"
         " ORDER BY slot_us, job_id, trigger_id LIMIT ?",
         (now_us, limit),
     ).fetchall()

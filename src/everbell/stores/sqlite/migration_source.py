@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import apsw
 from msgspec.structs import replace
@@ -16,22 +17,24 @@ from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.checkup import processes_using
 from everbell.stores.sqlite.connection import APPLICATION_ID, connect, migrate, migrations
 from everbell.stores.sqlite.errors import translated
+from everbell.stores.sqlite.presence import Presence
 from everbell.stores.sqlite.snapshot import TABLES, SqliteSnapshot
 
 _WITH_ROLES = 7
 """The first schema in which nodes have roles."""
 
 
-def describe(sql: apsw.Cursor, where: str, now_us: int) -> Source:
+def describe(sql: apsw.Cursor, where: str, now_us: int, presence: Presence | None = None) -> Source:
     """Return the content of a database, without its users. Raises StoreCorrupt."""
     schema = _schema(sql, where)
     tables = {str(name) for (name,) in sql.execute(TABLES)}
     without_agents = " AND roles NOT LIKE '%agent%'" if schema >= _WITH_ROLES else ""
-    alive = sql.execute(
-        "SELECT name FROM nodes WHERE lease_until_us >= ? AND state NOT IN ('dead', 'left')"
+    leased: list[Any] = sql.execute(
+        "SELECT id, name FROM nodes WHERE lease_until_us >= ? AND state NOT IN ('dead', 'left')"
         f"{without_agents} ORDER BY name",
         (now_us,),
     ).fetchall()
+    killed = presence.died(node_id for node_id, _ in leased) if presence else []
     active = f"SELECT count(*) FROM runs WHERE state IN {rows.ACTIVE_STATES}"
     check = "SELECT value FROM meta WHERE key = 'secret_check'"
     return Source(
@@ -45,7 +48,7 @@ def describe(sql: apsw.Cursor, where: str, now_us: int) -> Source:
         },
         active=int(sql.execute(active).get),
         queued=int(sql.execute("SELECT count(*) FROM runs WHERE state = 'queued'").get),
-        nodes=tuple(str(name) for (name,) in alive),
+        nodes=tuple(name for node_id, name in leased if node_id not in killed),
         users=None,
         secret_check=str(sql.execute(check).get or ""),
         move=decode_move(sql.execute(moved.READ_MARK).get),
@@ -58,7 +61,7 @@ def inspect(path: Path, now_us: int) -> Source:
     Raises NotFoundError, StoreCorrupt, StoreUnavailable.
     """
     with closing(_connected(path)) as db, translated(str(path)):
-        found = describe(db.cursor(), f"sqlite:///{path}", now_us)
+        found = describe(db.cursor(), f"sqlite:///{path}", now_us, Presence(str(path)))
     return replace(found, users=tuple(processes_using(path)))
 
 

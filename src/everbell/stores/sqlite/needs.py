@@ -10,11 +10,8 @@ from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
 from everbell.ports.needs import MovedWait, WaitingRun
 from everbell.stores import needs, rows
-from everbell.stores.sqlite.history import narrowed
 
-_WAITING = needs.waiting_query(
-    narrowed("runs_queued", f"state = 'queued' AND NOT {rows.IS_LATER}", f"due_us, {rows.KEY}"), "?"
-)
+_WAITING = needs.waiting_query("runs INDEXED BY runs_by_waiting_from", "?")
 _ADVANCE = (
     f"UPDATE runs SET due_us = max(?2, slot_us) WHERE ({rows.KEY}) IN"
     " (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?1))"

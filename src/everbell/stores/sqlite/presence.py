@@ -11,9 +11,13 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from weakref import WeakSet
+
+from msgspec.structs import replace
+
+from everbell.domain.records import LIVING, Node
 
 LOCK = "-node-"
 """Separates the name of the database from the node's id in the name of the lock file."""
@@ -47,6 +51,25 @@ class Presence:
     def died(self, node_ids: Iterable[str]) -> list[str]:
         """Return the nodes whose processes have certainly ended."""
         return [node_id for node_id in node_ids if self._is_locked(node_id) is False]
+
+    def as_seen(self, nodes: Sequence[Node]) -> list[Node]:
+        """Return nodes without the rest of their leases, if their processes have ended."""
+        living = (node.id for node in nodes if node.state in LIVING and not node.is_agent)
+        ended = set(self.died(living))
+        return [
+            replace(node, lease_until_us=node.heartbeat_us) if node.id in ended else node
+            for node in nodes
+        ]
+
+    def has_node(self) -> bool:
+        """Return whether the process of some node certainly uses the database."""
+        prefix = f"{self.database.name}{LOCK}"
+        try:
+            names = [path.name for path in self.database.parent.iterdir()]
+        except OSError:
+            return False
+        node_ids = (name.removeprefix(prefix) for name in names if name.startswith(prefix))
+        return any(self._is_locked(node_id) for node_id in node_ids)
 
     def _is_locked(self, node_id: str) -> bool | None:
         """Return whether a node's lock is held; None = unknown."""

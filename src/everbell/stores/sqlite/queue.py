@@ -42,6 +42,10 @@ _WANTED = _ROWS.format(
     "SELECT DISTINCT value ->> 0 AS slot, value ->> 1 AS job, value ->> 2 AS what"
     " FROM json_each(?2)"
 )
+_FIRST_DUE = (
+    "SELECT project_id, due_us FROM runs INDEXED BY runs_queued"
+    f" WHERE state = 'queued' AND due_us <= ? ORDER BY due_us LIMIT {waiting.FEW_DUE}"
+)
 _NEXT_PROJECT = (
     "SELECT project_id, due_us FROM runs WHERE state = 'queued' AND project_id > ?"
     " ORDER BY project_id, due_us LIMIT 1"
@@ -89,13 +93,23 @@ class RunSelector:
         return list(islice(take_turns(queues, self._room), limit))
 
     def _all(self) -> Iterator[ProjectQueue[Key]]:
-        found = self._sql.execute(_NEXT_PROJECT, (0,)).fetchone()
-        while found is not None:
-            project_id, due_us = found
-            yield ProjectQueue(
-                project_id, due_us, self._taking(project_id, self._queue(project_id))
-            )
-            found = self._sql.execute(_NEXT_PROJECT, (project_id,)).fetchone()
+        for project_id, due_us in sorted(self._first_due_us().items()):
+            runs = self._taking(project_id, self._queue(project_id))
+            yield ProjectQueue(project_id, due_us, runs)
+
+    def _first_due_us(self) -> dict[int, int]:
+        """Return when the first run was due, for each project that has due runs."""
+        first_runs: list[Any] = self._sql.execute(_FIRST_DUE, (self._now_us,)).fetchall()
+        if len(first_runs) < waiting.FEW_DUE:
+            return dict(reversed(first_runs))  # reversed, so that a project's first run wins
+        first_due_us: dict[int, int] = {}
+        row: Any = self._sql.execute(_NEXT_PROJECT, (0,)).fetchone()
+        while row is not None:
+            project_id, due_us = row
+            if due_us <= self._now_us:
+                first_due_us[project_id] = due_us
+            row = self._sql.execute(_NEXT_PROJECT, (project_id,)).fetchone()
+        return first_due_us
 
     def _by_keys(self, keys: Iterable[RunKey]) -> Iterator[ProjectQueue[Key]]:
         wanted = rows.json_list((it.slot_us, it.job_id, it.trigger_id) for it in keys)

@@ -17,7 +17,7 @@ from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
-from everbell.ports.store import HeartbeatReply
+from everbell.ports.cluster import NO_END_US, HeartbeatReply
 from everbell.stores.sqlite import (
     claims,
     cluster,
@@ -229,6 +229,18 @@ class SqliteStore(SqlStore):
         if self._presence is not None and not reply.accepted:
             self._presence.forget([node.id])
         return reply
+
+    async def list_nodes(self) -> list[Node]:
+        """See ClusterStore."""
+        return self._as_seen(await self._reader.call(cluster.list_nodes))
+
+    async def current_nodes(self, started_us: int = NO_END_US) -> list[Node]:
+        """See ClusterStore."""
+        nodes = await self._reader.call(lambda sql: cluster.current_nodes(sql, started_us))
+        return self._as_seen(nodes)
+
+    def _as_seen(self, nodes: list[Node]) -> list[Node]:
+        return nodes if self._presence is None else self._presence.as_seen(nodes)
 
     async def leave(self, node_id: str, now_us: int) -> None:
         """See ClusterStore."""

@@ -253,5 +253,5 @@ async def _skipped(store: Store, now_us: int, alerts: Sequence[Job]) -> list[Run
 async def new_alert(services: Services, actor: Actor) -> NotifyAction:
     """Return what a form for an alert starts with: only events that all nodes know."""
     actor.require("read")
-    known = oldest_format(await services.store.list_nodes(), services.clock.now_us())
+    known = oldest_format(await services.store.current_nodes(), services.clock.now_us())
     return without_new_choices(NotifyAction(to=(), on=NEW_ALERT_ON), known)

@@ -22,7 +22,7 @@ async def require_format(services: Services, actor: Actor, what: str, needed: in
     Call it before storing a new field or value. ``what`` names that: "the field `priority`".
     Pass its format as a number, because the default rises with each release.
     """
-    older = older_nodes(await services.store.list_nodes(), services.clock.now_us(), needed)
+    older = older_nodes(await services.store.current_nodes(), services.clock.now_us(), needed)
     if not older:
         return
     # Names of nodes contain those of their machines, which a project's own keys don't see.
@@ -43,7 +43,7 @@ async def refuse_new_parts(
 
     ``changes`` are the wanted definitions, each with the stored one, or None for a new job.
     """
-    known = oldest_format(await services.store.list_nodes(), services.clock.now_us())
+    known = oldest_format(await services.store.current_nodes(), services.clock.now_us())
     if known == FORMAT:
         return
     for wanted, stored in changes:
@@ -55,4 +55,4 @@ async def refuse_new_parts(
 
 async def all_serve(services: Services, needed: int) -> bool:
     """Return whether every node that may get the next request has at least this format."""
-    return only_newer_serve(await services.store.list_nodes(), services.clock.now_us(), needed)
+    return only_newer_serve(await services.store.current_nodes(), services.clock.now_us(), needed)

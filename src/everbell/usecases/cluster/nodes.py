@@ -57,6 +57,12 @@ class ClusterStatus(Record, frozen=True):
     ratio: float | None
 
 
+async def current_nodes(services: Services) -> list[Node]:
+    """Like ``list_nodes``, but without the nodes that are known to have ended."""
+    now_us = services.clock.now_us()
+    return [_as_seen(node, now_us) for node in await services.store.current_nodes()]
+
+
 async def list_nodes(services: Services) -> list[Node]:
     """Return all known nodes.
 

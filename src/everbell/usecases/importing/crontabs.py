@@ -159,7 +159,7 @@ async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
     it = await _prepare(services, actor, paste, only_adds=True)
     bodies = [body | {"owner": str(it.owner)} for body in it.fitted.bodies]
     remarks = list(it.fitted.remarks)
-    older = older_nodes(await services.store.list_nodes(), services.clock.now_us())
+    older = older_nodes(await services.store.current_nodes(), services.clock.now_us())
     if any(not node.format for node in older):
         bodies = crontab_jobs.for_older_nodes(bodies)
         remarks.append(crontab_jobs.OLDER_NODES)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from everbell.domain.errors import StoreError
 from everbell.shapes.records import RunOut
-from everbell.usecases.cluster.nodes import list_nodes
+from everbell.usecases.cluster.nodes import current_nodes
 from everbell.usecases.context import LOCAL, Actor, Services
 from everbell.usecases.runs.events import RunEvents, Subscriber
 
@@ -82,7 +82,7 @@ class Changes:
         """Return a value that differs after any change except those of runs."""
         try:
             latest = await self._services.store.list_audit(None, 1)
-            nodes = await list_nodes(self._services)
+            nodes = await current_nodes(self._services)
         except StoreError as error:
             log.info("changes are reported later: %s", error)
             return known

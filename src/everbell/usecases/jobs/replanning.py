@@ -112,7 +112,7 @@ def _url_of(job: Job) -> str | None:
 async def _replanned(
     services: Services, old: Job, new: Job, now_us: int, *, ranges: bool
 ) -> Carried:
-    older = older_nodes(await services.store.list_nodes(), now_us, READS_PINS)
+    older = older_nodes(await services.store.current_nodes(), now_us, READS_PINS)
 
     async def one(old: Job, new: Job) -> Carried:
         can_pin = not await _needs_job(services, older, old)

@@ -29,7 +29,8 @@ from everbell.domain.jobs.edits import restarted, without_pins
 from everbell.domain.jobs.job_rules import schedule_problem
 from everbell.domain.machines.machines import host_in, is_isolated, label_wanted
 from everbell.domain.machines.no_machine import no_machine_texts
-from everbell.domain.records import LIVING, Node
+from everbell.domain.machines.takers import is_live_worker
+from everbell.domain.records import Node
 from everbell.ports.observer import Change
 from everbell.ports.store import JobFilter, NewJob, Store
 from everbell.shapes.job import Draft
@@ -47,9 +48,10 @@ async def keep_copies(
 ) -> None:
     """Update the copies every 2 seconds until cancelled; ``awake`` waits while nothing changes."""
     logged: set[tuple[str, int, str]] = set()
+    settled: dict[int, int] = {}
     while True:
         try:
-            for template, name, error in await update_copies(services):
+            for template, name, error in await update_copies(services, settled):
                 if (template.uuid, template.version, name) not in logged:
                     logged.add((template.uuid, template.version, name))
                     log.warning("can't create job %s: %s", name, error.message)
@@ -60,10 +62,13 @@ async def keep_copies(
         await services.clock.sleep(PERIOD_S)
 
 
-async def update_copies(services: Services) -> list[tuple[Job, str, UserError]]:
+async def update_copies(
+    services: Services, settled: dict[int, int] | None = None
+) -> list[tuple[Job, str, UserError]]:
     """Create, change, disable and delete copies; return those that can't be created, and why.
 
     The copy for a machine that was removed, or has lost its label, is disabled; its runs are kept.
+    A poll passes the same ``settled`` each time, which gets the versions of the updated jobs.
     """
     bound = [job async for job in all_jobs(services.store, JobFilter(on_each=True))]
     # Leave a job and its copies to other nodes if this one can't read one of them.
@@ -72,7 +77,9 @@ async def update_copies(services: Services) -> list[tuple[Job, str, UserError]]:
     templates = {job.id: job for job in bound if job.definition.on_each}
     left = {(job.copy_of, job.definition.run_on): job for job in bound if job.copy_of}
     refused: list[tuple[Job, str, UserError]] = []
-    nodes = await services.store.list_nodes() if templates else []
+    versions = {job.id: job.version for job in bound}
+    is_settled = versions == settled
+    nodes = await _nodes_for(services.store, bound, is_settled=is_settled) if templates else []
     # An older node makes copies for all agents, and would enable those that this one disables.
     is_exact = not older_nodes(nodes, services.clock.now_us(), 1)
     latest = _machines(nodes)
@@ -97,7 +104,23 @@ async def update_copies(services: Services) -> list[tuple[Job, str, UserError]]:
                 await jobs.delete(services, MACHINES, copy.id)
             elif copy.enabled:
                 await jobs.set_enabled(services, MACHINES, copy.id, enabled=False)
+    if settled is not None:
+        settled.clear()
+        settled.update(versions)
     return refused
+
+
+async def _nodes_for(store: Store, bound: Iterable[Job], *, is_settled: bool) -> list[Node]:
+    """Return the nodes that decide about copies, if possible without the many that have ended.
+
+    Those only matter for machines that are off: if one has a copy, or a changed job may need one.
+    """
+    if is_settled:
+        nodes = await store.current_nodes()
+        running = {f"host={host}" for host in _machines(nodes)}
+        if all(job.definition.run_on in running for job in bound if job.copy_of and job.enabled):
+            return nodes
+    return await store.list_nodes()
 
 
 def wanted_copies(template: Job, machines: Mapping[str, Iterable[str]]) -> dict[str, Definition]:
@@ -157,8 +180,14 @@ async def without_machine(
     Returns nothing if no node is running, because then all jobs wait.
     """
     bound = [job for job in jobs if job.run_on]
-    nodes = await store.list_nodes() if bound else []
-    return no_machine_texts(bound, nodes, now_us, project_id)
+    nodes = await store.current_nodes() if bound else []
+    if not nodes:
+        return {}
+    has_worker = any(is_live_worker(node, now_us) for node in nodes)
+    if has_worker and not no_machine_texts(bound, nodes, now_us, project_id):
+        return {}
+    # Only the reasons need the nodes that have ended, such as an agent that is offline.
+    return no_machine_texts(bound, await store.list_nodes(), now_us, project_id)
 
 
 async def other_user(store: Store) -> list[str]:
@@ -167,8 +196,7 @@ async def other_user(store: Store) -> list[str]:
     They were imported while commands ran as the user of the node. Where ``execution.user`` or
     ``execution.project_uids`` is set, an import stores the user.
     """
-    nodes = await store.list_nodes()
-    apart = any(is_isolated(node.labels) for node in nodes if node.state in LIVING)
+    apart = any(is_isolated(node.labels) for node in await store.current_nodes())
     if not apart:
         return []
     return [

@@ -1,0 +1,41 @@
+"""No poll grows with the data: a hundred times as much costs at most twice as much."""
+
+import asyncio
+
+import psycopg
+import pytest
+
+from support.idle_costs import Amounts, copy_to_postgres, observe, rows_read
+
+pytestmark = pytest.mark.slow
+
+SMALL = Amounts()
+LARGE = Amounts(*(100 * amount for amount in SMALL))
+
+
+def assert_at_most_twice(small, large):
+    """Compare the costs of each activity, and name the verbs of the store that grew."""
+    for activity, before in small.items():
+        after = large[activity]
+        assert before.total() > 0
+        assert after.total() <= 2 * before.total(), (activity, (after - before).most_common(3))
+
+
+def test_on_sqlite(tmp_path):
+    def steps(name, amounts):
+        return {key: activity.steps for key, activity in observe(tmp_path / name, amounts).items()}
+
+    assert_at_most_twice(steps("small.db", SMALL), steps("large.db", LARGE))
+
+
+@pytest.mark.server
+def test_on_postgresql(tmp_path, postgres_server):
+    def rows(name, amounts):
+        activities = observe(tmp_path / name, amounts)
+        url = postgres_server.url(postgres_server.new_database())
+        asyncio.run(copy_to_postgres(tmp_path / name, url))
+        with psycopg.connect(url, autocommit=True) as connection:
+            connection.execute("VACUUM ANALYZE")  # otherwise, autovacuum could change the plans
+        return {key: asyncio.run(rows_read(url, each.calls)) for key, each in activities.items()}
+
+    assert_at_most_twice(rows("small.db", SMALL), rows("large.db", LARGE))
