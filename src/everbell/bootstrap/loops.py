@@ -95,7 +95,7 @@ def _take_state() -> _AsyncState:
     # asyncio exports the functions with an underscore for the authors of event loops.
     loop = asyncio._get_running_loop()  # noqa: SLF001
     task = None if loop is None else asyncio.current_task(loop)
-    if task is not None:
+    if loop is not None and task is not None:
         # Since Python 3.14, no loop of this thread can run a task while another task is current.
         asyncio._leave_task(loop, task)  # noqa: SLF001
     # Through these hooks, a loop adopts async generators. It closes them when it ends.
