@@ -30,7 +30,10 @@ need msmtp msmtp
 need rsync rsync
 need curl curl
 need chromium-headless-shell chromium-headless-shell
-[ -z "${DEEP:-}" ] || need uwsgi_python3 uwsgi-plugin-python3 # only for `make test-deep`
+if [ -n "${DEEP:-}" ]; then # only for `make test-deep`
+    need uwsgi_python3 uwsgi-plugin-python3
+    .venv/bin/python scripts/setup_newest.py .venv/newest
+fi
 
 [ -n "$missing" ] || exit 0
 if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null 2>&1; then

@@ -12,6 +12,19 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 PROJECT = Path(__file__).resolve().parent.parent / "pyproject.toml"
+HOSTS = (
+    "Flask==2.3.0",
+    "Werkzeug==2.3.0",
+    "gevent==23.9.1",
+    "gunicorn==21.2.0",
+    "loguru==0.7.0",
+    "opentelemetry-instrumentation-aiohttp-client==0.51b0",
+    "opentelemetry-instrumentation-requests==0.51b0",
+    "sentry-sdk==2.0.0",
+)
+"""The oldest tested versions of what an application may have. Everbell sets no bounds for them."""
+TOOLS = ("hypothesis", "psycopg[binary]", "pytest", "pytest-asyncio", "pytest-timeout")
+"""What the tests of private parts need to run in another environment."""
 
 
 def lowest_versions() -> str:
@@ -30,7 +43,8 @@ def lowest_versions() -> str:
 
 def main(directory: Path) -> None:
     """Create the environment, unless it is up to date."""
-    pins, stamp = lowest_versions(), directory / "requirements.txt"
+    pins = lowest_versions() + "".join(f"{package}\n" for package in (*HOSTS, *TOOLS))
+    stamp = directory / "requirements.txt"
     if stamp.is_file() and stamp.read_text() == pins:
         return
     print(f"installing the lowest allowed versions of the dependencies into {directory}")

@@ -1,4 +1,8 @@
-"""Everbell with the lowest versions of its dependencies and extras that pyproject.toml allows."""
+"""Everbell with the lowest versions of its dependencies and extras that pyproject.toml allows.
+
+The tests of other libraries' private parts also run here, and in `make test-deep` on the newest
+Python. With the newest libraries, they run like all other tests.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,7 @@ from threading import Thread
 
 import pytest
 
+from support.effort import EFFORT
 from support.free_ports import free_port
 from support.nodes import STEADY_NODE, until
 from support.offline.loopback_only import python_path
@@ -20,6 +25,30 @@ from support.pages import ROOT
 from support.redis_server import RedisServer
 
 PYTHON = Path(sys.prefix) / "lowest/bin/python"
+NEWEST_PYTHON = Path(sys.prefix) / "newest/bin/python"
+AT_EXIT = "test_a_job_can_use_threads_and_start_runs_while_its_program_exits"
+# If a library changed one of its private parts, only these tests would notice.
+OF_DEPENDENCIES = (
+    # aiohttp's `_factory`, and its repetition of requests
+    "contract/executors/test_http.py::test_headers_can_have_64_kib",
+    "contract/executors/test_exchange.py",
+    "integration/client/test_repetition.py::test_aiohttp_does_not_repeat_a_deletion",
+    # uvicorn's protocol and server
+    "unit/api/test_connections.py",
+    "integration/api/test_uvicorn_hooks.py",
+)
+OF_HOSTS = (
+    # how Sentry and OpenTelemetry trace aiohttp
+    "integration/python/test_instrumented.py",
+    # the modules of gunicorn, Werkzeug and Flask; `load_wsgi`
+    "integration/python/test_process_roles.py",
+    # loguru's module; Python's `_initializing`
+    "integration/python/test_optional_libraries.py",
+    # asyncio's running loop and task
+    "integration/python/test_gevent.py",
+    # threading's `_register_atexit`
+    f"e2e/test_python_programs.py::{AT_EXIT}",
+)
 IMPORT_ALL = """
 import importlib, pkgutil, django, everbell
 django.setup()
@@ -186,3 +215,27 @@ def test_a_wrong_option_is_reported_as_such(tmp_path):
 def test_the_shell_completes_a_command_of_a_group(tmp_path):
     asked = {"_EVERBELL_COMPLETE": "bash_complete", "COMP_WORDS": "everbell job cre"}
     assert "create" in python(tmp_path, "-m", "everbell", COMP_CWORD="2", **asked)
+
+
+def run_tests(interpreter, names, directory):
+    assert interpreter.exists(), f"{interpreter} is missing; `make test-deep` installs it"
+    tests = [f"tests/{name}" for name in names]
+    options = ["-q", "-p", "no:cacheprovider", f"--basetemp={directory / 'tests'}"]
+    command = [interpreter, "-m", "pytest", *options, *tests]
+    done = subprocess.run(
+        command, cwd=ROOT, env=environment(directory), capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_private_parts_of_dependencies_have_their_effect(tmp_path):
+    run_tests(PYTHON, OF_DEPENDENCIES, tmp_path)
+
+
+if EFFORT > 1:
+
+    def test_the_private_parts_of_old_hosts_have_their_effect(tmp_path):
+        run_tests(PYTHON, OF_HOSTS, tmp_path)
+
+    def test_the_private_parts_have_their_effect_on_the_newest_python(tmp_path):
+        run_tests(NEWEST_PYTHON, OF_DEPENDENCIES + OF_HOSTS, tmp_path)

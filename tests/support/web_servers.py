@@ -13,6 +13,7 @@ import psycopg
 from support.free_ports import free_port
 from support.nodes import PATIENT_SERVERS, until
 from support.offline.loopback_only import python_path
+from support.pages import ROOT
 
 
 class WebServer:
@@ -26,7 +27,7 @@ class WebServer:
             **os.environ,
             **PATIENT_SERVERS,
             "HOME": str(directory),
-            "PYTHONPATH": python_path(directory),
+            "PYTHONPATH": python_path(directory, ROOT / "src"),
             "EVERBELL_DATABASE_URL": url,
             "EVERBELL_SECRET_KEY": "ab" * 32,
             **env,

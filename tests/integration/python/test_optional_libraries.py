@@ -78,6 +78,8 @@ def test_libraries_are_used_only_once_their_import_has_ended(tmp_path):
     sources = Path(everbell.__file__).parent.rglob("*.py")
     libraries = {name for source in sources for name in LOOKUP.findall(source.read_text())}
     assert libraries >= {"gevent.monkey", "loguru", "sentry_sdk"}
+    # Since Python 3.15, the import of a module waits until that of its package has ended.
+    libraries -= {name.rpartition(".")[0] for name in libraries}
     (tmp_path / "shop.py").write_text(PROGRAM)
     command = [sys.executable, "shop.py", *sorted(libraries)]
     ended = subprocess.run(command, cwd=tmp_path, text=True, capture_output=True)
