@@ -20,7 +20,7 @@ from typing import Any, Literal
 
 from everbell.bootstrap.loops import run_in_new_loop
 from everbell.core.attempts.functions import is_child_of_run
-from everbell.domain.errors import ConfigError, ConflictError
+from everbell.domain.errors import ConfigError, ConflictError, EverbellError
 from everbell.integrations import servers
 from everbell.integrations.host import Host
 
@@ -142,7 +142,9 @@ class Background:
             except Exception as error:
                 problem = "; ".join(filter(None, (str(error), getattr(error, "hint", ""))))
                 text = "the node inside %s can't start: %s"
-                log.critical(text, self._app.name, problem, exc_info=True)
+                # Sentry would send the variables of a traceback, such as the database's password.
+                is_bug = not isinstance(error, EverbellError)
+                log.critical(text, self._app.name, problem, exc_info=is_bug)
                 self._set("running", problem or type(error).__name__)
             finally:
                 self._has_ended.set()

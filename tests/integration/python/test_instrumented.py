@@ -198,5 +198,5 @@ def test_each_session_of_the_node_is_untraced():
         text = path.read_text()
         if text.count("ClientSession(") > text.count("untraced("):
             traced.add(str(path.relative_to(source)))
-    # The client's requests are the application's. The addresses of rqlite have no secret.
-    assert traced <= {"client/aio/transport.py", "stores/rqlite/client.py"}
+    # The client's requests are the application's.
+    assert traced <= {"client/aio/transport.py"}

@@ -15,6 +15,7 @@ import aiohttp
 import msgspec
 
 from everbell.config.addresses import RqliteAddress
+from everbell.core.libraries import untraced
 from everbell.domain.cluster.replication import Replication
 from everbell.domain.errors import (
     ConfigError,
@@ -150,12 +151,13 @@ class Client:
         if address.username:
             login = f"{address.username}:{address.password}".encode()
             headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
-        self._session = aiohttp.ClientSession(
+        session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(ssl=tls or True, limit=64),
             headers=headers,
             timeout=aiohttp.ClientTimeout(total=ANSWER_S, sock_connect=1.0),
             trust_env=False,
         )
+        self._session = untraced(session)
 
     @property
     def where(self) -> str:
