@@ -141,7 +141,8 @@ async def store_contents(store: Store) -> dict[str, object]:
         "attempts": [await store.attempts(key) for key in keys],
         "output": [await store.read_output(key, 1, 0, 10**6) for key in keys],
         "audit": await store.list_audit(None, 100),
-        "nodes": await store.list_nodes(),
+        # On SQLite, a lease ends with the process that held it. A move compares the column itself.
+        "nodes": [replace(node, lease_until_us=0) for node in await store.list_nodes()],
         "meta": await store.meta("secret_check"),
         "remembered": await store.remember("scope", "key", b"new", NOW),
         "due": await store.due(NOW + DAY, 100),
