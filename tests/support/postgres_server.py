@@ -79,9 +79,14 @@ def _templates() -> Path:
 
 
 class PostgresServer:
-    """A database cluster in a temporary directory. ``durable`` keeps fsync on."""
+    """A database cluster in a temporary directory. ``durable`` keeps fsync on.
 
-    def __init__(self, *, durable: bool = False, settings: Sequence[str] = ()) -> None:
+    With the URL of a ``primary``, it is a standby that streams from there.
+    """
+
+    def __init__(
+        self, *, durable: bool = False, settings: Sequence[str] = (), primary: str = ""
+    ) -> None:
         self._bin = programs()
         self._user = server_user()
         self.directory = Path(tempfile.mkdtemp(prefix="everbell-postgres-"))
@@ -93,7 +98,11 @@ class PostgresServer:
         self._databases = 0
         self._emptied: list[str] = []
         try:
-            self._create_data()
+            if primary:
+                where = ("-d", primary, "-D", str(self.data))
+                self._run("pg_basebackup", *where, "-R", "-c", "fast", "--no-sync")
+            else:
+                self._create_data()
             (self.data / "pg_hba.conf").write_text(_ACCESS)
             self.start()
         except BaseException:
@@ -144,11 +153,24 @@ class PostgresServer:
         """Stop the server; ``immediate`` is a crash."""
         self._run("pg_ctl", "stop", "-w", "-s", "-m", mode, "-D", str(self.data), check=False)
 
+    def _processes(self) -> list[psutil.Process]:
+        main = psutil.Process(int((self.data / "postmaster.pid").read_text().split()[0]))
+        return [*main.children(recursive=True), main]
+
+    def freeze(self) -> None:
+        """Suspend the server. The system still accepts connections, but nothing answers."""
+        self._processes()[-1].suspend()  # first, so that it starts no further process
+        for process in self._processes():
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.suspend()
+
+    def promote(self) -> None:
+        """Make a standby the primary."""
+        self._run("pg_ctl", "promote", "-w", "-s", "-D", str(self.data))
+
     def kill(self) -> None:
         """Kill the server's processes, all at once, as a power cut would."""
-        pid = int((self.data / "postmaster.pid").read_text().split()[0])
-        main = psutil.Process(pid)
-        found = [*main.children(recursive=True), main]
+        found = self._processes()
         for one in found:
             with contextlib.suppress(psutil.NoSuchProcess):
                 one.kill()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -13,6 +14,7 @@ import asyncpg
 
 from everbell.domain.errors import ConfigError, DatabaseOutdated
 from everbell.stores.postgres.errors import NoSession
+from everbell.stores.postgres.hosts import hosts_of
 from everbell.stores.postgres.url import DriverUrl, for_driver, unusable
 
 SCHEMA = "everbell"
@@ -134,8 +136,9 @@ async def connect(target: Target, trust: ssl.SSLContext | None, *, is_first: boo
         settings["default_transaction_read_only"] = "on"
     # The server cuts longer names, with a notice.
     name = f"everbell {target.name:.49}".strip()
+    log_in = partial(hosts_of(target.url).connect, partial(_log_in, trust=trust, name=name))
     try:
-        con = await _log_in(url, trust, name)
+        con = await log_in()
     except ValueError as error:
         if not is_first or isinstance(error, ssl.SSLError):
             raise
@@ -148,7 +151,7 @@ async def connect(target: Target, trust: ssl.SSLContext | None, *, is_first: boo
             # Before the settings: in a shared session, they would reach other programs.
             is_pooled = is_first and await _backend(con) != con.get_server_pid()
         if is_pooled:
-            await _require_own_session(con, await _log_in(url, trust, name), target.where)
+            await _require_own_session(con, await log_in(), target.where)
         # Poolers refuse these settings as part of the login, or drop them.
         statements = "; ".join(f"SET {key} = '{value}'" for key, value in settings.items())
         await con.execute(statements, timeout=QUICK_S)

@@ -84,6 +84,7 @@ class Presence:
         self._own_ids: set[str] = set()
         self._on_notify: Callable[[], None] | None = None
         self._listening = False
+        self._is_in_doubt = False
         self._lost = ""
         self._unverified_since: float | None = None
         self._losses = 0
@@ -131,6 +132,14 @@ class Presence:
         """Note that the row with this key still counted as alive."""
         if self.key(node_id) == presence:
             self._unverified_since = None
+
+    def check_soon(self) -> None:
+        """Test the session, because heartbeats work again and may reach another server now.
+
+        A standby that has taken over doesn't have the lock, and a frozen primary never says so.
+        """
+        self._is_in_doubt = True
+        self._wake.set()
 
     def listen(self, on_notify: Callable[[], None] | None) -> None:
         """Call ``on_notify`` for notifications of other processes; None = stop."""
@@ -253,6 +262,9 @@ class Presence:
         try:
             async with self._session_lock:
                 await self._join()
+                if self._is_in_doubt:
+                    self._is_in_doubt = False
+                    await self._con.execute("SELECT", timeout=LIVENESS_TIMEOUT_S)
                 await self._lock()
                 await self._update_listener()
         except FAILURES:

@@ -5,6 +5,7 @@ The driver sends every parameter that it doesn't know to the server, as a settin
 
 from __future__ import annotations
 
+import itertools
 import os
 from typing import NamedTuple
 from urllib.parse import unquote_plus, urlencode
@@ -39,7 +40,7 @@ _FILES = ("sslcert", "sslcrl", "sslkey", "sslrootcert")
 
 
 class DriverUrl(NamedTuple):
-    """A URL without its query, the parameters for the driver, and the time limit to connect.
+    """A URL without its query, the parameters for the driver, and the time limit for each host.
 
     ``trusts_system``: the server is verified with the certificates of the operating system.
     """
@@ -53,6 +54,29 @@ class DriverUrl(NamedTuple):
     def text(self) -> str:
         """The whole URL."""
         return f"{self.base}?{urlencode(self.parameters)}" if self.parameters else self.base
+
+    def for_each_host(self) -> list[DriverUrl]:
+        """Return one URL for each of its hosts, in their order.
+
+        They may stand before the path, or in the parameters ``host`` and ``port``.
+        """
+        scheme, _, rest = self.base.partition("://")
+        authority, slash, database = rest.partition("/")
+        login, at, addresses = authority.rpartition("@")
+        if "," in os.environ.get("PGPORT", ""):
+            return [self]  # the driver pairs those ports with the whole list
+        if addresses:
+            before, after = f"{scheme}://{login}{at}", f"{slash}{database}"
+            return [self._replace(base=before + each + after) for each in addresses.split(",")]
+        hosts = self.parameters.get("host", "").split(",")
+        ports = self.parameters.get("port", "").split(",")
+        if len(hosts) == 1 or len(ports) not in {1, len(hosts)}:
+            return [self]
+        urls = []
+        for host, port in zip(hosts, itertools.cycle(ports), strict=False):
+            parameters = {**self.parameters, "host": host, **({"port": port} if port else {})}
+            urls.append(self._replace(parameters=parameters))
+        return urls
 
     def check_files(self) -> None:
         """Raise ConfigError if a file can't be read. The driver's error doesn't name it."""
