@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from everbell.domain.cluster.placement import SHARDS, shard_of, weight
 from everbell.domain.cluster.resources import NO_USES, Uses
 from everbell.domain.job import US
-from everbell.domain.ledger.decision import Decision
+from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.ports.clock import Clock
 from everbell.ports.store import Finish
 
@@ -22,8 +22,6 @@ INACTIVE_S = 600.0
 """A job without decisions for this long, and for three of its periods, weighs nothing."""
 CHECKED_PER_CALL = 5000
 """How many jobs one call checks for inactivity."""
-INHERITED_ESTIMATE_S = 7200.0
-"""The previous owner's estimate for a shard is used for this long, or until its jobs ran here."""
 MIN_SHARD_CHANGE = 0.25
 """A shard's weight is reported when it changes by this fraction,"""
 MIN_TOTAL_CHANGE = 0.005
@@ -54,13 +52,13 @@ class _Resource:
 
     def __init__(self) -> None:
         self.sums = [0.0] * SHARDS
-        self.inherited: dict[int, tuple[float, float]] = {}
+        self.inherited: dict[int, float] = {}
         self.reported: dict[int, float] = {}
 
-    def amounts(self, now: float) -> dict[int, float]:
+    def amounts(self) -> dict[int, float]:
         amounts = {shard: load for shard, load in enumerate(self.sums) if load > 0}
-        for shard, (load, since) in list(self.inherited.items()):
-            if now - since > INHERITED_ESTIMATE_S or amounts.get(shard, 0.0) >= load:
+        for shard, load in list(self.inherited.items()):
+            if amounts.get(shard, 0.0) >= load:
                 del self.inherited[shard]
             else:
                 amounts[shard] = load
@@ -147,12 +145,27 @@ class Loads:
         self, taken: Collection[int], stored: Mapping[int, float], uses: Uses = NO_USES
     ) -> None:
         """Start with the ``stored`` weights, and the stored uses, of new shards of this node."""
-        now = self._clock.monotonic()
         for resource, amounts in zip(self._resources, (stored, *uses), strict=True):
             for shard in taken:
                 if amounts.get(shard, 0.0) > 0:
-                    resource.inherited[shard] = (amounts[shard], now)
+                    resource.inherited[shard] = amounts[shard]
                     resource.reported[shard] = amounts[shard]
+
+    def inherited_shards(self) -> set[int]:
+        """Return the shards that still count with the estimate of their previous owner."""
+        return {shard for resource in self._resources for shard in resource.inherited}
+
+    def end_estimates(self, shards: Collection[int], planned: Iterable[DueJob]) -> None:
+        """Drop the inherited estimates of shards, unless a planned job has yet to run here."""
+        awaited = {shard_of(job.id) for job in planned if not self._has_run(job)}
+        for resource in self._resources:
+            for shard in set(shards) - awaited:
+                resource.inherited.pop(shard, None)
+
+    def _has_run(self, planned: DueJob) -> bool:
+        job = self._jobs.get(planned.id)
+        # A node never learns the duration of a run that another node executes.
+        return job is not None and (job.mean is not None or not planned.active)
 
     def disown(self, lost: set[int]) -> None:
         """Forget shards that belong to other nodes now."""
@@ -165,14 +178,12 @@ class Loads:
 
     def weights(self) -> dict[int, float]:
         """Return the weight of each known shard; forget inactive jobs."""
-        now = self._clock.monotonic()
-        self._forget_inactive(now)
-        return self._resources[0].amounts(now)
+        self._forget_inactive(self._clock.monotonic())
+        return self._resources[0].amounts()
 
     def uses(self) -> Uses:
         """Return the CPU and the memory of each shard for which they are known."""
-        now = self._clock.monotonic()
-        return Uses(*(resource.amounts(now) for resource in self._resources[1:]))
+        return Uses(*(resource.amounts() for resource in self._resources[1:]))
 
     def changed(self, shards: Collection[int]) -> dict[int, float]:
         """Return the weights of those shards of which some resource needs a new report."""

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.cluster.placement import SHARDS, NodeCapacity, place, places
 from everbell.domain.cluster.resources import NO_USES, USES_FORMAT
+from everbell.domain.job import US
 from everbell.domain.records import LIVING, Node
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
@@ -29,6 +30,12 @@ STEADY_S = 15.0
 """A change of a node's capacity counts after it has lasted this long."""
 REPORT_S = 10.0
 """How often nodes report the loads of their shards, and the oldest scheduler compares them."""
+ESTIMATES_S = 7200.0
+"""How often a node checks which inherited estimates it still needs. That may read all jobs."""
+LONGEST_PERIOD_US = 32 * 86_400 * US
+"""An estimate doesn't wait for a job that is rarer than monthly: it may be that of deleted jobs."""
+PLANNED_MAX = 10_000
+"""How many jobs that check reads. With more of them, no single estimate matters much."""
 UNEVEN_S = REPORT_S + 2.0
 """Shards move after the loads have been uneven for this long: by then, every node has reported."""
 
@@ -70,6 +77,7 @@ class Placement(Service):
         self._steady: dict[str, tuple[float, float, float]] = {}
         self._reported_at = -REPORT_S
         self._renew_at = -REPORT_S
+        self._check_estimates_at = math.inf
         self._rebalance_at = math.inf
         # The last capacities, loads and owners for which no shard had to move.
         self._even: tuple[object, ...] = ()
@@ -229,11 +237,23 @@ class Placement(Service):
         taken = after - before
         if taken and share is not None:
             self._loads.own(taken, await self._store.shard_loads(), await self._store.shard_uses())
+            first_check_at = self.clock.monotonic() + ESTIMATES_S
+            self._check_estimates_at = min(self._check_estimates_at, first_check_at)
         self.share = share
         self._handed_over = (self._handed_over | before) - after
         self._handover_ends_s = self.clock.monotonic() + self._handover_s
         shards = tuple(sorted(after | self._handed_over))
         self._run_loop.set_share(share and replace(share, shards=shards))
+
+    async def _end_estimates(self) -> None:
+        """Let what was measured here count for the shards whose jobs have all run here."""
+        if shards := self._loads.inherited_shards():
+            until_us = self.clock.now_us() + LONGEST_PERIOD_US
+            # No slot is this late, so the share gets none from other shards.
+            share = Share(shards=tuple(sorted(shards)), behind_us=until_us)
+            planned = await self._store.due(until_us, PLANNED_MAX, share, labels=())
+            self._loads.end_estimates(shards, planned)
+        self._check_estimates_at = self.clock.monotonic() + ESTIMATES_S
 
     async def _report(self) -> None:
         """Store the load of this node's shards if it has changed."""
@@ -241,6 +261,8 @@ class Placement(Service):
         if now - self._reported_at < REPORT_S:
             return
         self._reported_at = now
+        if now >= self._check_estimates_at:
+            await self._end_estimates()
         changed = self._loads.changed(sorted(_shards(self.share)))
         if changed:
             uses = self._loads.uses()

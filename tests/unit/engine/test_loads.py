@@ -6,10 +6,10 @@ import pytest
 
 from everbell.domain.cluster.placement import SHARDS, UNKNOWN_S, weight
 from everbell.domain.job import US
-from everbell.domain.ledger.decision import Claim, Decision, SlotDecision
+from everbell.domain.ledger.decision import Claim, Decision, DueJob, SlotDecision
 from everbell.domain.run import Run, RunKey
 from everbell.engine import loads as module
-from everbell.engine.loads import INACTIVE_S, INHERITED_ESTIMATE_S, Loads
+from everbell.engine.loads import INACTIVE_S, Loads
 from everbell.ports.store import Finish
 from support.hand_clock import BASE_US as BASE
 from support.hand_clock import HandClock
@@ -143,6 +143,16 @@ def test_a_shard_that_came_weighs_what_its_owner_before_said(
     assert loads.changed((4, 5)) == {}
     loads.decided([decision(4, 36.0)])
     assert loads.weights()[4] == pytest.approx(100 * UNKNOWN_S)
-    loads.own((6,), {6: 50.0})
-    clock.at += INHERITED_ESTIMATE_S + 1
-    assert 6 not in loads.weights()
+
+
+def test_an_estimate_lasts_until_the_jobs_of_its_shard_have_run_or_are_gone(loads: Loads) -> None:
+    has_run, still_runs, has_not_run, deleted = shards = (1, 2, 3, 4)
+    loads.own(shards, dict.fromkeys(shards, 5000.0))
+    loads.decided([decision(has_run, 36.0), decision(still_runs, 36.0)])
+    planned = [
+        DueJob(id=job_id, version=1, project_id=1, next_slot_us=0, active=int(job_id == still_runs))
+        for job_id in (has_run, still_runs, has_not_run)
+    ]
+    loads.end_estimates(shards, planned)
+    assert loads.inherited_shards() == {still_runs, has_not_run}
+    assert deleted not in loads.weights()
