@@ -101,3 +101,14 @@ def test_only_commands_that_set_up_a_server_make_the_tables(everbell, postgres_s
     assert "is gone" in everbell("doctor", **typo).stdout
     assert everbell("init", "--new", **typo).returncode == 0
     assert everbell("project", "list", **typo).returncode == 0
+
+
+def test_a_table_with_the_wrong_owner_is_named_with_its_repair(everbell, postgres_server, url):
+    name = url.rpartition("/")[2]
+    postgres_server.sql("CREATE ROLE earlier_admin")
+    postgres_server.sql("ALTER TABLE everbell.lingering OWNER TO earlier_admin", name)
+    findings = json.loads(everbell("doctor", "--json").stdout)["data"]
+    [finding] = [finding for finding in findings if finding["what"] == "tables"]
+    assert "table lingering" in finding["found"]
+    postgres_server.sql(finding["hint"].partition(": ")[2], name)
+    assert "wrong owner" not in everbell("doctor").stdout

@@ -28,6 +28,8 @@ class Checkup(Record, frozen=True):
     ``ahead``: jobs with slots that a clock that was ahead recorded as missed, skipped or waiting;
     ``early``: jobs that ran for a slot in the future. ``without_exec``: credentials of one
     project that lost the right to store some of its jobs when the scope ``exec`` was introduced.
+    ``wrong_owner``: objects in PostgreSQL that another role owns than the jobs; ``owner_repair``
+    has the statements that change that.
     """
 
     schema: int
@@ -49,4 +51,6 @@ class Checkup(Record, frozen=True):
     early: Names = Names()
     holds: Names = Names()
     without_exec: Names = Names()
+    wrong_owner: Names = Names()
+    owner_repair: str = ""
     interpreters: tuple[str, ...] = ()

@@ -85,7 +85,7 @@ async def test_a_missing_right_is_named_with_what_to_grant(
     with pytest.raises(StoreUnavailable, match=said) as caught:
         await PostgresStore.open(server.url(name, "node_role"))
     # What is said helps when it is done.
-    for statement in caught.value.hint.removeprefix("as the owner: ").split(";"):
+    for statement in caught.value.hint.removeprefix("as owner_role: ").split(";"):
         server.sql(statement, name)
     store = await PostgresStore.open(server.url(name, "node_role"))
     await store.close()

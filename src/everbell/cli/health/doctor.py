@@ -243,6 +243,10 @@ def _server(loaded: Loaded) -> Iterable[Finding]:
         return
     yield Finding(OK, "database", found.server)
     yield from _schema(found)
+    if found.wrong_owner.count:
+        names = ", ".join(found.wrong_owner.names)
+        text = f"{found.wrong_owner.count} with the wrong owner, which can stop nodes: {names}"
+        yield Finding(WARN, "tables", text, found.owner_repair)
     limit = loaded.settings.node.max_clock_offset
     if abs(found.clock_offset_s) > limit:
         text = f"the database server's clock differs by {found.clock_offset_s:+.3f} s"

@@ -11,11 +11,11 @@ from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.ports.clock import Clock
 from everbell.stores import rows
-from everbell.stores.postgres import cluster
+from everbell.stores.postgres import cluster, ownership
 from everbell.stores.postgres.connection import Target, Tls, connect, context
 from everbell.stores.postgres.errors import translate, translate_refusal
 from everbell.stores.postgres.rewind import NEVER_RAN
-from everbell.stores.postgres.schema import check_schema, migrations
+from everbell.stores.postgres.schema import check_schema, migrations, own_names, require_rights
 from everbell.stores.postgres.session import FAILURES, Sql
 
 _OF_RUNS = (
@@ -83,11 +83,16 @@ async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
     before = clock.now_us()
     at_us = int(await con.fetchval("SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint"))
     now = clock.now_us()
+    strays = await ownership.find_strays(con, own_names())
+    if strays:
+        await require_rights(con, where)  # its error has the repair, unlike that of a query below
     known = Checkup(
         schema=found,
         newest=newest,
         server=f"PostgreSQL {con.get_server_version().major} at {where}",
         clock_offset_s=(at_us - (before + now) / 2) / US,
+        wrong_owner=Names(count=len(strays), names=tuple(stray.name for stray in strays[:NAMES])),
+        owner_repair=ownership.repair_hint(strays),
     )
     if found != newest:  # its tables are from another version, or missing
         return known

@@ -25,7 +25,8 @@ from everbell.ports.migration import Sequences, Snapshot, Source
 from everbell.stores.postgres.cluster import LEASE
 from everbell.stores.postgres.errors import MOVED
 from everbell.stores.postgres.migration_session import STEP_S, MigrationSession, read_mark
-from everbell.stores.postgres.schema import migrations, prepare
+from everbell.stores.postgres.ownership import hand_over
+from everbell.stores.postgres.schema import migrations, own_names, prepare
 
 ROWS = 500
 """How many rows are read at once; one may have a megabyte."""
@@ -94,6 +95,7 @@ class PostgresMigrationSource(MigrationSession):
             await self._lock_unused(move.at_us)
             columns, kinds = snapshot.columns(), await self.columns()
             await con.execute(_REFUSE)
+            await hand_over(con, own_names())
             for table in kinds.keys() - {"meta"}:
                 await con.execute(_FREEZE.format(table))
             found = require_shapes(columns, kinds)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import re
 from importlib import resources
@@ -11,6 +12,7 @@ import asyncpg
 
 from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
+from everbell.stores.postgres import ownership
 
 MIGRATION_S = 3600.0
 LOCK_S = 0.8
@@ -22,14 +24,20 @@ TRIES = 60
 OLDEST = 14
 _OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for")
 _MIGRATING = 0x45564231
-# Roles that may use the jobs table may also use new tables.
+_CREATED = re.compile(
+    r"(?:CREATE (?:OR REPLACE |UNLOGGED )?(?:TABLE|VIEW|SEQUENCE|FUNCTION)|RENAME TO) (\w+)"
+)
+# Roles that may use the jobs table may also use new tables. That includes its owner, in case the
+# migrating role couldn't switch to it.
 _SAME_RIGHTS = """
 DO $$
 DECLARE who text;
 BEGIN
     FOR who IN SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
         FROM pg_class, aclexplode(relacl) WHERE oid = 'everbell.jobs'::regclass
-        AND grantee <> relowner AND privilege_type = 'UPDATE' LOOP
+        AND grantee <> relowner AND privilege_type = 'UPDATE'
+        UNION SELECT relowner::regrole::text FROM pg_class WHERE oid = 'everbell.jobs'::regclass
+        AND pg_get_userbyid(relowner) <> current_user LOOP
         EXECUTE 'GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA everbell TO ' || who;
         EXECUTE 'GRANT USAGE ON ALL SEQUENCES IN SCHEMA everbell TO ' || who;
         EXECUTE 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA everbell TO ' || who;
@@ -53,7 +61,7 @@ UNION ALL SELECT 'function ' || proname FROM pg_proc
 ORDER BY 1
 """
 _GRANTS = (
-    "as the owner: GRANT USAGE ON SCHEMA everbell TO {0};"
+    "GRANT USAGE ON SCHEMA everbell TO {0};"
     " GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA everbell TO {0};"
     " GRANT USAGE ON ALL SEQUENCES IN SCHEMA everbell TO {0};"
     " GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA everbell TO {0}"
@@ -71,6 +79,15 @@ def migrations() -> tuple[tuple[int, str], ...]:
     return tuple(sorted(found))
 
 
+@functools.cache
+def own_names() -> frozenset[str]:
+    """Return the names of the tables, views, sequences and functions that Everbell creates."""
+    names = {"schema_version", "refuse_moved"}  # no migration file creates these
+    for _, sql in migrations():
+        names.update(_CREATED.findall(sql))
+    return frozenset(names)
+
+
 async def prepare(
     con: Any, where: str, *, create: bool = True, upgrade: Announce | None = unannounced
 ) -> None:
@@ -82,11 +99,10 @@ async def prepare(
     program or a newer version), DatabaseOutdated and errors of the driver.
     """
     await _check_server(con, where)
-    role = await con.fetchval("SELECT quote_ident(current_user)")
     if await con.fetchval(
         "SELECT NOT has_schema_privilege(oid, 'USAGE') FROM pg_namespace WHERE nspname = 'everbell'"
     ):
-        raise _not_allowed(f"the role {role} may not use the schema everbell of {where}", role)
+        raise await _not_allowed(con, "the schema everbell", where)
     known = migrations()
     version = await _version(con, where)
     if version > known[-1][0]:
@@ -97,13 +113,17 @@ async def prepare(
         message = f"no Everbell database at {where}: it has no tables yet"
         raise DatabaseMissing(message, hint="`everbell init` creates them")
     announce_upgrade(upgrade, where, version, known[-1][0])
-    for number, sql in known:
-        if number > version:
-            await _migrate(con, where, number, sql)
+    if version < known[-1][0]:
+        await _upgrade(con, where, version)
+    await require_rights(con, where)
+
+
+async def require_rights(con: Any, where: str) -> None:
+    """Raise StoreUnavailable if the role can't use all tables, sequences and functions."""
     missing = [row[0] for row in await con.fetch(_MISSING)]
     if missing:
         more = f" and {len(missing) - 1} more" if len(missing) > 1 else ""
-        raise _not_allowed(f"the role {role} may not use {missing[0]}{more} of {where}", role)
+        raise await _not_allowed(con, f"{missing[0]}{more}", where)
 
 
 async def check_schema(con: Any, where: str) -> int:
@@ -124,8 +144,20 @@ async def missing_run_columns(con: Any) -> tuple[str, ...]:
     return tuple(name for name in _OPTIONAL_RUN_COLUMNS if name not in names)
 
 
-def _not_allowed(message: str, role: str) -> StoreUnavailable:
-    return StoreUnavailable(message, hint=_GRANTS.format(role))
+async def _not_allowed(con: Any, what: str, where: str) -> StoreUnavailable:
+    role = await con.fetchval("SELECT quote_ident(current_user)")
+    message = f"the role {role} may not use {what} of {where}"
+    owner = await ownership.read_owner(con)
+    strays = await ownership.find_strays(con, own_names())
+    grants = _GRANTS.format(role)
+    if owner is None or not strays:
+        grantor = "the owner" if owner is None else owner.name
+        return StoreUnavailable(message, hint=f"as {grantor}: {grants}")
+    # The owner can't grant rights to objects that belong to another role.
+    hint = ownership.repair_hint(strays)
+    if not owner.is_inherited:
+        hint += f"; {grants}"
+    return StoreUnavailable(message, hint=hint)
 
 
 async def _check_server(con: Any, where: str) -> None:
@@ -153,14 +185,35 @@ async def _version(con: Any, where: str) -> int:
         try:
             newest = await con.fetchval("SELECT max(number) FROM everbell.schema_version")
         except asyncpg.InsufficientPrivilegeError as error:
-            role = await con.fetchval("SELECT quote_ident(current_user)")
-            message = f"the role {role} may not use the tables of {where}"
-            raise _not_allowed(message, role) from error
+            if con.is_in_transaction():  # it has failed, so no query can find the details
+                raise
+            raise await _not_allowed(con, "the tables", where) from error
         return int(newest or 0)
     if names:
         message = f"the schema everbell of {where} is another program's: it has {names[0]!r}"
         raise StoreCorrupt(message, hint="name another database in database.url")
     return 0
+
+
+async def _upgrade(con: Any, where: str, version: int) -> None:
+    """Run the migrations after ``version``. A role that can't run all of them changes nothing."""
+    owner = await ownership.read_owner(con)
+    if owner is not None and owner.has_tables and not ownership.can_upgrade(owner):
+        raise await _not_owner(con, where)
+    strays = await ownership.find_strays(con, own_names())
+    # Any migration may need an object that this role can't change, and no release can start on
+    # half of an upgrade. Otherwise each migration commits, so that running nodes wait less.
+    may_be_refused = not all(stray.can_change for stray in strays)
+    try:
+        async with con.transaction() if may_be_refused else contextlib.nullcontext():
+            for number, sql in migrations():
+                if number > version:
+                    await _migrate(con, where, number, sql)
+    except asyncpg.InsufficientPrivilegeError as error:
+        if not may_be_refused:
+            raise await _not_owner(con, where) from error
+        message = f"{where} can't be upgraded, because {strays[0].name} has the wrong owner"
+        raise StoreUnavailable(message, hint=ownership.repair_hint(strays)) from error
 
 
 async def _migrate(con: Any, where: str, number: int, sql: str) -> None:
@@ -169,21 +222,19 @@ async def _migrate(con: Any, where: str, number: int, sql: str) -> None:
             return await _try(con, where, number, sql)
         except asyncpg.LockNotAvailableError:
             await con.execute("SELECT pg_sleep($1)", PASS_S)
-        except asyncpg.InsufficientPrivilegeError as error:
-            raise await _not_owner(con, where, number) from error
     return await _try(con, where, number, sql)
 
 
-async def _not_owner(con: Any, where: str, number: int) -> StoreUnavailable:
-    role, database, owner = await con.fetchrow(
-        "SELECT quote_ident(current_user), quote_ident(current_database()),"
-        " (SELECT nspowner::regrole::text FROM pg_namespace WHERE nspname = 'everbell')"
-    )
+async def _not_owner(con: Any, where: str) -> StoreUnavailable:
+    role = await con.fetchval("SELECT quote_ident(current_user)")
+    database = await con.fetchval("SELECT quote_ident(current_database())")
+    owner = await ownership.read_owner(con)
     if owner is None:
         message = f"the role {role} may not make a schema in {where}"
         return StoreUnavailable(message, hint=f"GRANT CREATE ON DATABASE {database} TO {role}")
-    message = f"{where} needs the tables of schema version {number}; {role} may not change them"
-    hint = f"run `everbell init` once as {owner} (database.url)"
+    newest = migrations()[-1][0]
+    message = f"{where} needs the tables of schema version {newest}; {role} may not change them"
+    hint = f"run `everbell init` once as {owner.name} (database.url)"
     return StoreUnavailable(message, hint=hint)
 
 
@@ -197,6 +248,8 @@ async def _try(con: Any, where: str, number: int, sql: str) -> None:
         await con.execute(f"SET LOCAL lock_timeout = {int(LOCK_S * 1000)}")
         if await con.fetchval("SELECT to_regnamespace('everbell')") is None:
             await con.execute("CREATE SCHEMA everbell")
+        await ownership.hand_over(con, own_names())
+        await ownership.act_as_owner(con)
         if number == 1:
             await con.execute("CREATE TABLE schema_version (number bigint PRIMARY KEY)")
         await con.execute(sql, timeout=MIGRATION_S)

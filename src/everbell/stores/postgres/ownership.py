@@ -1,0 +1,129 @@
+"""Keeps all tables, views, sequences and functions with one owner, whichever role migrates.
+
+Nodes log in as that owner, or with rights that it has granted. So they can't use a table that an
+administrator's login has created for itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any
+
+from everbell.domain.job import Record
+
+_SET_OPTION = 16
+"""Since this version of PostgreSQL, a membership can forbid SET ROLE."""
+# An administrator may own the schema, and let another role create the tables in it. So the owner
+# of the schema only counts until there are tables.
+_OWNER = """
+SELECT owner.oid::regrole::text AS name,
+    jobs.oid IS NOT NULL AS has_tables,
+    owner.rolcanlogin AS can_log_in,
+    pg_has_role(owner.oid, $1) AS is_reachable,
+    pg_has_role(owner.oid, 'USAGE') AS is_inherited
+FROM pg_namespace schema
+LEFT JOIN pg_class jobs ON jobs.relnamespace = schema.oid AND jobs.relname = 'jobs'
+JOIN pg_roles owner ON owner.oid = coalesce(jobs.relowner, schema.nspowner)
+WHERE schema.nspname = 'everbell'
+"""
+# Indexes, and the sequences of identity columns, always have the owner of their table.
+_STRAYS = """
+WITH objects AS (
+    SELECT CASE relkind WHEN 'S' THEN 'SEQUENCE' WHEN 'v' THEN 'VIEW' ELSE 'TABLE' END AS kind,
+        quote_ident(relname) AS name, '' AS arguments, relowner AS owner
+    FROM pg_class
+    WHERE relnamespace = to_regnamespace('everbell') AND relkind IN ('r', 'p', 'v', 'S')
+        AND (relname = ANY ($1) OR relispartition)
+    UNION ALL
+    SELECT 'FUNCTION', quote_ident(proname),
+        -- The long list of arguments is only needed if two functions have the same name.
+        CASE count(*) OVER (PARTITION BY proname) WHEN 1 THEN ''
+            ELSE '(' || oidvectortypes(proargtypes) || ')' END,
+        proowner
+    FROM pg_proc
+    WHERE pronamespace = to_regnamespace('everbell') AND proname = ANY ($1)
+), jobs AS (
+    SELECT relowner AS owner FROM pg_class
+    WHERE relnamespace = to_regnamespace('everbell') AND relname = 'jobs'
+)
+SELECT lower(kind) || ' ' || name AS name,
+    objects.owner::regrole::text AS owner,
+    pg_has_role(objects.owner, 'USAGE') AS can_change,
+    format('ALTER %s everbell.%s%s OWNER TO %s', kind, name, arguments, jobs.owner::regrole)
+        AS statement
+FROM objects JOIN jobs ON objects.owner <> jobs.owner
+ORDER BY kind DESC, objects.name
+"""
+
+
+class Owner(Record, frozen=True):
+    """The role that everything in the schema should belong to, as the current role sees it.
+
+    ``is_reachable``: SET ROLE to it is allowed. ``is_inherited``: its rights apply without that.
+    """
+
+    name: str
+    has_tables: bool
+    can_log_in: bool
+    is_reachable: bool
+    is_inherited: bool
+
+
+class Stray(Record, frozen=True):
+    """An object with the wrong ``owner``, and the ``statement`` that gives it to the right one."""
+
+    name: str
+    owner: str
+    can_change: bool
+    statement: str
+
+
+async def read_owner(con: Any) -> Owner | None:
+    """Return the owner; None = there is no schema."""
+    right = "SET" if con.get_server_version().major >= _SET_OPTION else "MEMBER"
+    row = await con.fetchrow(_OWNER, right)
+    return None if row is None else Owner(**row)
+
+
+async def find_strays(con: Any, own_names: Collection[str]) -> list[Stray]:
+    """Return the objects with the wrong owner.
+
+    Only partitions and ``own_names`` count: a view that an operator has added keeps its owner.
+    """
+    return [Stray(**row) for row in await con.fetch(_STRAYS, list(own_names))]
+
+
+async def hand_over(con: Any, own_names: Collection[str]) -> None:
+    """Give the owner all objects that the current role is allowed to give to it."""
+    owner = await read_owner(con)
+    if owner is None or not owner.is_reachable:
+        return
+    for stray in await find_strays(con, own_names):
+        if stray.can_change:
+            await con.execute(stray.statement)
+
+
+async def act_as_owner(con: Any) -> None:
+    """Switch to the owner until the transaction ends, if that is allowed and the schema exists."""
+    owner = await read_owner(con)
+    if owner is None or not owner.is_reachable:
+        return
+    # The first tables have no grants yet, so a role that inherits nothing would lock itself out.
+    if owner.has_tables or owner.is_inherited:
+        await con.execute(f"SET LOCAL ROLE {owner.name}")
+
+
+def can_upgrade(owner: Owner) -> bool:
+    """Return whether the current role can upgrade the tables without locking out other nodes."""
+    # No node logs in as an owner without a login, so its members may create tables of their own.
+    return owner.is_reachable or (owner.is_inherited and not owner.can_log_in)
+
+
+def repair_hint(strays: Sequence[Stray]) -> str:
+    """Return the statements that give all objects to the owner, and who can run them."""
+    if not strays:
+        return ""
+    owners = {stray.owner for stray in strays}
+    # A role that was able to migrate is a superuser, or a member of the owner's role.
+    role = owners.pop() if len(owners) == 1 else "a superuser"
+    return f"as {role}: " + "; ".join(stray.statement for stray in strays)
