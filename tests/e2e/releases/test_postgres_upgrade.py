@@ -1,0 +1,128 @@
+"""An administrator upgrades PostgreSQL beside a released node, and goes back as the guide says."""
+
+import json
+import re
+import shlex
+import subprocess
+import threading
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import NamedTuple
+
+import pytest
+
+from support.effort import EFFORT
+from support.nodes import until
+from support.postgres_server import programs
+from support.releases import RELEASES, ROOT, ReleasedNode
+
+pytestmark = [pytest.mark.server, pytest.mark.timeout(300)]
+VERSIONS = {"1.3": RELEASES[5], "1.2": RELEASES[4]}
+
+
+class Call(NamedTuple):
+    job: str
+    run_id: str
+    token: int
+
+
+class Receiver(BaseHTTPRequestHandler):
+    def do_POST(self):
+        run = json.loads(self.rfile.read(int(self.headers["content-length"])))["run"]
+        self.server.calls.append(Call(self.path[1:], run["id"], run["token"]))
+        self.send_response(204)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture
+def receiver():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
+        server.calls = []
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def guide(start, **values):
+    """Return the command of "Go back" that has this start, with values for its placeholders."""
+    section = (ROOT / "docs/how-to/upgrade.md").read_text().partition("## Go back\n")[2]
+    [command] = set(re.findall(rf"`({re.escape(start)} [^`]+)`", section))
+    return [values.get(word, word) for word in shlex.split(command)]
+
+
+def run_tool(words):
+    subprocess.run([programs() / words[0], *words[1:]], check=True, capture_output=True)
+
+
+def run_released(node, words):
+    return node.commands(shlex.join(words[1:]))[0]
+
+
+def await_ticks(calls):
+    before = len(calls)
+    until(lambda: [call.job for call in calls[before:]].count("tick") >= 2, 20, "two more runs")
+
+
+def go_back(old, version, url, dump):
+    run_tool(guide("pg_restore", URL=url, FILE=dump))
+    if version == "1.3":
+        run_released(old, [*guide("everbell restore --after-pg-restore"), "--yes"])
+    else:
+        run_tool(guide("psql", URL=url))
+        run_released(old, guide("everbell hold all"))
+    old.start()
+
+
+@pytest.mark.parametrize("version", ["1.3", "1.2"] if EFFORT > 1 else ["1.3"])
+def test_an_administrators_upgrade_and_the_way_back(
+    version, postgres_server, receiver, tmp_path, monkeypatch
+):
+    owner = f"owner_{version[-1]}"
+    postgres_server.sql(f"CREATE ROLE {owner} LOGIN")
+    first, second = postgres_server.new_database(), postgres_server.new_database()
+    for name in (first, second):
+        postgres_server.sql(f"ALTER DATABASE {name} OWNER TO {owner}")
+    monkeypatch.setenv("EVERBELL_CALLBACKS_ALLOW", "127.0.0.1")
+    calls, dump = receiver.calls, str(tmp_path / "dump")
+    url = postgres_server.url(first, owner)
+    with closing(ReleasedNode(VERSIONS[version], tmp_path / "node", url)) as old:
+        old.start()
+        for name, fields in {"tick": {"schedule": "@every 1s"}, "pay": {}}.items():
+            action = {"kind": "http", "url": f"http://127.0.0.1:{receiver.server_port}/{name}"}
+            old.make("/jobs", {"name": name, "action": action, "delivery": "at_most_once"} | fields)
+        # The payments wait in the dump, and are sent after the upgrade.
+        hold = old.make("/holds", {"scope": "job", "target": "pay"})
+        payments = [old.make("/jobs/pay/runs", {"at": "1s"})["id"] for _ in range(2)]
+        await_ticks(calls)
+        run_tool(["pg_dump", "--format=custom", "--file", dump, url])
+
+        with monkeypatch.context() as administrator:
+            administrator.setenv("EVERBELL_DATABASE_URL", postgres_server.url(first))
+            old.sibling().cli("init")
+        old.sibling().cli("hold", "release", str(hold["id"]), "--missed", "skip")
+        until(lambda: set(payments) <= {call.run_id for call in calls}, 20, "both are sent")
+        await_ticks(calls)
+        assert old.stop() == 0
+        assert "permission denied" not in old.log()
+
+        earlier = calls.copy()
+        calls.clear()
+        url = postgres_server.url(second, owner)
+        monkeypatch.setenv("EVERBELL_DATABASE_URL", url)
+        go_back(old, version, url, dump)
+        waiting = run_released(old, [*guide("everbell run list"), "--json"])
+        assert set(payments) <= {run["id"] for run in json.loads(waiting)["data"]}
+        run_released(old, guide("everbell run cancel", ID=payments[0]))
+        assert not calls
+        for hold in old.call("GET", "/holds")[1]["data"]:
+            run_released(old, guide("everbell hold release", ID=str(hold["id"])))
+        until(lambda: payments[1] in {call.run_id for call in calls}, 20, "the payment repeats")
+        await_ticks(calls)
+
+    assert min(call.token for call in calls) > max(call.token for call in earlier)
+    # As the guide warns, a waiting run that isn't cancelled is sent again.
+    repeats = {call.run_id for call in calls} & {call.run_id for call in earlier}
+    assert repeats == {payments[1]}
