@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
@@ -202,3 +204,51 @@ async def test_a_missing_leader_is_recognized_as_rqlite_8_43_reports_it() -> Non
     async with client_of(answer, 0) as opened:
         with pytest.raises(NoQuorum):
             await opened.transact([["DELETE FROM batches"]])
+
+
+@pytest.mark.parametrize("call", ["query", "execute"])
+async def test_silent_addresses_are_left_without_waiting_for_their_replies(
+    call: str, rqlite_cluster: RqliteCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(client, "ANSWER_S", None)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as first,
+        socket.create_server(("127.0.0.1", 0)) as second,
+    ):
+        silent = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in (first, second)]
+        address = rqlite_address("rqlite://" + ",".join([*silent, rqlite_cluster.nodes[0].http]))
+        opened = Client(address, SystemClock(), SystemEntropy())
+        try:
+            async with asyncio.timeout(15):
+                [result] = await getattr(opened, call)([["SELECT 1"]])
+        finally:
+            await opened.close()
+    assert not result.error
+
+
+async def test_a_slow_node_is_waited_for_if_no_other_one_answers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(client, "_SHORT", aiohttp.ClientTimeout(total=0.02))
+    monkeypatch.setattr(client, "SLOW_S", 0.01)
+    checks, sent = [], []
+    enough_checks = asyncio.Event()
+
+    async def answer(request: web.Request) -> web.Response:
+        if request.path == "/status":
+            checks.append(request.host)
+            if len(checks) > 3:
+                enough_checks.set()
+            await asyncio.Event().wait()
+        sent.append(request.host)
+        await enough_checks.wait()
+        return web.json_response({"results": [{"rows_affected": 1}]})
+
+    async with RawTestServer(answer) as first, RawTestServer(answer) as second:
+        address = rqlite_address(f"rqlite://127.0.0.1:{first.port},127.0.0.1:{second.port}")
+        opened = Client(address, SystemClock(), SystemEntropy(), patience_s=0)
+        try:
+            assert await opened.execute([["DELETE FROM t"]]) == [Result(rows_affected=1)]
+        finally:
+            await opened.close()
+    assert len(sent) == 1

@@ -141,6 +141,10 @@ class Client:
         self._entropy = entropy
         self._nodes = address.nodes
         self._node = 0
+        # Positions in `_nodes`: those that failed the last check of the leader, and the one that
+        # has answered such a check since.
+        self._silent: set[int] = set()
+        self._answering: int | None = None
         self._patience_s = patience_s
         self._is_down = False
         self._seen_changes = 0
@@ -207,14 +211,35 @@ class Client:
             return False
 
     async def leader(self) -> str:
-        """Return the address of the last leader that a node reported; "" = none so far."""
-        if self.clock.monotonic() >= self._ask_leader_at_s:
-            self._ask_leader_at_s = self.clock.monotonic() + SLOW_S
-            with contextlib.suppress(StoreUnavailable, msgspec.DecodeError):
-                async with self._call("GET", "/status?key=store.leader", timeout=_SHORT) as reply:
-                    found = msgspec.json.decode(await reply.read(), type=_Leader)
-                    self._leader = found.addr or self._leader
+        """Return the address of the last leader that a node reported; "" = none so far.
+
+        If the node doesn't answer, later calls go to the next one.
+        """
+        if self.clock.monotonic() < self._ask_leader_at_s:
+            return self._leader
+        self._ask_leader_at_s = self.clock.monotonic() + SLOW_S
+        node = self._node
+        try:
+            async with self._call("GET", "/status?key=store.leader", timeout=_SHORT) as reply:
+                body = await reply.read()
+        except StoreUnavailable as error:
+            # A refusal has no cause, and is an answer: the login may lack the right to /status.
+            if error.__cause__ is not None:
+                self._silent.add(node)
+                self._answering = None
+                self._leave(node)
+                return self._leader
+        else:
+            with contextlib.suppress(msgspec.DecodeError):
+                self._leader = msgspec.json.decode(body, type=_Leader).addr or self._leader
+        self._silent.discard(node)
+        self._answering = node
         return self._leader
+
+    def _leave(self, node: int) -> None:
+        """Continue with the next node, unless another call has already left this one."""
+        if self._node == node:
+            self._node = (node + 1) % len(self._nodes)
 
     async def replication(self) -> Replication:
         """Return the members that vote; each has a second to answer. Raises StoreUnavailable."""
@@ -301,7 +326,7 @@ class Client:
             tried += 1
             node = self._node
             try:
-                results = await self._post_to_leader(self._nodes[node] + path, body)
+                results = await self._post_to_leader(node, path, body)
                 self._is_down = self._is_down and path.endswith("none")
                 return results
             except _NotExecuted as error:
@@ -310,8 +335,7 @@ class Client:
                     until_s = min(until_s, begun_s + START_S)
             except _UnknownOutcome as error:
                 problem, may_be_done = str(error), stores
-            if self._node == node:
-                self._node = (node + 1) % len(self._nodes)
+            self._leave(node)
             if self.clock.monotonic() >= until_s and tried >= len(self._nodes):
                 break
             await self.clock.sleep(pause_s)
@@ -326,10 +350,13 @@ class Client:
         message = f"rqlite is unavailable ({self.where}): {problem}"
         raise StoreUnavailable(message, hint=self._hint)
 
-    async def _post_to_leader(self, url: str, body: bytes) -> list[Result]:
-        """Wait for the reply only until there is a new leader: a lost machine never answers."""
+    async def _post_to_leader(self, node: int, path: str, body: bytes) -> list[Result]:
+        """Wait for the reply only until the leader or the node is replaced.
+
+        A lost machine never answers.
+        """
         leader = self._leader
-        answer = asyncio.create_task(self._post(url, body))
+        answer = asyncio.create_task(self._post(self._nodes[node] + path, body))
         try:
             while True:
                 await asyncio.wait([answer], timeout=SLOW_S)
@@ -338,6 +365,11 @@ class Client:
                     return answer.result()
                 if leader and current != leader:
                     raise _UnknownOutcome("the leader has changed")
+                # On a busy machine all nodes are slow, and sending again would only add work.
+                has_replacement = self._node != node and self._answering == self._node
+                if node in self._silent and has_replacement:
+                    problem = f"{self._nodes[node]} doesn't answer"
+                    raise _UnknownOutcome(problem)
                 leader = current
         finally:
             answer.cancel()
