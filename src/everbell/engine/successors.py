@@ -49,7 +49,10 @@ def _has_run(decision: Decision) -> bool:
 def _catches_up(job: Job, decision: Decision, now_us: int) -> bool:
     """Return whether a job's latest slot makes up for a short gap, as the job has asked."""
     is_short = decision.cursor_us >= now_us - SHORT_GAP_US
-    continues = _has_run(decision) or decision.marks[-1].reason == "overlap"
+    # A later slot may be skipped because an earlier run is active, or be left to the next decision.
+    has_later_slot = decision.marks[-1].state != "missed"
+    is_unfinished = decision.next_slot_us is not None and decision.next_slot_us <= now_us
+    continues = _has_run(decision) or has_later_slot or is_unfinished
     return is_short and continues and job.definition.misfire.policy == "latest"
 
 
