@@ -11,6 +11,13 @@ groups:
         annotations:
           summary: "The node {{ $labels.instance }} is down"
 
+      - alert: EverbellDatabaseDown
+        expr: everbell_database_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} can't use the database, so it starts no jobs"
+
       # Every node reports all jobs, so the rule leaves out which node did.
       - alert: EverbellJobNeedsAttention
         expr: max by (project, exported_job) (everbell_job_attention_seconds)
@@ -41,7 +48,7 @@ groups:
           summary: "Almost all workers of {{ $labels.instance }} are busy"
 
       - alert: EverbellDatabaseSlow
-        expr: everbell_lease_age_seconds > everbell_lease_seconds / 2
+        expr: everbell_lease_age_seconds > everbell_lease_seconds / 2 unless everbell_database_up == 0
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -1,4 +1,5 @@
-# Node `a` has every problem from the third minute on; node `b` only sees the same failing job.
+# Node `a` has every problem from the third minute on; node `b` sees the same failing job, and
+# node `c` has lost the database.
 rule_files: [../../deploy/prometheus-rules.yml]
 tests:
   - interval: 1m
@@ -16,6 +17,10 @@ tests:
       - {series: 'everbell_workers{instance="a"}', values: 100x23}
       - {series: 'everbell_lease_age_seconds{instance="a"}', values: 1 1 1 5x20}
       - {series: 'everbell_lease_seconds{instance="a"}', values: 6x23}
+      - {series: 'everbell_database_up{instance="a"}', values: 1x23}
+      - {series: 'everbell_database_up{instance="c"}', values: 1 1 1 0x20}
+      - {series: 'everbell_lease_age_seconds{instance="c"}', values: 1 1 1 60+60x20}
+      - {series: 'everbell_lease_seconds{instance="c"}', values: 6x23}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 2m, exp_samples: []}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -27,3 +32,4 @@ tests:
           - {labels: '{alertname="EverbellRunsMissedAtStart"}', value: 1}
           - {labels: '{alertname="EverbellWorkersBusy"}', value: 1}
           - {labels: '{alertname="EverbellDatabaseSlow"}', value: 1}
+          - {labels: '{alertname="EverbellDatabaseDown"}', value: 1}

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
-from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -12,10 +12,12 @@ from everbell.api.app import create_app
 from everbell.api.routes_metrics import metrics_route
 from everbell.bootstrap.assembly import AssembledNode, not_ready_reason
 from everbell.config.fields import schema_source
+from everbell.domain.errors import StoreError
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.node import NodeEngine
 from everbell.ports.store import JobFilter, Page
 from everbell.telemetry.metrics import MAX_JOBS, JobReading, Metrics, Reading
+from everbell.usecases.context import Services
 from everbell.usecases.health import job_health
 from everbell.usecases.health.long_runs import long_runs
 from everbell.web.app import routes as dashboard_routes
@@ -44,28 +46,19 @@ def create_api(node: AssembledNode) -> Starlette:
             services, ready=ready, notices=engine.notices, extra_routes=pages, offload=offload
         )
         return app
-    names = partial(_names_of_jobs, engine, metrics)
+
+    def is_database_down() -> bool:
+        # Asking a database that hangs would take longer than Prometheus waits.
+        return engine.heartbeat.outage is not None
 
     async def render(accept: str) -> tuple[bytes, str]:
-        store, now_us = services.store, services.clock.now_us()
-        long = await long_runs(store, now_us, node=engine.node_id)
-        attention = await job_health.search(store, now_us, limit=FAILING)
-        failing, _ = await store.list_jobs(JobFilter(failing=True), Page(limit=FAILING))
-        by_job = metrics.by_job is not None
-        successes_us = await job_health.last_successes(services, MAX_JOBS) if by_job else {}
-        ids = {it.id for it in (*failing, *(one.job for one in attention.problems))}
-        reading = JobReading(
-            now_us=now_us,
-            names=await names([*ids, *successes_us, *(one.run.key.job_id for one in long)]),
-            long=long,
-            attention=attention.total,
-            problems=attention.problems,
-            failures={job.id: job.failures for job in failing},
-            successes_us=successes_us,
-        )
-        return exposition.text(accept, reading)
+        jobs = None
+        if not is_database_down():
+            with contextlib.suppress(StoreError):
+                jobs = await _job_reading(engine, services, metrics)
+        return exposition.text(accept, jobs)
 
-    route = metrics_route(services, render)
+    route = metrics_route(services, render, is_database_down)
     app = create_app(
         services,
         ready=ready,
@@ -75,6 +68,27 @@ def create_api(node: AssembledNode) -> Starlette:
         offload=offload,
     )
     return app
+
+
+async def _job_reading(engine: NodeEngine, services: Services, metrics: Metrics) -> JobReading:
+    """Return the state of the jobs for ``/metrics``. Raises StoreError."""
+    store, now_us = services.store, services.clock.now_us()
+    long = await long_runs(store, now_us, node=engine.node_id)
+    attention = await job_health.search(store, now_us, limit=FAILING)
+    failing, _ = await store.list_jobs(JobFilter(failing=True), Page(limit=FAILING))
+    by_job = metrics.by_job is not None
+    successes_us = await job_health.last_successes(services, MAX_JOBS) if by_job else {}
+    ids = {job.id for job in failing} | {problem.job.id for problem in attention.problems}
+    ids |= {*successes_us, *(long_run.run.key.job_id for long_run in long)}
+    return JobReading(
+        now_us=now_us,
+        names=await _names_of_jobs(engine, metrics, list(ids)),
+        long=long,
+        attention=attention.total,
+        problems=attention.problems,
+        failures={job.id: job.failures for job in failing},
+        successes_us=successes_us,
+    )
 
 
 async def _names_of_jobs(

@@ -1,6 +1,6 @@
-"""Finds the problems of this node, and reports them to alerts without the database.
+"""Finds the problems of this node and missing roles, and reports them to alerts directly.
 
-Other messages are stored runs, so a node that can't write can't send them.
+Other messages are stored runs, so they need a database that can be written, and a worker.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from everbell.executors.notify.message import about_node
 from everbell.ports.executor import AttemptRequest
 from everbell.telemetry.disk import DatabaseDisk
 from everbell.usecases.context import Services
+from everbell.usecases.health.late_work import role_problems
 from everbell.usecases.projects.projects import DEFAULT_PROJECT
 
 log = logging.getLogger(__name__)
@@ -69,6 +70,7 @@ class OwnAlerts:
         self._secrets = SecretReader(engine.dependencies.store, services.keys_of_values)
         self._recipients: dict[str, _Recipient] = {}
         self._problems: dict[ServerCode, ServerProblem] = {}
+        self._role_problems: list[ServerProblem] = []
         self._turns = asyncio.Semaphore(SENDING_MAX)
         self._last_message_us = 0
         # A node gets a new id when it rejoins, but a recovery must have the name of its problem.
@@ -80,9 +82,10 @@ class OwnAlerts:
         suspected: set[ServerCode] = set()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_recipients())  # apart, because a read may hang
+            tasks.create_task(self._keep_role_problems())
             while True:
                 await self._clock.sleep(CHECK_S)
-                current = self._services.own_problems()
+                current = [*self._services.own_problems(), *self._role_problems]
                 # Two checks must agree: a process that was paused hasn't tried to write yet.
                 self._problems = {
                     problem.code: problem
@@ -102,6 +105,16 @@ class OwnAlerts:
             with contextlib.suppress(StoreError, NotFoundError):  # keep those that are known
                 self._recipients = await self._read_recipients()
             await self._clock.sleep(READ_S)
+
+    async def _keep_role_problems(self) -> None:
+        store, heartbeat = self._engine.dependencies.store, self._engine.heartbeat
+        while True:
+            # After an outage of the database, live nodes look dead until they have renewed a lease.
+            if heartbeat.last_sent is not None and heartbeat.lease_checks_reliable():
+                with contextlib.suppress(StoreError):
+                    name = heartbeat.last_sent.name
+                    self._role_problems = await role_problems(store, self._clock.now_us(), name)
+            await self._clock.sleep(CHECK_S)
 
     async def _read_recipients(self) -> dict[str, _Recipient]:
         """Return the addresses, with secrets filled in, that want to know when jobs stop."""

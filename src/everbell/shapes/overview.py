@@ -18,9 +18,10 @@ from everbell.shapes.records import HoldOut, LongRunOut, NodeOut, Reason, RunOut
 
 
 class ServerProblemOut(Out, frozen=True, kw_only=True):
-    """A problem of a node or an agent. ``code``: ``cannot_write``, ``low_disk`` or ``offline``.
+    """A problem of a node, an agent or the cluster.
 
-    ``node`` is empty for a credential of one project.
+    ``code``: ``cannot_write``, ``low_disk``, ``offline``, ``no_scheduler`` or ``no_worker``.
+    ``node`` is empty for the last two, and for a credential of one project.
     """
 
     code: str

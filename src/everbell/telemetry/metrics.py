@@ -226,15 +226,20 @@ class Exposition:
         self._reading = reading
         self._version = version
         self._jobs = JobReading()
+        self._has_database = True
         self._registry: CollectorRegistry = CollectorRegistry()
         self._registry.register(cast("Collector", self))
         ProcessCollector(registry=self._registry)
 
-    def text(self, accept: str, jobs: JobReading) -> tuple[bytes, str]:
-        """Return body and media type, in the format of the ``Accept`` header."""
+    def text(self, accept: str, jobs: JobReading | None) -> tuple[bytes, str]:
+        """Return body and media type, in the format of the ``Accept`` header.
+
+        ``jobs`` None = the database is unavailable.
+        """
         from prometheus_client.exposition import choose_encoder
 
-        self._jobs = jobs
+        self._has_database = jobs is not None
+        self._jobs = jobs or self._jobs  # counters keep the names of their jobs during an outage
         encode, media = choose_encoder(accept)
         body: bytes = encode(self._registry)
         return body, media
@@ -247,8 +252,11 @@ class Exposition:
         """Yield every family (called by the registry)."""
         yield from self._runs()
         yield from self._gauges(self._reading())
-        yield from self._long_runs()
-        yield from self._health()
+        text = "Whether this node can use the database."
+        yield _gauge("database_up", text, (), {(): self._has_database})
+        if self._has_database:
+            yield from self._long_runs()
+            yield from self._health()
         yield from self._interfaces()
 
     def _health(self) -> Iterable[Metric]:

@@ -130,19 +130,25 @@ class _Process:
 
 
 class Node(_Process):
-    """A node as `everbell start` assembles it. Until ``start``, it only answers requests."""
+    """A node as `everbell start` assembles it. Until ``start``, it only answers requests.
 
-    def __init__(self, world, name):
+    ``own_executors`` replace the world's target. ``node_settings`` are such as ``roles``.
+    """
+
+    def __init__(self, world, name, redis=None, own_executors=(), **node_settings):
         super().__init__(world, name)
-        settings = replace(world.settings, node=replace(world.settings.node, name=name))
+        node_settings = replace(world.settings.node, name=name, **node_settings)
+        settings = replace(world.settings, node=node_settings)
         store, clock = _Store(world, self.seed), _Clock(world.base_us)
         executors = dict.fromkeys((kind.name for kind in KINDS), world.target) | {
             "external": ExternalExecutor(clock, store),
             "notify": NotifyExecutor(settings.notifications, clock, world.target, store),
         }
+        executors.update(own_executors)
+        self.store = store
         machine = Machine(clock, SimEntropy(self.seed), SimLoad(), executors, lambda _: InPlace())
         node = assemble(
-            settings, Secrets("k" * 64), (store, None), "", None, pid=1, machine=machine
+            settings, Secrets("k" * 64), (store, redis), "", None, pid=1, machine=machine
         )
         self.engine, self.app, self.services = node.engine, create_api(node), node.services
         self.watches = []

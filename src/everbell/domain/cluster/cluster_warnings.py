@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from everbell.domain.records import Node
 
 _GONE = frozenset({"dead", "left"})
-_WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "only agents run jobs"}
+WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "only agents run jobs"}
 
 
 def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
@@ -41,7 +41,7 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
         if is_namesake and _were_both_up(node, other):
             text = f"another live process ({other.host}, pid {other.pid}) has the name"
             warnings.setdefault("name", f"{text} {node.name!r} too: give each its own node.name")
-    for role, lacking in _WITHOUT_ROLE.items():
+    for role, lacking in WITHOUT_ROLE.items():
         if role not in roles:
             warnings["roles"] = f"no live node has the role {role}: {lacking}, see node.roles"
     return warnings

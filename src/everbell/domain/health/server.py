@@ -6,11 +6,15 @@ from typing import Literal
 
 from everbell.domain.job import Record
 
-ServerCode = Literal["cannot_write", "low_disk", "offline"]
+ServerCode = Literal["cannot_write", "low_disk", "offline", "no_scheduler", "no_worker"]
+NO_ROLE: dict[str, ServerCode] = {"scheduler": "no_scheduler", "worker": "no_worker"}
+"""The roles that jobs need, and the problem if no node has one."""
 _TROUBLES: dict[ServerCode, str] = {
     "cannot_write": "can't write to the database",
     "low_disk": "is running out of disk space",
     "offline": "is offline",
+    "no_scheduler": "has no node with the role scheduler",
+    "no_worker": "has no node with the role worker",
 }
 
 
@@ -26,15 +30,27 @@ class ServerProblem(Record, frozen=True):
     lasted_s: float = 0.0
 
     @property
+    def trouble(self) -> str:
+        """The problem as the rest of a sentence, such as "is offline"."""
+        return _TROUBLES[self.code]
+
+    @property
+    def is_of_cluster(self) -> bool:
+        """Whether ``node`` has only noticed the problem."""
+        return self.code in NO_ROLE.values()
+
+    @property
     def title(self) -> str:
         """The problem as a headline."""
+        if self.is_of_cluster:
+            return f"The cluster {self.trouble}"
         unnamed = "A machine" if self.code == "offline" else "The server"
-        return f"{self.node or unnamed} {_TROUBLES[self.code]}"
+        return f"{self.node or unnamed} {self.trouble}"
 
     @property
     def advice(self) -> str:
         """What to do if no node seems to be up meanwhile. It names no machine or file."""
         return (
-            f"the server {_TROUBLES[self.code]}. Fix that first, and a node that is still running"
+            f"the server {self.trouble}. Fix that first, and a node that is still running"
             " continues; `everbell status` has the details"
         )

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.job import US, Definition, Job, PythonAction
 from everbell.domain.ledger.marks import LATE_US, lateness_us, planned_us
-from everbell.domain.machines.takers import is_live_worker
+from everbell.domain.machines.takers import is_live_worker, missing_roles
 from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, START_URL
 from everbell.domain.records import Hold, Node
@@ -19,6 +19,7 @@ from everbell.domain.runs.waiting import WAIT_BY_CODE, WAIT_BY_REASON, Wait
 from everbell.domain.times import duration_text, time_text
 
 AS_ASKED = "as its receiver has asked with `Retry-After`"
+NO_SCHEDULER = "no node has the role `scheduler`"
 NO_WORKER = "no node with the role `worker` takes runs"
 NO_NODE = "no node is up"
 CUT_OFF = "its node shut down before the run ended"
@@ -220,6 +221,11 @@ def blocked_text(job: Job, holds: Iterable[Hold], *, planned: bool = True) -> st
             about = f"hold {hold.id} by {hold.who}{reason}{then}"
             return f"{scope[hold.scope]} on hold until {until} ({about})"
     return ""
+
+
+def no_scheduler_text(nodes: Sequence[Node], now_us: int) -> str:
+    """Return why slots stay undecided although nodes are up; "" = one of them decides slots."""
+    return NO_SCHEDULER if "scheduler" in missing_roles(nodes, now_us) else ""
 
 
 def no_node_text(nodes: Sequence[Node], now_us: int, job: Job | None = None) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from everbell.domain.records import Node
+from everbell.domain.records import LIVING, Node
 
 UNBOUND = ""
 """The ``run_on`` of a job that any node runs, but no agent."""
@@ -16,6 +16,21 @@ def is_live_worker(node: Node, now_us: int) -> bool:
     return (
         is_open and "worker" in node.roles and not node.is_agent and node.lease_until_us >= now_us
     )
+
+
+def missing_roles(nodes: Iterable[Node], now_us: int) -> list[str]:
+    """Return the roles that jobs need and no live node has; none if no node is up at all.
+
+    A node that a person has drained keeps its roles, but one that is shutting down doesn't.
+    """
+    alive = [
+        node
+        for node in nodes
+        if node.state in LIVING and node.lease_until_us >= now_us and not node.is_agent
+    ]
+    staying = [node for node in alive if node.state != "draining" or node.drained]
+    roles = {role for node in staying for role in node.roles}
+    return [role for role in ("scheduler", "worker") if role not in roles] if staying else []
 
 
 def taken_since_us(machines: Iterable[Node]) -> dict[str, int]:

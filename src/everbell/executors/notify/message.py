@@ -118,6 +118,25 @@ class NodeNews(NamedTuple):
     is_over: bool
 
 
+class _NodeWording(NamedTuple):
+    """What a problem means for jobs, and what to say when it has ended."""
+
+    effect: str
+    recovery: str
+
+
+_NODE_WORDING: dict[ServerCode, _NodeWording] = {
+    "cannot_write": _NodeWording(
+        "this node starts no jobs, and sends no other messages", "can write to the database again"
+    ),
+    "low_disk": _NodeWording("", "has enough disk space again"),
+    "no_scheduler": _NodeWording("no planned run starts", "no longer waits for a scheduler"),
+    "no_worker": _NodeWording(
+        "only agents run jobs, and no other messages are sent", "no longer waits for a worker"
+    ),
+}
+
+
 class Message(NamedTuple):
     """A message: facts with their names, output, and commands with what they do.
 
@@ -205,16 +224,20 @@ class Message(NamedTuple):
 
 
 def about_node(problem: ServerProblem, *, is_over: bool) -> Message:
-    """Return the message that a node sends about itself."""
-    news, is_disk = NodeNews(problem.node, problem.code, is_over), problem.code == "low_disk"
-    title, facts = problem.title, [("Why", problem.detail)] if problem.detail else []
+    """Return the message that a node sends about itself, or about a role that no node has."""
+    wording = _NODE_WORDING[problem.code]
+    subject = "Everbell's cluster" if problem.is_of_cluster else f"Everbell node {problem.node}"
+    news = NodeNews(problem.node, problem.code, is_over)
     if is_over:
-        good = "has enough disk space" if is_disk else "can write to the database"
-        title, facts = f"{problem.node} {good} again", []
-    elif not is_disk:
-        facts.append(("Effect", "this node starts no jobs, and sends no other messages"))
-    command = "everbell status" if is_over else "everbell doctor"
-    return Message(f"Everbell node {title}", facts, commands=[("More", command)], node=news)
+        title = f"{subject} {wording.recovery}"
+        return Message(title, [], commands=[("More", "everbell status")], node=news)
+    facts = [("Why", problem.detail), ("Effect", wording.effect)]
+    return Message(
+        f"{subject} {problem.trouble}",
+        [(name, text) for name, text in facts if text],
+        commands=[("More", "everbell doctor")],
+        node=news,
+    )
 
 
 def with_links(message: Message, pages: str) -> Message:

@@ -31,6 +31,7 @@ from everbell.shapes.job import Draft
 from everbell.usecases.alerts import health_alerts
 from everbell.usecases.alerts.undelivered import report_again
 from everbell.usecases.context import MACHINES, Actor, Services
+from everbell.usecases.health import late_work
 from everbell.usecases.health.long_runs import long_runs
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.run_state import last_error
@@ -41,8 +42,7 @@ log = logging.getLogger(__name__)
 OF_SETTINGS = "mail-from-settings"
 """The name of the alert for ``notifications.to``."""
 PERIOD_S = 60.0
-ON_TIME_US = 30 * US
-"""If a slot is still undecided after this time, jobs aren't started on time."""
+ON_TIME_US = late_work.ON_TIME_US
 SKIPPED_US = 180 * US
 """Skipped runs are reported if they were planned at most this long ago."""
 ON_TIME = 10
@@ -122,12 +122,8 @@ def _always(draft: Draft, _: Job) -> Draft:
 
 
 async def starts_on_time(services: Services) -> bool:
-    """Return whether no planned run is overdue. Raises StoreError.
-
-    Jobs that are bound to machines don't count, because these may be off.
-    """
-    next_us = await services.store.next_due_us(queued=False, labels=())
-    return next_us is None or services.clock.now_us() - next_us < ON_TIME_US
+    """Return whether no work is late for want of a node. Raises StoreError."""
+    return await late_work.is_on_time(services.store, services.clock.now_us())
 
 
 async def unsent(store: Store) -> list[tuple[str, str]]:

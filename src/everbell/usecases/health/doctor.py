@@ -10,12 +10,14 @@ from typing import NamedTuple
 
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import latest_sessions
+from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.health.server import ServerProblem
 from everbell.domain.job import US
 from everbell.domain.jobs.holidays import day_of, running_out
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.machines.machines import has_containers
+from everbell.domain.machines.takers import missing_roles
 from everbell.domain.records import Node
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
 from everbell.usecases.alerts.alerts import unsent
@@ -130,6 +132,9 @@ def check_nodes(
         return
     else:
         yield Finding(WARN, "nodes", "no node is up, so nothing runs", "`everbell start`")
+    for role in missing_roles(nodes, now_us):
+        text = f"no node has the role {role}, so {WITHOUT_ROLE[role]}"
+        yield Finding(WARN, "roles", text, f"start a node whose node.roles has {role}")
     for one in up:
         if one.heartbeat_us > now_us + 2_000_000:
             ahead = (one.heartbeat_us - now_us) / 1e6

@@ -1,4 +1,4 @@
-"""What is known to stop jobs before any of them has failed: this node, and offline machines."""
+"""What is known to stop jobs before any of them has failed: this node, roles and machines."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from everbell.domain.records import Node
 from everbell.domain.times import time_text
 from everbell.ports.store import JobFilter
 from everbell.usecases.context import Actor, Services
+from everbell.usecases.health.late_work import role_problems
 
 
 async def problems(services: Services, actor: Actor) -> list[ServerProblem]:
@@ -24,6 +25,8 @@ async def problems(services: Services, actor: Actor) -> list[ServerProblem]:
     own, now_us = services.own_problems(), services.clock.now_us()
     if actor.project_id is not None:
         own = [ServerProblem(problem.code, "") for problem in own]
+    if all(problem.code != "cannot_write" for problem in own):  # then all leases have expired
+        own = [*await role_problems(services.store, now_us), *own]
     nodes = await services.store.list_nodes()
     online = [node for node in nodes if is_online(node, now_us)]
     machines = {_machine(node): node for node in sorted(nodes, key=lambda node: node.heartbeat_us)}

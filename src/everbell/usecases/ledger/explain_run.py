@@ -29,6 +29,7 @@ from everbell.domain.ledger.why import (
     delay_of,
     is_retired,
     no_node_text,
+    no_scheduler_text,
     summarize,
 )
 from everbell.domain.pipelines.needs import has_given_up, is_waiting
@@ -352,7 +353,8 @@ class _Explainer:
         no_machine = await without_machine(
             self._store, [job.definition], self._now_us, job.project_id
         )
-        no_node = no_node_text(await self._store.list_nodes(), self._now_us, job)
+        nodes = await self._store.list_nodes()
+        no_node = no_node_text(nodes, self._now_us, job) or no_scheduler_text(nodes, self._now_us)
         cause = blocked or no_machine.get(job.name) or no_node or "a node is about to start it"
         return Summary("undecided", f": {cause}")
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from everbell.domain.job import US, Job, JobVersion, Record
 from everbell.domain.ledger.account import Account, Finding, Slots, periods_of, set_back
-from everbell.domain.ledger.why import blocked_text, no_node_text
+from everbell.domain.ledger.why import blocked_text, no_node_text, no_scheduler_text
 from everbell.domain.records import Hold, Node
 from everbell.domain.run import ACTIVE, FINAL, Run, RunKey
 from everbell.ports.store import PAGE_BYTES, JobFilter, Page, RunFilter
@@ -201,6 +201,7 @@ class _Cluster:
         self.now_us = now_us
         self._holds = holds
         self._nodes = {node.id: node for node in nodes}
+        self.no_scheduler = no_scheduler_text(nodes, now_us)
 
     def no_node(self, job: Job) -> str:
         """Return why no node takes the job's runs; "" if one does."""
@@ -329,7 +330,9 @@ class _JobCheck:
             if one.kind == "gap" and self._first_us <= oldest_us:
                 why = DELETED if one.first_us == self._first_slot_us else why
             elif one.kind == "undecided":
-                why = self._cluster.blocked(self._job) or self._no_node
+                why = (
+                    self._cluster.blocked(self._job) or self._no_node or self._cluster.no_scheduler
+                )
                 if not why and one.first_us > self._cluster.now_us - LATE_US:
                     why = "a node is about to start it"
             self.findings.append(replace(one, why=why))

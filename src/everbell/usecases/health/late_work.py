@@ -1,0 +1,55 @@
+"""Finds due work that can't start for want of a node, whatever its jobs, holds and limits say."""
+
+from __future__ import annotations
+
+from everbell.domain.agents.agents import is_online
+from everbell.domain.health.server import NO_ROLE, ServerProblem
+from everbell.domain.job import US
+from everbell.domain.machines.takers import is_live_worker, missing_roles
+from everbell.domain.times import time_text
+from everbell.ports.store import Store
+
+ON_TIME_US = 30 * US
+"""Work that hasn't started after this time is late. A restart or a failover takes less."""
+
+
+async def role_problems(store: Store, now_us: int, name: str = "") -> list[ServerProblem]:
+    """Return the roles that no node has, if work is late for that reason. Raises StoreError.
+
+    ``name`` is that of the node that asks.
+    """
+    nodes = await store.current_nodes()
+    problems = []
+    for role in missing_roles(nodes, now_us):
+        if role == "scheduler":
+            # Bound jobs need one too, but not those of machines that are off.
+            workers = (node for node in nodes if is_online(node, now_us) and "worker" in node.roles)
+            labels = {label for worker in workers for label in worker.labels}
+            due_us = await _late_since_us(store, now_us, queued=False, labels=labels)
+        else:
+            due_us = await _late_since_us(store, now_us, queued=True, labels=set())
+        if due_us is not None:
+            detail = f"work has been due since {time_text(due_us)}; start a node with that role"
+            problems.append(ServerProblem(NO_ROLE[role], name, detail))
+    return problems
+
+
+async def is_on_time(store: Store, now_us: int) -> bool:
+    """Return whether no work is late for want of a node. Raises StoreError.
+
+    While a worker is alive, a queued run waits for a limit, and that is no fault of the server.
+    Jobs that are bound to machines don't count, because these may be off.
+    """
+    has_worker = any(is_live_worker(node, now_us) for node in await store.current_nodes())
+    if await _late_since_us(store, now_us, queued=not has_worker, labels=set()) is not None:
+        return False
+    return not await role_problems(store, now_us)
+
+
+async def _late_since_us(
+    store: Store, now_us: int, *, queued: bool, labels: set[str]
+) -> int | None:
+    """Return when the first late slot or, with ``queued``, run was due; None = none is late."""
+    late_us = now_us - ON_TIME_US
+    due_us = await store.next_due_us(queued=queued, labels=labels, queued_until_us=late_us)
+    return due_us if due_us is not None and due_us <= late_us else None
