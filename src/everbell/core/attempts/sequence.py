@@ -47,21 +47,37 @@ async def perform(
     Without a check, nothing waits between this call and the executor.
     """
     # 1. The check decides whether there is anything to do.
+    checked = None
     if check is not None:
         request = replace(work, action=check, timeout_s=min(work.timeout_s, CHECK_TIMEOUT_S))
         checked = await with_lease(worker, request, worker.sink)
         if worker.cancel.is_set() or (worker.may_continue and not await worker.may_continue()):
-            return Outcome(state="cancelled")
+            return _with_use_of(checked, Outcome(state="cancelled"))
         if (ended := _end_by_check(check, checked, worker.sink)) is not None:
-            return ended
+            return _with_use_of(checked, ended)
         if worker.after_check and not await worker.after_check():
             return None
     # 2. The action itself, judged by what the job expects.
     if worker.cancel.is_set():
         return Outcome(state="cancelled")
     if expect is None:
-        return await with_lease(worker, work, worker.sink)
-    return await _call_expecting(worker, work, expect)
+        outcome = await with_lease(worker, work, worker.sink)
+    else:
+        outcome = await _call_expecting(worker, work, expect)
+    # If the action has no figures, those of the check would look like the whole run's.
+    if checked is None or outcome.cpu_ms is None:
+        return outcome
+    return _with_use_of(checked, outcome)
+
+
+def _with_use_of(checked: Outcome, outcome: Outcome) -> Outcome:
+    """Return an outcome whose CPU time and peak memory include those of its check."""
+    if checked.cpu_ms is None:
+        return outcome
+    cpu_ms = checked.cpu_ms + (outcome.cpu_ms or 0)
+    # The check ends before the action starts, so their peaks don't add up.
+    peaks = [peak for peak in (checked.memory_bytes, outcome.memory_bytes) if peak is not None]
+    return replace(outcome, cpu_ms=cpu_ms, memory_bytes=max(peaks, default=None))
 
 
 async def with_lease(worker: Worker, work: AttemptRequest, sink: OutputSink) -> Outcome:

@@ -1,0 +1,37 @@
+"""A run's CPU time and memory include its check. Nodes and agents share these steps."""
+
+import asyncio
+
+import pytest
+
+from everbell.core.attempts.sequence import Worker, perform
+from everbell.domain.job import CommandAction
+from everbell.domain.run import Outcome
+from support.executor_contract import assignment
+
+
+def ended(code, cpu_ms=None, memory_bytes=None):
+    state = "failed" if code else "succeeded"
+    return Outcome(state=state, code=code, cpu_ms=cpu_ms, memory_bytes=memory_bytes)
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "figures"),
+    [
+        pytest.param([ended(0, 30, 180), ended(0, 5, 2)], (35, 180), id="both"),
+        pytest.param([ended(0, 30, 180), ended(0, 1)], (31, 180), id="short action"),
+        pytest.param([ended(1, 30, 180)], (30, 180), id="nothing to do"),
+        pytest.param([ended(0), ended(0, 5, 2)], (5, 2), id="check without figures"),
+        pytest.param([ended(0, 30, 180), ended(0)], (None, None), id="action without figures"),
+    ],
+)
+async def test_a_check_counts_in_the_figures_of_its_run(outcomes, figures):
+    remaining = iter(outcomes)
+
+    async def call(_request, _sink):
+        return next(remaining)
+
+    command = CommandAction(argv=("true",))
+    worker = Worker(call, None, None, None, asyncio.Event())
+    outcome = await perform(worker, assignment(command), command, None)
+    assert (outcome.cpu_ms, outcome.memory_bytes) == figures
