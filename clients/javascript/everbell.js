@@ -342,7 +342,10 @@ class Core {
   async envelope (name, options) {
     return this.send(name, options, async answer => {
       const text = await answer.text()
-      if (!text) return {}
+      if (!text) {
+        const note = answer.headers.get('x-everbell-note')
+        return note ? { notes: [decodeURIComponent(note)] } : {}
+      }
       try {
         const envelope = JSON.parse(text)
         if (name === 'openapi') return { data: envelope }

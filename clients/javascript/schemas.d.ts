@@ -89,6 +89,7 @@ export interface CredentialOut {
   id: number
   uuid: string
   name: string
+  created_by?: CreatorOut
   old_secret_until?: string | null
   api_secret?: string | null
   api_key: string
@@ -98,6 +99,13 @@ export interface CredentialOut {
   created_at: string
   expires_at: string | null
   archived: boolean
+}
+
+/** Who created an API key, with the `name` that they had at that time. `kind`: a `person`, the `key` with the id `key_id`, a `local` command or program on a node's machine, or `unknown` if that wasn't recorded. */
+export interface CreatorOut {
+  name: string
+  kind: "key" | "local" | "person" | "unknown"
+  key_id: number | null
 }
 
 /** The new scopes of a credential. */
@@ -1179,7 +1187,7 @@ export interface StatusOut {
   server_problems?: Array<ServerProblemOut>
 }
 
-/** A problem of a node or an agent. `code`: `cannot_write`, `low_disk` or `offline`. `node` is empty for a credential of one project. */
+/** A problem of a node, an agent or the cluster. `code`: `cannot_write`, `low_disk`, `offline`, `no_scheduler` or `no_worker`. `node` is empty for the last two, and for a credential of one project. */
 export interface ServerProblemOut {
   code: string
   node: string

@@ -401,6 +401,13 @@ return [job, globalThis.notes]
     assert said_by(server, "return client.jobs.create({})") == {"id": 3}
 
 
+def test_a_response_without_a_body_has_its_note_in_a_header(server: Server) -> None:
+    server.script = [(204, {"x-everbell-note": "b%C3%BCro (id 3)"}, "")]
+    calls = "await client.people.remove('ann'); return globalThis.note"
+    options = "{ onNote: note => { globalThis.note = note } }"
+    assert said_by(server, calls, options) == "büro (id 3)"
+
+
 def test_an_error_of_on_note_doesnt_repeat_the_request(server: Server) -> None:
     server.script = [(201, {}, json.dumps({"data": {"id": 3}, "notes": ["first"]}))]
     options = "{ onNote: note => { throw new RangeError(note) } }"

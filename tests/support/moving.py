@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
 from everbell.domain.job import Job, Rights
-from everbell.domain.records import EarlierAction, Limit, Secret
+from everbell.domain.records import Creator, EarlierAction, Limit, Secret
 from everbell.domain.runs.keys import later_key
 from everbell.ports.store import JobFilter, OutputChunk, Page, RunFilter, Store, Verdict
 from everbell.stores.postgres.migration_target import PostgresMigrationTarget
@@ -42,8 +42,11 @@ async def fill(path: Path) -> None:
     plain, held, limited, off = jobs
     other = await store.add_project(making.project("other"))
     await store.add_jobs([making.new_job("plain", other.id)], NOW)
-    await store.add_credential(making.credential())
-    archived = await store.add_credential(making.credential("old", project_id=other.id))
+    by_person = Creator(kind="person", name="ann", issuer="proxy", subject="7")
+    key = await store.add_credential(making.credential(creator=by_person))
+    by_key = Creator(kind="key", name=key.name, key_id=key.id)
+    old = making.credential("old", project_id=other.id, creator=by_key)
+    archived = await store.add_credential(old)
     changed = replace(archived, archived=True, expires_us=NOW, old_hash="x")
     await store.change_credential(changed, archived)
     await store.set_limit(Limit(project_id=1, name="db", most=2))

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Any, TypeVar
+from urllib.parse import quote
 
 import msgspec
 from starlette.requests import Request
@@ -74,6 +75,11 @@ class Call:
     def format(self) -> int:
         """The format that the caller's program can read."""
         return reader_format(self.request.headers.get("user-agent", ""), __version__)
+
+    @property
+    def notes(self) -> dict[str, Any]:
+        """The warnings as a part of the response; empty if there are none."""
+        return {"notes": self.warnings} if self.warnings else {}
 
     def query(self, name: str) -> str | None:
         """Return a text parameter; an empty one counts as missing."""
@@ -299,9 +305,10 @@ def raw_answer(body: bytes, status: int = 200, headers: dict[str, str] | None = 
     )
 
 
-def no_content() -> Response:
-    """Return 204."""
-    return Response(status_code=204)
+def no_content(notes: Sequence[str] = ()) -> Response:
+    """Return 204. It has no body, so notes are in a header, percent-encoded."""
+    headers = {"x-everbell-note": quote("; ".join(notes), safe=" ()`,:;")} if notes else None
+    return Response(status_code=204, headers=headers)
 
 
 def etag(version: int) -> dict[str, str]:

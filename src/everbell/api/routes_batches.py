@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 from starlette.responses import Response
 
@@ -43,8 +41,7 @@ async def change_many(call: Call) -> Response:
         end=end,
         pause_retries=given.pause_retries,
     )
-    extra: dict[str, Any] = {"notes": call.warnings} if call.warnings else {}
-    return answer([_shown(it) for it in done], **extra)
+    return answer([_shown(it) for it in done], **call.notes)
 
 
 @Endpoint(

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from starlette.responses import Response
 
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer
@@ -145,7 +143,6 @@ def _sent(call: Call, body: FailedScanIn, ids: tuple[str, ...] | None) -> tuple[
 
 
 def _answer(call: Call, handled: Handled, cursor: Cursor) -> Response:
-    extra: dict[str, Any] = {"notes": call.warnings} if call.warnings else {}
     return answer(
         FailedChangeOut(
             count=handled.amount,
@@ -154,5 +151,5 @@ def _answer(call: Call, handled: Handled, cursor: Cursor) -> Response:
             first_cursor=Cursor(cursor.until_us).text,
             next=handled.next.text if handled.next else None,
         ),
-        **extra,
+        **call.notes,
     )

@@ -70,17 +70,22 @@ async def list_people(call: Call) -> Response:
 async def change_person(call: Call) -> Response:
     """Give a person another role, which ends their sessions."""
     role = (await call.body(PersonPatch)).role
-    return answer(_shown(await people.set_role(call.services, call.actor, call.key, role)))
+    person = await people.set_role(call.services, call.actor, call.key, role)
+    return answer(_shown(person), **call.notes)
 
 
 @Endpoint("POST /people/{id}/reset", "people_reset", "admin", key=_KEY, answer=PersonOut)
 async def reset_person(call: Call) -> Response:
     """End a person's password and sessions, and return a new link."""
-    return answer(_with_link(call, await people.reset(call.services, call.actor, call.key)))
+    invitation = await people.reset(call.services, call.actor, call.key)
+    return answer(_with_link(call, invitation), **call.notes)
 
 
 @Endpoint("DELETE /people/{id}", "people_remove", "admin", key=_KEY)
 async def remove_person(call: Call) -> Response:
-    """Remove a person, which ends their sessions."""
+    """Remove a person, which ends their sessions.
+
+    The header `x-everbell-note` names the API keys from that person that still work.
+    """
     await people.remove(call.services, call.actor, call.key)
-    return no_content()
+    return no_content(call.warnings)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Any
 
 import msgspec
 from starlette.responses import Response
@@ -175,8 +174,7 @@ async def rotate_signing_secret(call: Call) -> Response:
     project = await projects.find(call.services, call.actor, call.key)
     given = await call.body(RotateIn, optional=True)
     secret = await signing.rotate(call.services, call.actor, project.id, given.grace)
-    extra: dict[str, Any] = {"notes": call.warnings} if call.warnings else {}
-    return answer(secret, **extra)
+    return answer(secret, **call.notes)
 
 
 def _shown(it: Project, _: Call) -> Response:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Any, get_args
+from typing import get_args
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -235,7 +235,7 @@ def _last_event(call: Call) -> tuple[int, int] | None:
 async def cancel_run(call: Call) -> Response:
     """Cancel a run. A queued run ends at once; others stay active until a node ends them."""
     run = await runs.cancel(call.services, call.actor, call.key)
-    return answer(views.run(run, await _job(call, run)), **_notes(call))
+    return answer(views.run(run, await _job(call, run)), **call.notes)
 
 
 @Endpoint(
@@ -257,11 +257,7 @@ async def retry_run(call: Call) -> Response:
     else:
         run = await runs.retry(services, call.actor, call.key)
     shown = replace(views.run(run, await _job(call, run)), downstream=behind or UNSET)
-    return answer(shown, 201, {"location": f"/api/v1/runs/{run.id}"}, **_notes(call))
-
-
-def _notes(call: Call) -> dict[str, Any]:
-    return {"notes": call.warnings} if call.warnings else {}
+    return answer(shown, 201, {"location": f"/api/v1/runs/{run.id}"}, **call.notes)
 
 
 async def _job(call: Call, run: Run) -> Job | None:

@@ -35,6 +35,9 @@ async def list_sessions(call: Call) -> Response:
 
 @Endpoint("DELETE /sessions/{id}", "sessions_revoke", "admin")
 async def revoke_session(call: Call) -> Response:
-    """End a session, or invalidate a link."""
+    """End a session, or invalidate a link.
+
+    The header `x-everbell-note` names the API keys from that person that still work.
+    """
     await sessions.revoke(call.services, call.actor, call.key)
-    return no_content()
+    return no_content(call.warnings)

@@ -78,7 +78,8 @@ class Api:
         except ValueError as error:
             raise UsageError(str(error)) from None
         if not reply.body.strip():
-            return {}
+            notes = wire.header_notes(reply)
+            return {"notes": list(notes)} if notes else {}
         try:
             answer: dict[str, Any] = json.loads(reply.body)
         except ValueError:

@@ -56,6 +56,7 @@ class Credential(Record, frozen=True, kw_only=True):
     id: int
     uuid: str = ""
     name: str = ""
+    created_by: Creator | None = None
     old_secret_until: datetime | None = None
     api_secret: str | None = None
     api_key: str = ""
@@ -67,6 +68,18 @@ class Credential(Record, frozen=True, kw_only=True):
 
     def __repr__(self) -> str:
         return f"Credential(id={self.id}, name={self.name!r}, api_key={self.api_key!r})"
+
+
+class Creator(Record, frozen=True, kw_only=True):
+    """Who created an API key, with the ``name`` that they had at that time.
+
+    ``kind``: a ``person``, the ``key`` with the id ``key_id``, a ``local`` command or program
+    on a node's machine, or ``unknown`` if that wasn't recorded.
+    """
+
+    name: str = ""
+    kind: str = ""
+    key_id: int | None = None
 
 
 class SignInLink(Record, frozen=True, kw_only=True):
@@ -1228,9 +1241,10 @@ class Status(Record, frozen=True, kw_only=True):
 
 
 class ServerProblem(Record, frozen=True, kw_only=True):
-    """A problem of a node or an agent. ``code``: ``cannot_write``, ``low_disk`` or ``offline``.
+    """A problem of a node, an agent or the cluster.
 
-    ``node`` is empty for a credential of one project.
+    ``code``: ``cannot_write``, ``low_disk``, ``offline``, ``no_scheduler`` or ``no_worker``.
+    ``node`` is empty for the last two, and for a credential of one project.
     """
 
     code: str = ""

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import Any, Generic, NamedTuple, TypeVar
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import msgspec
 from msgspec import UNSET
@@ -236,13 +236,21 @@ def data(reply: Reply, kind: Any) -> Any:
     return found
 
 
+def header_notes(reply: Reply) -> tuple[str, ...]:
+    """Return the server's warnings in a response without a body."""
+    note = reply.headers.get("x-everbell-note")
+    return (unquote(note),) if note else ()
+
+
 def notes(sent: Request, reply: Reply) -> tuple[str, ...]:
     """Return the server's warnings about a request that succeeded."""
+    if not reply.body:
+        return header_notes(reply)
     if sent.headers["accept"] != "application/json":  # the output of a run may look like JSON
         return ()
     try:
         return msgspec.json.decode(reply.body, type=_Notes).notes
-    except msgspec.DecodeError:  # the body is empty, or `data` reports that it is unreadable
+    except msgspec.DecodeError:  # `data` reports that it is unreadable
         return ()
 
 

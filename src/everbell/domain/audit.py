@@ -49,7 +49,10 @@ def digest(thing: object) -> str:
     elif isinstance(thing, Project):
         parts = (thing.name, thing.description)
     elif isinstance(thing, Credential):
-        parts = msgspec.structs.replace(thing, id=0)
+        fields = msgspec.structs.asdict(thing) | {"id": 0}
+        # The creator never changes, and older nodes must compute the same digest.
+        del fields["creator"]
+        parts = fields
     elif isinstance(thing, Limit):
         parts = (thing.name, thing.most)
     elif isinstance(thing, Secret):

@@ -32,12 +32,30 @@ CredentialKind = Literal["key", "session", "link", "agent", "person"]
 """An API key; a session of the dashboard; a link that signs in once; an agent; a person."""
 
 
+CreatorKind = Literal["person", "key", "local", "unknown"]
+"""A person; an API key; a command or program that opens the database itself; not recorded."""
+
+
+class Creator(Record, frozen=True, kw_only=True):
+    """Who created an API key, with the ``name`` that they had at that time.
+
+    A key is identified by ``key_id``. A person is identified by the ``issuer`` that signed them in,
+    and their ``subject`` there.
+    """
+
+    kind: CreatorKind = "unknown"
+    name: str = ""
+    key_id: int | None = None
+    issuer: str = ""
+    subject: str = ""
+
+
 class Credential(Record, frozen=True):
     """An API key. The secret is shown once; only its keyed hash is stored.
 
     ``project_id`` None = all projects. ``old_hash`` is valid until ``old_until_us`` after a
     rotation. ``archived`` = revoked. ``origin``: how a session began, see
-    ``usecases.rights.sessions``; for an agent, its labels.
+    ``usecases.rights.origins``; for an agent, its labels. Only API keys have a known ``creator``.
     """
 
     id: int
@@ -54,6 +72,7 @@ class Credential(Record, frozen=True):
     old_until_us: int = 0
     kind: CredentialKind = "key"
     origin: str = ""
+    creator: Creator = Creator()
 
 
 class Limit(Record, frozen=True):

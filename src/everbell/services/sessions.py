@@ -1,12 +1,10 @@
 """Browser sessions, and links that start one. Both are credentials that the API doesn't accept."""
 
+from everbell.usecases.rights.origins import PASSWORD, PROXY, Origin
 from everbell.usecases.rights.sessions import (
     LINK_S,
-    PASSWORD,
     PER_PERSON,
-    PROXY,
     STAY_S,
-    Origin,
     Session,
     check,
     choices,

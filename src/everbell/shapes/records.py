@@ -22,7 +22,15 @@ from everbell.domain.fields import (
 )
 from everbell.domain.job import Dst, OnDayOff
 from everbell.domain.pipelines.needs import NeedState
-from everbell.domain.records import ROTATION_GRACE_S, Credential, Hold, Node, Project, ReleaseChoice
+from everbell.domain.records import (
+    ROTATION_GRACE_S,
+    Creator,
+    Credential,
+    Hold,
+    Node,
+    Project,
+    ReleaseChoice,
+)
 from everbell.domain.run import Attempt, Run, State
 from everbell.domain.schedule.explain import ClockChange, Slot
 from everbell.shapes.forms import In, Out, Time, TimeIn, shows
@@ -103,10 +111,21 @@ class RotateIn(In, frozen=True, kw_only=True):
     grace: Annotated[float, Meta(description="Seconds", ge=0, le=2_592_000)] = ROTATION_GRACE_S
 
 
-@shows(Credential, "secret_hash", "old_hash", "old_until_us", "kind", "origin")
+@shows(Creator, "issuer", "subject")
+class CreatorOut(Out, frozen=True, kw_only=True):
+    """Who created an API key, with the ``name`` that they had at that time.
+
+    ``kind``: a ``person``, the ``key`` with the id ``key_id``, a ``local`` command or program on a
+    node's machine, or ``unknown`` if that wasn't recorded.
+    """
+
+
+@shows(Credential, "secret_hash", "old_hash", "old_until_us", "kind", "origin", "creator")
 class CredentialOut(Out, frozen=True, kw_only=True):
     """A credential. ``api_secret`` is only in the response that creates or rotates it."""
 
+    # Optional in the schema, so that the generated clients can read older servers' answers.
+    created_by: CreatorOut | msgspec.UnsetType = msgspec.UNSET
     old_secret_until: Time | None = None
     api_secret: str | msgspec.UnsetType | None = msgspec.UNSET
 

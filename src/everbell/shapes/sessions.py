@@ -12,7 +12,16 @@ from everbell.shapes.records import Name
 Role = Literal["viewer", "runner", "operator", "developer", "admin"]
 
 
-@shows(Credential, "api_key", "secret_hash", "old_hash", "old_until_us", "archived", "origin")
+@shows(
+    Credential,
+    "api_key",
+    "secret_hash",
+    "old_hash",
+    "old_until_us",
+    "archived",
+    "origin",
+    "creator",
+)
 class SessionOut(Out, frozen=True, kw_only=True):
     """A session of the dashboard, or a link that can start one.
 

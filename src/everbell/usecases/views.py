@@ -44,6 +44,7 @@ from everbell.shapes.records import (
     AuditOut,
     ClockChangeOut,
     ClusterOut,
+    CreatorOut,
     CredentialOut,
     DownstreamOut,
     DownstreamRunOut,
@@ -83,6 +84,7 @@ def credential(it: Credential, secret: str | None = None) -> CredentialOut:
     return show(
         CredentialOut,
         it,
+        created_by=show(CreatorOut, it.creator),
         old_secret_until=iso(it.old_until_us) if it.old_hash else None,
         api_secret=msgspec.UNSET if secret is None else secret,
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from everbell.domain.records import SCOPES, Scope
+from everbell.domain.rights.creators import creator_text
 from everbell.usecases.rights import credentials, sessions
 from everbell.web.lists import (
     GRACE,
@@ -33,7 +34,9 @@ async def list_credentials(visit: Visit) -> Response:
     """List API keys."""
     found, total = await credentials.list_all(visit.services, visit.actor, wanted(visit))
     owners = (it.project_id for it in found)
-    return await show_list(visit, "credentials.html", total, owners, found=found)
+    return await show_list(
+        visit, "credentials.html", total, owners, found=found, creator_text=creator_text
+    )
 
 
 @Route("GET", "sessions")

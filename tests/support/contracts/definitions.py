@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.errors import ConflictError, NotFoundError, StoreConflict
+from everbell.domain.records import Creator
 from everbell.ports.store import Page, Store
 from support.contracts.making import (
     NOW,
@@ -109,6 +110,12 @@ class DefinitionsContract:
         assert await store.find_credential("1") is None
         with pytest.raises(ConflictError):
             await store.add_credential(credential(uuid="other"))
+
+    async def test_a_credential_keeps_its_creator(self, store: Store) -> None:
+        creator = Creator(kind="person", name="ann", key_id=3, issuer="proxy", subject="7")
+        stored = await store.add_credential(credential(creator=creator))
+        await store.change_credential(credential(id=stored.id, archived=True), stored)
+        assert (await store.get_credential(stored.id)).creator == creator
 
     async def test_changing_a_credential_stores_hashes_scopes_expiry_and_archived(
         self, store: Store

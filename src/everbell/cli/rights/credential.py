@@ -29,6 +29,7 @@ from everbell.config.secrets import (
 )
 from everbell.domain.errors import ConflictError
 from everbell.domain.records import LIVING, ROTATION_GRACE_S, SCOPES
+from everbell.domain.rights.creators import creator_text
 from everbell.domain.secrets.secrets import key_id
 from everbell.domain.times import duration_text
 from everbell.telemetry.clock import SystemClock, SystemEntropy
@@ -43,6 +44,7 @@ COLUMNS: list[Column] = [
     ("REVOKED", "archived"),
     ("CREATED", "created_at"),
     ("EXPIRES", "expires_at"),
+    ("CREATED BY", "creator"),
 ]
 
 
@@ -142,7 +144,9 @@ def create(name: str, scopes: tuple[str, ...], **given: Any) -> None:
 
 def _show_secret(answer: dict[str, Any]) -> None:
     if state().form != "table":
-        print_answer(answer, [*COLUMNS, ("API SECRET", "api_secret")])
+        # Scripts read the secret from its place in CSV, so the newer column comes after it.
+        columns = [*COLUMNS[:-1], ("API SECRET", "api_secret"), COLUMNS[-1]]
+        print_answer(_with_creators(answer), columns)
         return
     click.echo(f"api_key     {answer['data']['api_key']}")
     click.echo(f"api_secret  {answer['data']['api_secret']}")
@@ -164,20 +168,33 @@ def grant(key: str, scopes: tuple[str, ...]) -> None:
     api = connect(state(), changes=True)
     found = get_credential(api, key)
     body = {"scopes": [*found["scopes"], *scopes]}
-    print_record(api.call("credentials_change", found["id"], body=body), COLUMNS)
+    print_record(_with_creators(api.call("credentials_change", found["id"], body=body)), COLUMNS)
 
 
 @credential.command("list")
 @click.option("--limit", metavar="N", type=click.IntRange(1), default=1000, show_default=True)
 def list_(limit: int) -> None:
-    """List API keys."""
+    """List API keys, and who created them."""
     api = connect(state())
     answer = api.pages("credentials_list", {}, limit)
     if state().form == "table" and any(one["project_id"] for one in answer["data"]):
         names = {one["id"]: one["name"] for one in api.pages("projects_list", {})["data"]}
         for one in answer["data"]:
             one["project"] = names.get(one["project_id"])
-    print_answer(answer, COLUMNS, _short)
+    print_answer(_with_creators(answer), COLUMNS, _short)
+
+
+def _with_creators(answer: dict[str, Any]) -> dict[str, Any]:
+    """Add the text of the column CREATED BY, in the formats that have columns."""
+    if state().form not in {"table", "csv"}:
+        return answer
+    data = answer["data"]
+    for key in data if isinstance(data, list) else [data]:
+        creator = key.get("created_by")  # older servers don't send it
+        key["creator"] = "unknown"
+        if creator:
+            key["creator"] = creator_text(creator["kind"], creator["name"], creator["key_id"])
+    return answer
 
 
 def _short(row: dict[str, Any]) -> dict[str, Any]:
@@ -193,7 +210,8 @@ def _short(row: dict[str, Any]) -> dict[str, Any]:
 @click.argument("key")
 def get(key: str) -> None:
     """Show a credential, by name, id, uuid or API key."""
-    print_record({"data": get_credential(connect(state()), key), "success": True}, COLUMNS)
+    answer = {"data": get_credential(connect(state()), key), "success": True}
+    print_record(_with_creators(answer), COLUMNS)
 
 
 @credential.command("rotate")

@@ -31,9 +31,15 @@ def person() -> None:
     """Invite people who sign in to the dashboard with a password."""
 
 
+def _show_notes(answer: dict[str, Any]) -> None:
+    for text in answer.get("notes", ()):
+        note(text)
+
+
 def _show_link(api: Api, answer: dict[str, Any]) -> None:
     print_link(api, {"data": answer["data"]["link"]})
     note(f"send it to {answer['data']['name']}; it works once, for a day")
+    _show_notes(answer)
 
 
 @person.command("invite")
@@ -65,17 +71,18 @@ def reset(name: str) -> None:
 @click.argument("role", type=_ROLE)
 def set_role(name: str, role: str) -> None:
     """Give NAME another role, which signs them out."""
-    print_answer(
-        connect(state(), changes=True).call("people_change", name, body={"role": role}), COLUMNS
-    )
+    answer = connect(state(), changes=True).call("people_change", name, body={"role": role})
+    print_answer(answer, COLUMNS)
+    _show_notes(answer)
 
 
 @person.command("remove")
 @click.argument("name")
 @yes_option
 def remove(name: str, *, yes: bool) -> None:
-    """Remove NAME, and end their sessions. API keys that they created stay valid."""
+    """Remove NAME, and end their sessions. Their API keys stay valid, and are named."""
     api = connect(state(), changes=True)
     confirm(f"Remove `{name}`?", yes=yes)
-    api.call("people_remove", name)
+    answer = api.call("people_remove", name)
     say(f"`{name}` removed")
+    _show_notes(answer)

@@ -15,6 +15,9 @@ from everbell.cli.output import Column, count, print_answer
 from everbell.domain.errors import ForbiddenError, NotFoundError
 from everbell.domain.records import LIVING
 from everbell.domain.rights.access import ROLES, Person, rules_for
+from everbell.domain.rights.creators import remaining_keys_note
+from everbell.domain.times import parse_time
+from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
     from everbell.cli.api import Api
@@ -128,20 +131,46 @@ def list_() -> None:
 def revoke(name: str) -> None:
     """End all sessions of the person NAME at once, or the session with this id.
 
-    A person whom an access rule still matches can sign in again.
+    A person whom an access rule still matches can sign in again. Their API keys stay valid;
+    the command names those that still work.
     """
     api = connect(state(), changes=True)
     known = api.pages("sessions_list", {})["data"]
     found = [it for it in known if name.lower() in _spellings(it["name"])]
     found = found or [it for it in known if str(it["id"]) == name]
     if not found:
+        _note_keys_by_name(api, name)
         raise NotFoundError(f"`{name}` has no session", hint="see `everbell sign-in list`")
-    for it in found:
-        api.call("sessions_revoke", it["id"])
+    notes: dict[str, None] = {}  # each session of a person has the same note
+    for session in found:
+        notes |= dict.fromkeys(api.call("sessions_revoke", session["id"]).get("notes", ()))
     if state().form == "table":
         say(f"{count(len(found), 'session')} of {found[0]['name']} revoked")
     else:
         print_answer({"data": found}, COLUMNS)
+    for text in notes:
+        note(text)
+
+
+def _note_keys_by_name(api: Api, name: str) -> None:
+    """Name the working keys from people who had this name when they created them.
+
+    A person who has left usually has no session anymore, and then only the name is known.
+    """
+    now_us = SystemClock().now_us()
+    descendants: set[int] = set()
+    names_by_id: dict[int, str] = {}
+    for key in api.pages("credentials_list", {})["data"]:  # by id, so creators come first
+        creator = key.get("created_by", {})  # older servers don't send it
+        is_own = creator.get("kind") == "person" and name.lower() in _spellings(creator["name"])
+        if not is_own and creator.get("key_id") not in descendants:
+            continue
+        descendants.add(key["id"])
+        has_expired = key["expires_at"] and parse_time(key["expires_at"], now_us, None) <= now_us
+        if not key["archived"] and not has_expired:
+            names_by_id[key["id"]] = key["name"] or key["api_key"]
+    if names_by_id:
+        note(remaining_keys_note(name, names_by_id))
 
 
 def _spellings(name: str) -> set[str]:

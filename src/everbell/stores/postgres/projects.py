@@ -121,24 +121,13 @@ async def delete_project(sql: Sql, project_id: int, expected_us: int | None = No
 async def add_credential(sql: Sql, credential: Credential) -> Credential:
     """See DefinitionStore.add_credential."""
     [new_id] = await locks.new_ids(sql, "credentials")
+    values = [new_id, *rows.credential_values(credential)]
+    places = ", ".join(f"${number}" for number in range(1, len(values) + 1))
     try:
         [row] = await sql.returning(
-            f"INSERT INTO credentials ({rows.CREDENTIAL}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8,"
-            f" $9, $10, $11, $12, $13, $14) RETURNING {rows.CREDENTIAL}",
-            new_id,
-            credential.uuid,
-            credential.name,
-            credential.api_key,
-            credential.secret_hash,
-            " ".join(credential.scopes),
-            credential.project_id,
-            credential.created_us,
-            credential.expires_us,
-            credential.archived,
-            credential.old_hash,
-            credential.old_until_us,
-            credential.kind,
-            credential.origin,
+            f"INSERT INTO credentials ({rows.CREDENTIAL}) VALUES ({places})"
+            f" RETURNING {rows.CREDENTIAL}",
+            *values,
         )
     except asyncpg.UniqueViolationError as error:
         raise credential_taken() from error

@@ -1216,7 +1216,12 @@ CREATE TABLE credentials (
     old_hash text NOT NULL,
     old_until_us bigint NOT NULL,
     kind text DEFAULT 'key'::text NOT NULL,
-    origin text DEFAULT ''::text NOT NULL
+    origin text DEFAULT ''::text NOT NULL,
+    creator_kind text DEFAULT 'unknown'::text NOT NULL,
+    creator_name text DEFAULT ''::text NOT NULL,
+    creator_key_id bigint,
+    creator_issuer text DEFAULT ''::text NOT NULL,
+    creator_subject text DEFAULT ''::text NOT NULL
 );
 
 CREATE TABLE definitions (

@@ -125,26 +125,11 @@ def delete_project(sql: apsw.Cursor, project_id: int, expected_us: int | None = 
 
 def add_credential(sql: apsw.Cursor, credential: Credential) -> Credential:
     """See DefinitionStore.add_credential."""
-    values = (
-        credential.uuid,
-        credential.name,
-        credential.api_key,
-        credential.secret_hash,
-        " ".join(credential.scopes),
-        credential.project_id,
-        credential.created_us,
-        credential.expires_us,
-        credential.archived,
-        credential.old_hash,
-        credential.old_until_us,
-        credential.kind,
-        credential.origin,
-    )
+    values = rows.credential_values(credential)
     try:
         row = sql.execute(
-            "INSERT INTO credentials (uuid, name, api_key, secret_hash, scopes, project_id,"
-            " created_us, expires_us, archived, old_hash, old_until_us, kind, origin)"
-            f" VALUES ({rows.question_marks(len(values))}) RETURNING {rows.CREDENTIAL}",
+            f"INSERT INTO credentials ({rows.CREDENTIAL})"
+            f" VALUES (NULL, {rows.question_marks(len(values))}) RETURNING {rows.CREDENTIAL}",
             values,
         ).fetchone()
     except apsw.ConstraintError as error:

@@ -19,14 +19,15 @@ from everbell.domain.errors import (
 from everbell.domain.job import US
 from everbell.domain.jobs.job_rules import name_problems
 from everbell.domain.machines.machines import commands_user
-from everbell.domain.records import LIVING, SCOPES, Credential, Scope
+from everbell.domain.records import LIVING, SCOPES, Creator, Credential, Scope
+from everbell.domain.rights.creators import keys_from, remaining_keys_note
 from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.store import Page, Store
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, as_key, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
 from everbell.usecases.projects import projects
-from everbell.usecases.rights import users
+from everbell.usecases.rights import origins, users
 
 ORDINARY: tuple[Scope, ...] = ("read", "run", "write")
 """The scopes of a new credential if the request has none."""
@@ -81,6 +82,7 @@ async def create(
         project_id=project_id,
         created_us=now_us,
         expires_us=expires_us,
+        creator=await origins.creator_of(services, actor),
     )
     store = audited_store(services, actor, "credential.create")
     return await store.add_credential(credential), secret
@@ -183,8 +185,26 @@ async def authenticate(services: Services, key: str, secret: str) -> Actor:
 def accepts(credential: Credential, secret_hash: str, now_us: int) -> bool:
     """Return whether a key is still valid with the secret that has this hash."""
     is_old = secret_hash == credential.old_hash and now_us < credential.old_until_us
-    is_usable = not credential.archived and now_us < (credential.expires_us or now_us + 1)
-    return is_usable and (secret_hash == credential.secret_hash or is_old)
+    return _is_usable(credential, now_us) and (secret_hash == credential.secret_hash or is_old)
+
+
+def _is_usable(credential: Credential, now_us: int) -> bool:
+    has_expired = credential.expires_us is not None and credential.expires_us <= now_us
+    return not credential.archived and not has_expired
+
+
+async def warn_of_remaining(services: Services, actor: Actor, source: Creator) -> None:
+    """Pass the working API keys from a person or a key to ``services.warn``, if there are any.
+
+    An actor of one project learns only about the keys of that project.
+    """
+    keys = await _every(services.store)
+    visible = [key for key in keys if actor.project_id in {None, key.project_id}]
+    now_us = services.clock.now_us()
+    working = [key for key in keys_from(source, visible) if _is_usable(key, now_us)]
+    if working:
+        names_by_id = {key.id: key.name or key.api_key for key in working}
+        services.warn(remaining_keys_note(source.name, names_by_id))
 
 
 def actor_of(services: Services, credential: Credential) -> Actor:

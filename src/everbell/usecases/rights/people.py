@@ -35,7 +35,7 @@ from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import LOCAL, MACHINES, Actor, Services, as_key
 from everbell.usecases.ids import api_secret, uuid7
 from everbell.usecases.projects import projects
-from everbell.usecases.rights import credentials, users
+from everbell.usecases.rights import credentials, origins, users
 
 INVITATION_S = 86_400
 MAX_PEOPLE = 10_000
@@ -168,25 +168,38 @@ async def _change(
     return stored
 
 
+async def _change_as_administrator(
+    services: Services, actor: Actor, what: str, new: Credential, was: Credential
+) -> Credential:
+    """Store a changed person, and warn of their API keys, which don't end with their sessions."""
+    stored = await _change(services, actor, what, new, was)
+    origin = origins.Origin(issuer=origins.PASSWORD, key=was.id)
+    await credentials.warn_of_remaining(services, actor, origins.as_creator(origin, was.name))
+    return stored
+
+
 async def reset(services: Services, actor: Actor, key: int | str) -> Invitation:
     """Replace a person's password, or their earlier link, by a new link."""
     was = await get(services, actor, key)
     person, path = _invited(services, was)
-    return Invitation(await _change(services, actor, "person.reset", person, was), path)
+    stored = await _change_as_administrator(services, actor, "person.reset", person, was)
+    return Invitation(stored, path)
 
 
 async def set_role(services: Services, actor: Actor, key: int | str, role: str) -> Credential:
     """Give a person another role."""
     was = await get(services, actor, key)
     new = replace(was, scopes=await _scopes(services, role, was.project_id))
-    return was if new == was else await _change(services, actor, "person.change", new, was)
+    if new == was:
+        return was
+    return await _change_as_administrator(services, actor, "person.change", new, was)
 
 
 async def remove(services: Services, actor: Actor, key: int | str) -> Credential:
     """Remove a person. The history keeps their name."""
     was = await get(services, actor, key)
     new = replace(was, archived=True, secret_hash="", expires_us=0)
-    return await _change(services, actor, "person.remove", new, was)
+    return await _change_as_administrator(services, actor, "person.remove", new, was)
 
 
 async def invited(services: Services, token: str) -> Credential:

@@ -24,30 +24,15 @@ from everbell.ports.store import Page
 from everbell.usecases.audit import audited_store
 from everbell.usecases.context import Actor, Services, as_key, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
-from everbell.usecases.rights import credentials, users
+from everbell.usecases.rights import credentials, origins, users
+from everbell.usecases.rights.origins import PASSWORD, PROXY, Origin
 
 LINK_S = 600
-PROXY, PASSWORD = "proxy", "password"
 STAY_S = 30 * 86_400
 PER_PERSON = 20
 """Maximum sessions of one key or person; a further one ends the oldest."""
 _ALL = Page(limit=1_000_000)
 _KINDS: tuple[CredentialKind, ...] = ("session", "link")
-
-
-class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a session depends on: the API key with the id ``key``, and the hash of its secret.
-
-    Or an access ``rule``, and the ``person`` that an ``issuer`` has identified: the URL of a
-    provider, or ``PROXY``. With the issuer ``PASSWORD``, ``key`` is one of ``people``, and
-    ``secret_hash`` their stamp; older nodes find no rule for that issuer, and give no rights.
-    """
-
-    key: int = 0
-    secret_hash: str = ""
-    issuer: str = ""
-    person: Person | None = None
-    rule: str = ""
 
 
 class Session(NamedTuple):
@@ -231,18 +216,6 @@ async def switch(services: Services, caller: Actor, session: Session, project: s
     raise ForbiddenError("no access rule gives you this project")
 
 
-async def _origin(services: Services, actor: Actor) -> Origin:
-    """Return the origin of what an actor starts, so that it ends with the actor's own rights."""
-    if not actor.credential_id:
-        return Origin()
-    own = await services.store.get_credential(actor.credential_id)
-    if own.kind == "key":
-        return Origin(key=own.id, secret_hash=own.secret_hash)
-    if own.kind == "person":
-        return Origin(issuer=PASSWORD, key=own.id, secret_hash=own.old_hash)
-    return msgspec.json.decode(own.origin, type=Origin)
-
-
 async def start_with_key(services: Services, caller: Actor, key: str, secret: str) -> str:
     """Return the token of a new session. ``caller`` has the address for the audit log.
 
@@ -267,7 +240,7 @@ async def start_with_password(
 async def create_link(services: Services, actor: Actor) -> str:
     """Return a token that starts one session with the actor's rights. Raises ForbiddenError."""
     actor.require("read")
-    return await _add(services, actor, "link", await _origin(services, actor))
+    return await _add(services, actor, "link", await origins.of_actor(services, actor))
 
 
 def link_url(address: str, token: str) -> str:
@@ -323,7 +296,10 @@ async def list_all(services: Services, actor: Actor) -> list[Credential]:
 
 
 async def revoke(services: Services, actor: Actor, key: int | str) -> Credential:
-    """End a session or a link, given by its id or uuid. Raises NotFoundError."""
+    """End a session or a link, given by its id or uuid. Raises NotFoundError.
+
+    ``services.warn`` receives the API keys from its holder that still work.
+    """
     actor.require("admin")
     try:
         found = await services.store.get_credential(as_key(key))
@@ -333,6 +309,8 @@ async def revoke(services: Services, actor: Actor, key: int | str) -> Credential
         raise missing("session", key)
     if not found.archived:
         await _archive(services, actor, found)
+    origin = msgspec.json.decode(found.origin, type=Origin)
+    await credentials.warn_of_remaining(services, actor, origins.as_creator(origin, found.name))
     return found
 
 

@@ -51,7 +51,8 @@
     clearTimeout(clear);
     if (lasts) clear = setTimeout(() => status.replaceChildren(), lasts);
   };
-  if (status.textContent) say(status.textContent);
+  // A message with warnings needs more time to read.
+  if (status.textContent) say(status.textContent, Math.max(8000, 150 * status.textContent.length));
 
   // Without scripts, the form of a dialog is its own page.
   const openDialog = async href => {
