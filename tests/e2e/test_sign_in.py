@@ -1,6 +1,7 @@
 """Signing in at a real provider, in a real browser, with two nodes under a prefix behind nginx."""
 
 import json
+import re
 import subprocess
 import urllib.request
 from contextlib import contextmanager
@@ -24,6 +25,7 @@ access = ["operator group=anns", "admin subject=root"]
 oidc.issuer = "ISSUER"
 oidc.client_id = "everbell"
 oidc.client_secret = "a secret: 100%"
+oidc.sign_out = true
 proxy.user_header = "x-user"
 proxy.secret = "0123456789abcdef"
 """
@@ -47,6 +49,25 @@ def serving(command, url):
             process.terminate()
 
 
+def sign_in_as_ann(page, public):
+    page.goto(f"{public}/ui/limits")
+    page.get_by_role("link", name="company account").click()
+    page.fill("[name=login]", "ann")
+    page.fill("[name=password]", "any")
+    page.get_by_role("button", name="Sign-in").click()
+    page.get_by_role("button", name="Continue").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Limits")
+
+
+def sign_out_of_both(page, public):
+    page.get_by_text("ann@example.com").click()
+    page.get_by_role("button", name="Sign out").click()
+    page.get_by_role("button", name="Yes, sign me out").click()
+    expect(page).to_have_url(f"{public}/ui/sign-in")
+    page.get_by_role("link", name="company account").click()
+    expect(page.locator("[name=login]")).to_be_visible()  # the provider asks again
+
+
 def test_a_person_signs_in_at_the_provider(new_node, browser, tmp_path):
     front, port = free_port(), free_port()
     public, issuer = f"http://127.0.0.1:{front}/cron", f"http://127.0.0.1:{port}"
@@ -64,16 +85,17 @@ def test_a_person_signs_in_at_the_provider(new_node, browser, tmp_path):
             page = context.new_page()
             page.set_default_timeout(120_000)
             with serving(provider, f"{issuer}/jwks"):
-                assert f"answers; register this redirect URL with it: {callback}" in first.cli(
-                    "doctor", check=False
-                )
-                page.goto(f"{public}/ui/limits")
-                page.get_by_role("link", name="company account").click()
-                page.fill("[name=login]", "ann")
-                page.fill("[name=password]", "any")
-                page.get_by_role("button", name="Sign-in").click()
-                page.get_by_role("button", name="Continue").click()
-                expect(page.get_by_role("heading", level=1)).to_have_text("Limits")
+                findings = first.cli("doctor", check=False)
+                assert f"answers; register this redirect URL with it: {callback}" in findings
+                assert f"after a logout: {public}/ui/sign-in" in findings
+                with browser.new_context(java_script_enabled=False) as without_scripts:
+                    plain_page = without_scripts.new_page()
+                    plain_page.set_default_timeout(120_000)
+                    sign_in_as_ann(plain_page, public)
+                    sign_out_of_both(plain_page, public)
+                sign_in_as_ann(page, public)
+                sign_out_of_both(page, public)
+                sign_in_as_ann(page, public)
             page.get_by_role("link", name="New limit").click()
             page.get_by_label("Name", exact=True).fill("db")
             page.get_by_role("button", name="Save").click()
@@ -81,8 +103,10 @@ def test_a_person_signs_in_at_the_provider(new_node, browser, tmp_path):
             page.goto(f"{public}/ui/audit")
             expect(page.get_by_text("lacks the scope 'admin'")).to_be_visible()
             page.get_by_text("ann@example.com").click()
+            # The provider is down, but a node remembers its endpoints for ten seconds.
+            page.route(f"{issuer}/**", lambda route: route.fulfill(body="<h1>Down</h1>"))
             page.get_by_role("button", name="Sign out").click()
-            expect(page.get_by_role("heading", level=1)).to_have_text("Sign in")
+            expect(page.get_by_role("heading", level=1)).to_have_text(re.compile("Sign in|Down"))
             assert not [it for it in context.cookies() if "everbell_session" in it["name"]]
         assert "is unavailable" in first.cli("doctor", check=False)
         assert first.cli("sign-in", "check", "--group", "anns") == "operator group=anns\n"

@@ -484,6 +484,9 @@ class Oidc(Record, frozen=True):
     trust_emails: bool = False
     """Whether emails count without the provider's verification. Only safe if people can't choose
     their address there."""
+    sign_out: bool = False
+    """Whether signing out also ends the person's session at the provider, if the provider offers
+    that. Register `server.public_url` with `/ui/sign-in` there as the URL after a logout."""
 
 
 HeaderName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9_-]*$")]

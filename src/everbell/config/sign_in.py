@@ -20,6 +20,11 @@ def redirect_url(settings: Settings) -> str:
     return f"{settings.server.url}/ui/sign-in/callback"
 
 
+def signed_out_url(settings: Settings) -> str:
+    """Return the URL to which the provider sends people after they have signed out there."""
+    return f"{settings.server.url}/ui/sign-in"
+
+
 def is_protected(url: str) -> bool:
     """Return whether a URL uses HTTPS, or HTTP to this machine."""
     try:

@@ -24,10 +24,14 @@ class Flow(NamedTuple):
 
 
 class IdentityProvider(Protocol):
-    """The authorization code flow. Both methods raise ProviderUnavailable."""
+    """The authorization code flow, and signing out. All methods raise ProviderUnavailable."""
 
     async def authorization_url(self, flow: Flow) -> str:
         """Return the provider's page at which a person signs in."""
+        ...
+
+    async def sign_out_url(self, return_url: str) -> str | None:
+        """Return the provider's page at which a person signs out; None = it offers none."""
         ...
 
     async def identify(self, flow: Flow, code: str) -> Identity:

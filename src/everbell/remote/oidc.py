@@ -43,6 +43,7 @@ class _Discovery(msgspec.Struct):
     token_endpoint: str
     jwks_uri: str
     userinfo_endpoint: str = ""
+    end_session_endpoint: str | None = None
     scopes_supported: tuple[str, ...] = ()
     token_endpoint_auth_methods_supported: tuple[str, ...] = ("client_secret_basic",)
 
@@ -52,6 +53,11 @@ class _Tokens(msgspec.Struct):
     access_token: str = ""
     error: str = ""
     error_description: str | None = None
+
+
+def _with_query(url: str, query: dict[str, str]) -> str:
+    separator = "&" if "?" in url else "?"
+    return url + separator + urlencode(query)
 
 
 class OidcProvider:
@@ -79,8 +85,21 @@ class OidcProvider:
             "code_challenge": base64.urlsafe_b64encode(digest).decode().rstrip("="),
             "code_challenge_method": "S256",
         }
-        url = known.authorization_endpoint
-        return f"{url}{'&' if '?' in url else '?'}{urlencode(query)}"
+        return _with_query(known.authorization_endpoint, query)
+
+    async def sign_out_url(self, return_url: str) -> str | None:
+        """Return the provider's page at which a person signs out; None = it offers none.
+
+        Raises ProviderUnavailable.
+        """
+        endpoint = (await self._discover()).end_session_endpoint
+        # Checked here and not with the other endpoints, so that it can't prevent signing in.
+        if not endpoint or not is_protected(endpoint):
+            return None
+        # RP-Initiated Logout accepts the client's id in place of an ID token, which isn't stored.
+        # The provider then asks the person to confirm.
+        query = {"client_id": self._settings.client_id, "post_logout_redirect_uri": return_url}
+        return _with_query(endpoint, query)
 
     async def identify(self, flow: Flow, code: str) -> Identity:
         """Return the person of a code. Raises AuthenticationError, ProviderUnavailable."""

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import dataclasses
 import hmac
+import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
 from starlette.responses import Response
 
+from everbell.config.sign_in import signed_out_url
 from everbell.domain.errors import AuthenticationError, EverbellError, UserError, WrongKey
 from everbell.domain.job import US
 from everbell.domain.records import Credential
+from everbell.ports.identity import IdentityProvider, ProviderUnavailable
 from everbell.serving.guesses import Guesses
 from everbell.serving.refusals import Refusals
 from everbell.usecases.context import Actor, Services
-from everbell.usecases.rights import people, sessions
+from everbell.usecases.rights import origins, people, sessions
 from everbell.web import cookies, proxy
 from everbell.web.render import bare
 from everbell.web.sheets import Field, Sheet, ask
 from everbell.web.visit import Route, Visit, is_page
 
+log = logging.getLogger(__name__)
 STAY = Field("stay", "This browser", "checks", options={"yes": "Stay signed in for 30 days"})
 _BROWSER = "everbell_browser"
 
@@ -36,10 +40,10 @@ async def identify(visit: Visit) -> tuple[Actor, str]:
     """
     token, person = _token(visit), proxy.person_of(visit)
     actor, _, origin = await sessions.check(visit.services, token)
-    if origin.issuer == sessions.PROXY and origin.person != person:
+    if origin.issuer == origins.PROXY and origin.person != person:
         raise AuthenticationError("the proxy names another person", hint="sign in again")
     visit.can_switch = len(sessions.choices(visit.services, origin)) > 1
-    visit.has_password = origin.issuer == sessions.PASSWORD
+    visit.has_password = origin.issuer == origins.PASSWORD
     return actor, token
 
 
@@ -56,8 +60,8 @@ async def sign_in(visit: Visit) -> Response:
         if visit.is_post:
             return await enter(visit, await _start(visit, link), visit.text("back"))
         if person is not None and not link and not visit.text("out"):
-            await sessions.end(services, visit.actor, _token(visit), only_of=sessions.PROXY)
-            token = await sessions.start_with_person(services, visit.actor, sessions.PROXY, person)
+            await sessions.end(services, visit.actor, _token(visit), only_of=origins.PROXY)
+            token = await sessions.start_with_person(services, visit.actor, origins.PROXY, person)
             return await enter(visit, token, visit.text("back"))
     except UserError as error:
         return refused(visit, error)
@@ -194,8 +198,33 @@ async def switch_project(visit: Visit) -> Response:
 
 @Route("POST", "sign-out")
 async def sign_out(visit: Visit) -> Response:
-    """End the session, on every node."""
-    await sessions.end(visit.services, visit.actor, _token(visit))
+    """End the session on every node, and then at the provider, if the settings say so."""
+    services = visit.services
+    session = await sessions.check(services, _token(visit))
+    # This comes first, so that it doesn't depend on the provider.
+    await sessions.end(services, visit.actor, _token(visit))
+    is_from_provider = sessions.method_of(session.stored) == "oidc"
+    if is_from_provider and services.identity and services.settings.sign_in.oidc.sign_out:
+        response = await _sign_out_at(visit, services.identity)
+    else:
+        response = _to_sign_in(visit, "Signed out")
+    return _with_session(visit, response, "")
+
+
+async def _sign_out_at(visit: Visit, provider: IdentityProvider) -> Response:
+    """Send the person to the provider, or say why their session there remains."""
+    partly = "Signed out of Everbell, but not of your company account"
+    try:
+        url = await provider.sign_out_url(signed_out_url(visit.services.settings))
+    except ProviderUnavailable as error:
+        log.warning("%s", error.message)
+        return _to_sign_in(visit, f"{partly}: the provider is unavailable")
+    if url is None:
+        return _to_sign_in(visit, f"{partly}: the provider doesn't offer that")
+    # A page that moves on, because the policy `form-action 'self'` blocks a redirect after a form.
+    return bare(visit, "signed-out.html", provider_url=url)
+
+
+def _to_sign_in(visit: Visit, said: str) -> Response:
     # Without `out`, the proxy's headers would start the next session at once.
-    url = visit.url("sign-in", out="yes" if proxy.person_of(visit) else "")
-    return _with_session(visit, visit.go(url, "Signed out"), "")
+    return visit.go(visit.url("sign-in", out="yes" if proxy.person_of(visit) else ""), said)

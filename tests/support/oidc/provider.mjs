@@ -3,7 +3,12 @@ import Provider from 'oidc-provider'
 
 const [port, redirect] = process.argv.slice(2)
 const provider = new Provider(`http://127.0.0.1:${port}`, {
-  clients: [{ client_id: 'everbell', client_secret: 'a secret: 100%', redirect_uris: [redirect] }],
+  clients: [{
+    client_id: 'everbell',
+    client_secret: 'a secret: 100%',
+    redirect_uris: [redirect],
+    post_logout_redirect_uris: [redirect.replace(/\/callback$/, '')]
+  }],
   claims: { email: ['email', 'email_verified'], groups: ['groups'] },
   pkce: { required: () => true },
   findAccount: (_, sub) => ({

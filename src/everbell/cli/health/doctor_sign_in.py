@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from everbell.bootstrap.identity import identity_provider
 from everbell.config.loader import Loaded
 from everbell.config.schema import Settings
-from everbell.config.sign_in import redirect_url
+from everbell.config.sign_in import redirect_url, signed_out_url
 from everbell.ports.identity import Flow, ProviderUnavailable
 from everbell.ports.store import Page
 from everbell.telemetry.clock import SystemClock
@@ -30,10 +30,19 @@ def sign_in(settings: Settings) -> Iterable[Finding]:
     register = f"register this redirect URL with it: {redirect_url(settings)}"
     try:
         asyncio.run(provider.authorization_url(Flow("", "", "")))
+        sign_out_url = asyncio.run(provider.sign_out_url(signed_out_url(settings)))
     except ProviderUnavailable as error:
         yield Finding(BAD, "sign-in", error.message, f"check sign_in.oidc.issuer, and {register}")
+        return
+    yield Finding(OK, "sign-in", f"{settings.sign_in.oidc.issuer} answers; {register}")
+    if not settings.sign_in.oidc.sign_out:
+        return
+    if sign_out_url is None:
+        text = "the provider offers no end_session_endpoint, so signing out leaves its session"
+        yield Finding(WARN, "sign-in", text, "enable it there, or remove sign_in.oidc.sign_out")
     else:
-        yield Finding(OK, "sign-in", f"{settings.sign_in.oidc.issuer} answers; {register}")
+        text = f"register this URL with it for after a logout: {signed_out_url(settings)}"
+        yield Finding(OK, "sign-in", f"the provider offers signing out; {text}")
 
 
 async def password_hashing(loaded: Loaded) -> list[Finding]:

@@ -258,3 +258,59 @@ async def test_only_authentik_separates_groups_with_bars(world, header, status):
     person.client.app = site_of(world, proxy=SignInProxy("x-user", header, SECRET))
     person.added[header.lower()] = "users|admins"
     assert (await person.open()).status == status
+
+
+async def test_an_administrator_of_one_project_learns_only_of_its_keys(world):
+    access = ("admin group=shop project=shop", "admin group=lab project=lab")
+    for project in ("shop", "lab"):
+        await world.local.post("/projects", {"name": project})
+    for project in ("lab", "shop"):
+        ann = Proxied(world, "ann", project, access=access)
+        await ann.open("credentials/new")
+        await ann.press("Create", name=f"{project}-key")
+    bob = Proxied(world, "bob", "shop", access=access)
+    page = await bob.open("sessions")
+    buttons = [button for form in page.forms for button in form["buttons"]]
+    page = await bob.press(next(button for button in buttons if button.endswith("of ann")))
+    assert "1 API key from ann still works" in page.text
+    assert ("shop-key" in page.text, "lab-key" in page.text) == (True, False)
+
+
+async def signed_in(world, provider, *, sign_out):
+    oidc = Oidc(provider.url, "everbell", SECRET, sign_out=sign_out)
+    provider.site = site_of(world, oidc=oidc)
+    person, callback = await provider.begin()
+    await person.open(callback)
+    return person
+
+
+async def test_signing_out_continues_at_the_provider(world, provider):
+    provider.document = {"end_session_endpoint": f"{provider.url}/end?realm=a"}
+    person = await signed_in(world, provider, sign_out=True)
+    cookies = dict(person.cookies)
+    page = await person.press("Sign out")
+    assert page.links["Sign out of your company account"] == (
+        f"{provider.url}/end?realm=a&client_id=everbell"
+        "&post_logout_redirect_uri=https%3A%2F%2Fcron.example.com%2Fui%2Fsign-in"
+    )
+    person.cookies = cookies
+    assert (await person.open("runs")).url.startswith("/ui/sign-in")
+
+    with_link = await Visitor(provider.site).sign_in(world.services)
+    assert (await with_link.press("Sign out")).url == "/ui/sign-in"
+
+
+@pytest.mark.parametrize("case", ["switched off", "not offered", "unsafe", "down"])
+async def test_signing_out_does_not_depend_on_the_provider(world, provider, case):
+    endpoints = {"not offered": None, "unsafe": "javascript:alert(1)"}
+    provider.document = {"end_session_endpoint": endpoints.get(case, f"{provider.url}/end")}
+    person = await signed_in(world, provider, sign_out=case != "switched off")
+    cookies = dict(person.cookies)
+    if case == "down":
+        await provider.runner.cleanup()
+        world.clock.us += 10_000_000
+    page = await person.press("Sign out")
+    assert page.url == "/ui/sign-in"
+    assert ("but not of your company account" in page.text) == (case != "switched off")
+    person.cookies = cookies
+    assert (await person.open("runs")).url.startswith("/ui/sign-in")
