@@ -2,8 +2,8 @@
 
 import signal
 import socket
-import time
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -31,41 +31,34 @@ def await_ticks(node):
     """Wait for more runs than the node can have claimed in advance."""
     ticks = node.directory / "ticks"
     ticks.write_text("")
-    begun = time.monotonic()
     until(lambda: len(ticks.read_text()) >= 3, CONTINUE_S, "jobs continue")
-    print(f"three runs took {time.monotonic() - begun:.1f} s")
 
 
 def run_commands(node):
     for words in COMMANDS:
-        begun = time.monotonic()
         done = program.run(words, node.directory)
-        print(f"{words} took {time.monotonic() - begun:.1f} s")
         # `status` and `doctor` may report the silent server with exit code 1.
         assert done.returncode in ({0} if words[0] == "job" else {0, 1}), done.stderr
         assert done.stdout or words[0] == "job", done.stderr
 
 
-@pytest.mark.parametrize("frozen", ["follower", "leader"] if EFFORT > 1 else ["follower"])
-def test_the_first_rqlite_of_the_url_freezes(new_node, frozen):
+def freeze_first_rqlite(new_node, *, is_leader):
     with closing(RqliteCluster(3, steady=True)) as cluster:
         leader = until(cluster.leader, 10, "a leader")
         followers = [member for member in cluster.nodes if member is not leader]
-        members = [leader, *followers] if frozen == "leader" else [*followers, leader]
+        members = [leader, *followers] if is_leader else [*followers, leader]
         url = "rqlite://" + ",".join(member.http for member in members)
         node = new_node(config=DEFAULTS + f'[database]\nurl = "{url}"\n')
         start_ticking(node)
         members[0].process.send_signal(signal.SIGSTOP)
         await_ticks(node)
-        node.cli("job", "list")
-        if EFFORT > 1:
-            run_commands(node)
-            assert node.stop() == 0
-            node.start()
-            await_ticks(node)
+        run_commands(node)
+        assert node.stop() == 0
+        node.start()
+        await_ticks(node)
 
 
-def test_redis_is_silent_at_the_start(new_node):
+def start_with_silent_redis(new_node):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         node = new_node(config=DEFAULTS + f'[redis]\naddr = "{address}"\n')
@@ -74,11 +67,24 @@ def test_redis_is_silent_at_the_start(new_node):
         assert node.stop() == 0
 
 
-def test_redis_freezes(new_node):
+def freeze_redis(new_node):
     with closing(RedisServer()) as redis:
         node = new_node(config=DEFAULTS + f'[redis]\naddr = "{redis.addr}"\n')
         start_ticking(node)
         redis.freeze()
         await_ticks(node)
-        if EFFORT > 1:
-            run_commands(node)
+        run_commands(node)
+
+
+# The contract tests of rqlite and Redis cover the later faults at less cost.
+FAULTS = {
+    "silent-redis": start_with_silent_redis,
+    "frozen-redis": freeze_redis,
+    "frozen-rqlite-follower": partial(freeze_first_rqlite, is_leader=False),
+    "frozen-rqlite-leader": partial(freeze_first_rqlite, is_leader=True),
+}
+
+
+@pytest.mark.parametrize("fault", list(FAULTS) if EFFORT > 1 else ["silent-redis"])
+def test_jobs_continue_and_commands_answer(new_node, fault):
+    FAULTS[fault](new_node)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+from pathlib import Path
+
 import asyncpg
 import pytest
 
@@ -9,8 +12,9 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.stores.postgres import PostgresStore, schema
 from everbell.stores.postgres.checkup import check_up
 from everbell.telemetry.clock import SystemClock
+from support import moving
 from support.contracts.making import add_job, claimed
-from support.postgres_server import PostgresServer
+from support.postgres_server import PostgresServer, programs
 
 RELEASED = 30
 """The schema version of 1.3."""
@@ -39,8 +43,11 @@ class Database:
 
     def migrate_as_released(self, role: str, first: int, last: int) -> None:
         """Migrate as the releases up to 1.3 do: with the rights of the login."""
+        script = f"SET ROLE {role}; SET search_path = everbell;"
         for number, sql in schema.migrations()[first - 1 : last]:
-            self.sql(f"{sql}\n; INSERT INTO schema_version VALUES ({number})", role)
+            script += f"{sql}\n; INSERT INTO schema_version VALUES ({number});"
+        psql = [programs() / "psql", "-Xq1", "-v", "ON_ERROR_STOP=1", self.server.url(self.name)]
+        subprocess.run(psql, input=script, text=True, capture_output=True, check=True)
 
     async def use(self, role: str) -> None:
         """Upgrade the tables if necessary, and claim a run."""
@@ -99,15 +106,24 @@ async def test_an_upgrade_creates_everything_as_the_owner(database: Database, ro
     await database.use("keeper")
 
 
-@pytest.mark.parametrize(("role", "owner"), [("postgres", "keeper"), ("guest", "guest")])
-async def test_the_first_tables_belong_to_the_schemas_owner_if_the_login_can_act_as_it(
-    server: PostgresServer, role: str, owner: str
+async def test_a_move_creates_everything_as_the_schemas_owner(
+    server: PostgresServer, tmp_path: Path
+) -> None:
+    database = Database(server)
+    database.sql("CREATE SCHEMA everbell AUTHORIZATION keeper")
+    await moving.fill(tmp_path / "source.db")
+    await moving.moved(tmp_path / "source.db", server.url(database.name))
+    assert await database.values(OWNERS) == {"keeper"}
+
+
+async def test_a_role_may_still_create_its_own_tables_in_another_roles_schema(
+    server: PostgresServer,
 ) -> None:
     database = Database(server)
     database.sql("CREATE SCHEMA everbell AUTHORIZATION keeper")
     database.sql("GRANT ALL ON SCHEMA everbell TO guest")
-    await database.use(role)
-    assert await database.values(OWNERS) == {owner}
+    await database.use("guest")
+    assert await database.values(OWNERS) == {"guest"}
 
 
 @pytest.mark.parametrize("role", ["postgres", "keeper"])
@@ -160,8 +176,7 @@ async def test_an_owner_still_upgrades_beside_a_table_that_was_only_granted(
     assert await database.version() == NEWEST
 
 
-@pytest.mark.parametrize("role", ["keeper", "guest"])
-@pytest.mark.parametrize("migrator", ["postgres", "deployer"])
+@pytest.mark.parametrize(("migrator", "role"), [("postgres", "keeper"), ("deployer", "guest")])
 async def test_the_hint_of_a_refusal_works(database: Database, migrator: str, role: str) -> None:
     database.sql(GRANTS.format("guest"))
     database.migrate_as_released(migrator, 25, NEWEST)

@@ -57,8 +57,9 @@ def run_tool(words):
     subprocess.run([programs() / words[0], *words[1:]], check=True, capture_output=True)
 
 
-def run_released(node, words):
-    return node.commands(shlex.join(words[1:]))[0]
+def run_released(node, *commands):
+    """Run commands of the release, and return the output of the first."""
+    return node.commands(*(shlex.join(words[1:]) for words in commands))[0]
 
 
 def await_ticks(calls):
@@ -113,12 +114,12 @@ def test_an_administrators_upgrade_and_the_way_back(
         url = postgres_server.url(second, owner)
         monkeypatch.setenv("EVERBELL_DATABASE_URL", url)
         go_back(old, version, url, dump)
-        waiting = run_released(old, [*guide("everbell run list"), "--json"])
+        cancel = guide("everbell run cancel", ID=payments[0])
+        waiting = run_released(old, [*guide("everbell run list"), "--json"], cancel)
         assert set(payments) <= {run["id"] for run in json.loads(waiting)["data"]}
-        run_released(old, guide("everbell run cancel", ID=payments[0]))
         assert not calls
-        for hold in old.call("GET", "/holds")[1]["data"]:
-            run_released(old, guide("everbell hold release", ID=str(hold["id"])))
+        holds = old.call("GET", "/holds")[1]["data"]
+        run_released(old, *(guide("everbell hold release", ID=str(hold["id"])) for hold in holds))
         until(lambda: payments[1] in {call.run_id for call in calls}, 20, "the payment repeats")
         await_ticks(calls)
 
