@@ -20,7 +20,8 @@ from everbell.domain.records import LIVING, Node
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
-from everbell.ports.cluster import ClusterStore, ShardAssignment, Share
+from everbell.ports.cluster import ShardAssignment, Share
+from everbell.ports.store import Store
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +55,7 @@ class Placement(Service):
         self,
         clock: Clock,
         *,
-        store: ClusterStore,
+        store: Store,
         run_loop: RunLoop,
         behind_us: int,
         handover_s: float,

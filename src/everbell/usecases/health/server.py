@@ -23,10 +23,10 @@ async def problems(services: Services, actor: Actor) -> list[ServerProblem]:
     """
     actor.require("read")
     own, now_us = services.own_problems(), services.clock.now_us()
+    if all(problem.code != "cannot_write" for problem in own):  # else live nodes look dead
+        own = [*await role_problems(services.store, now_us), *own]
     if actor.project_id is not None:
         own = [ServerProblem(problem.code, "") for problem in own]
-    if all(problem.code != "cannot_write" for problem in own):  # then all leases have expired
-        own = [*await role_problems(services.store, now_us), *own]
     nodes = await services.store.list_nodes()
     online = [node for node in nodes if is_online(node, now_us)]
     machines = {_machine(node): node for node in sorted(nodes, key=lambda node: node.heartbeat_us)}
