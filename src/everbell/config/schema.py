@@ -143,6 +143,9 @@ class Cluster(Record, frozen=True):
     """Time limit for replicating a change."""
     connect_timeout: Seconds = 30.0
     """Time limit for connecting to another node."""
+    election_timeout: Annotated[float, Meta(ge=0.1, le=5, extra={DURATION: True})] = 0.25
+    """Time without contact to the leader after which the nodes elect a new one, from 0.1 to 5
+    seconds. A longer time prevents needless elections on busy machines, but delays a failover."""
     snapshot_interval: Seconds = 10.0
     """Time between checks whether a snapshot of the database is needed."""
     snapshot_threshold: Positive = 8192

@@ -351,3 +351,17 @@ async def test_a_missing_member_stays_listed_until_its_removal_has_worked(
         with pytest.raises(StoreUnavailable):
             await store.remove_node("n2", NOW)
         assert [node.id for node in await store.list_nodes()] == ["n2"]
+
+
+@pytest.mark.parametrize(("seconds", "shown"), [(None, "250ms"), (0.1, "100ms"), (5.0, "5s")])
+async def test_rqlite_runs_with_the_chosen_election_time(
+    alone: Place, seconds: float | None, shown: str
+) -> None:
+    if seconds is not None:
+        alone.settings = replace(alone.settings, election_timeout=seconds)
+    alone.server = alone.new_server()
+    await alone.server.start()
+    await alone.sql(TABLE)
+    async with alone.client() as client, client._call("GET", "/status?key=store") as reply:
+        status = await reply.json()
+    assert (status["heartbeat_timeout"], status["election_timeout"]) == (shown, shown)
