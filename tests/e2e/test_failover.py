@@ -47,3 +47,7 @@ def test_jobs_continue_on_the_standby_when_the_primary_freezes(tmp_path):
         locks = "SELECT count(*) FROM nodes JOIN pg_locks ON objid = (presence & 4294967295)::oid"
         until(lambda: rows(standby.url(database), locks) == [(2,)], 15, "both hold their locks")
         assert "every slot is accounted for" in first.cli("verify")
+        assert "accept writes" not in first.cli("doctor", check=False)
+        primary.kill()
+        primary.start()
+        assert "2 servers in database.url accept writes" in first.cli("doctor", check=False)

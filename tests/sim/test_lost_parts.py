@@ -207,7 +207,7 @@ def test_status_and_doctor_name_the_missing_role_until_a_node_has_it(role, monke
         await cluster.start(role)
         await asyncio.sleep(70)
         assert await named() == 0
-        assert f"no longer waits for a {role}" in " ".join(each.title for each in cluster.heard)
+        assert f"no longer lacks a {role}" in " ".join(each.title for each in cluster.heard)
         assert cluster.is_calling()
 
     play(story, monkeypatch)
@@ -224,6 +224,16 @@ def test_without_a_worker_a_queued_run_stops_the_calls_unless_it_is_held(is_held
             await cluster.post("/holds", {"scope": "all"})
         await asyncio.sleep(120)
         assert (cluster.is_calling(), not cluster.heard) == (is_held, is_held)
+
+    play(story, monkeypatch)
+
+
+def test_why_names_a_drained_scheduler(monkeypatch):
+    async def story(cluster):
+        await cluster.post("/nodes/scheduler/drain", {})
+        await asyncio.sleep(PERIOD_S + 35)
+        root = AsgiClient(cluster.nodes["api"].app, local=True)
+        assert "`scheduler` is drained" in (await root.request("GET", "/jobs/plain/why")).text
 
     play(story, monkeypatch)
 

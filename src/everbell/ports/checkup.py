@@ -29,7 +29,7 @@ class Checkup(Record, frozen=True):
     ``early``: jobs that ran for a slot in the future. ``without_exec``: credentials of one
     project that lost the right to store some of its jobs when the scope ``exec`` was introduced.
     ``wrong_owner``: objects in PostgreSQL that another role owns than the jobs; ``owner_repair``
-    has the statements that change that.
+    has the statements that change that. ``primaries``: the servers in the URL that accept writes.
     """
 
     schema: int
@@ -53,4 +53,5 @@ class Checkup(Record, frozen=True):
     without_exec: Names = Names()
     wrong_owner: Names = Names()
     owner_repair: str = ""
+    primaries: int = 1
     interpreters: tuple[str, ...] = ()

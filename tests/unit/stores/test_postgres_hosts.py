@@ -59,3 +59,5 @@ async def test_a_wrong_password_is_reported_rather_than_a_silent_host():
     hosts = Hosts(for_driver("postgresql://a,b,c"))
     with pytest.raises(asyncpg.InvalidPasswordError):
         await tried(hosts, a=STANDBY, b=asyncpg.InvalidPasswordError("no"), c=TimeoutError())
+    with pytest.raises(OSError, match="only a standby answers"):
+        await tried(hosts, a=STANDBY, b=ConnectionRefusedError(), c=TimeoutError())

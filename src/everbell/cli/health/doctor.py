@@ -242,6 +242,10 @@ def _server(loaded: Loaded) -> Iterable[Finding]:
         yield _missing(loaded, found.server)
         return
     yield Finding(OK, "database", found.server)
+    if found.primaries > 1:
+        text = f"{found.primaries} servers in database.url accept writes, so nodes may disagree"
+        hint = "stop the old primary, or make it a standby, before you start or restart a node"
+        yield Finding(BAD, "database", text, hint)
     yield from _schema(found)
     if found.wrong_owner.count:
         names = ", ".join(found.wrong_owner.names)

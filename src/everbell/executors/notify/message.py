@@ -130,9 +130,12 @@ _NODE_WORDING: dict[ServerCode, _NodeWording] = {
         "this node starts no jobs, and sends no other messages", "can write to the database again"
     ),
     "low_disk": _NodeWording("", "has enough disk space again"),
-    "no_scheduler": _NodeWording("no planned run starts", "no longer waits for a scheduler"),
+    "no_scheduler": _NodeWording(
+        "no planned run starts", "no longer lacks a scheduler for its work"
+    ),
     "no_worker": _NodeWording(
-        "only agents run jobs, and no other messages are sent", "no longer waits for a worker"
+        "only agents run jobs, and no other messages are sent",
+        "no longer lacks a worker for its work",
     ),
 }
 

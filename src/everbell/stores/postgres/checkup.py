@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import ssl
 from typing import Any
 
 from msgspec.structs import replace
@@ -12,11 +15,13 @@ from everbell.ports.checkup import NAMES, Checkup, Names
 from everbell.ports.clock import Clock
 from everbell.stores import rows
 from everbell.stores.postgres import cluster, ownership
-from everbell.stores.postgres.connection import Target, Tls, connect, context
+from everbell.stores.postgres.connection import QUICK_S, Target, Tls, connect, context
 from everbell.stores.postgres.errors import translate, translate_refusal
+from everbell.stores.postgres.hosts import Hosts
 from everbell.stores.postgres.rewind import NEVER_RAN
 from everbell.stores.postgres.schema import check_schema, migrations, own_names, require_rights
 from everbell.stores.postgres.session import FAILURES, Sql
+from everbell.stores.postgres.url import DriverUrl, for_driver
 
 _OF_RUNS = (
     "SELECT d.name FROM runs r JOIN definitions d USING (job_id)"
@@ -66,16 +71,38 @@ _INTERPRETERS = (
 async def check_up(url: str, tls: Tls | None, clock: Clock) -> Checkup:
     """Check a database. Raises ConfigError, StoreCorrupt, StoreUnavailable."""
     target = Target(url, tls, name="doctor")
+    trust = context(tls) if tls is not None else None
     try:
-        con = await connect(target, context(tls) if tls is not None else None)
+        con = await connect(target, trust)
     except FAILURES as error:
         raise translate_refusal(error, target.where) from error
     try:
-        return await _inspect(con, target.where, clock)
+        checkup = await _inspect(con, target.where, clock)
     except FAILURES as error:
         raise translate(error, target.where, unknown=False) from error
     finally:
         con.terminate()
+    return replace(checkup, primaries=await _count_primaries(target, trust))
+
+
+async def _count_primaries(target: Target, trust: ssl.SSLContext | None) -> int:
+    """Return how many different servers in the URL accept writes."""
+    hosts = for_driver(target.url).for_each_host()
+    if len(hosts) == 1:
+        return 1
+
+    async def start_time(host: DriverUrl) -> object:
+        with contextlib.suppress(*FAILURES):
+            con = await connect(target, trust, is_first=False, hosts=Hosts(host))
+            try:
+                return await con.fetchval("SELECT pg_postmaster_start_time()", timeout=QUICK_S)
+            finally:
+                con.terminate()
+        return None
+
+    # Two hosts may be poolers in front of the same server, so the servers' starts are compared.
+    start_times = await asyncio.gather(*map(start_time, hosts))
+    return len(set(start_times) - {None})
 
 
 async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:

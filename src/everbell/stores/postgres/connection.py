@@ -14,7 +14,7 @@ import asyncpg
 
 from everbell.domain.errors import ConfigError, DatabaseOutdated
 from everbell.stores.postgres.errors import NoSession
-from everbell.stores.postgres.hosts import hosts_of
+from everbell.stores.postgres.hosts import Hosts, hosts_of
 from everbell.stores.postgres.url import DriverUrl, for_driver, unusable
 
 SCHEMA = "everbell"
@@ -119,10 +119,17 @@ class _Connection(asyncpg.Connection):  # type: ignore[misc]  # the driver has n
         self._protocol = protocol
 
 
-async def connect(target: Target, trust: ssl.SSLContext | None, *, is_first: bool = True) -> Any:
+async def connect(
+    target: Target,
+    trust: ssl.SSLContext | None,
+    *,
+    is_first: bool = True,
+    hosts: Hosts | None = None,
+) -> Any:
     """Open one connection to the primary. Raises what the driver raises.
 
     ``is_first``: also check the URL, its files and the mode of a pooler; raises ConfigError.
+    ``hosts``: those to try; None = all in the URL.
     """
     url = for_driver(target.url)
     if is_first and trust is None:
@@ -136,7 +143,9 @@ async def connect(target: Target, trust: ssl.SSLContext | None, *, is_first: boo
         settings["default_transaction_read_only"] = "on"
     # The server cuts longer names, with a notice.
     name = f"everbell {target.name:.49}".strip()
-    log_in = partial(hosts_of(target.url).connect, partial(_log_in, trust=trust, name=name))
+    log_in = partial(
+        (hosts or hosts_of(target.url)).connect, partial(_log_in, trust=trust, name=name)
+    )
     try:
         con = await log_in()
     except ValueError as error:

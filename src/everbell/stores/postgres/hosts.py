@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import ssl
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -14,7 +15,8 @@ import asyncpg
 
 from everbell.stores.postgres.url import DriverUrl, for_driver
 
-_NOT_THIS_HOST = (OSError, asyncpg.PostgresError, asyncpg.TargetServerAttributeNotMatched)
+_ONLY_READS = asyncpg.TargetServerAttributeNotMatched
+_NOT_THIS_HOST = (OSError, asyncpg.PostgresError, _ONLY_READS)
 """Another host may still be the primary. OSError includes TimeoutError."""
 
 
@@ -45,7 +47,7 @@ class Hosts:
                 self._last_good = host
                 self._order = [host, *self._others(host)]
                 return connection
-        raise min(errors, key=_vagueness)
+        raise _most_telling(errors)
 
     def on_silence(self) -> None:
         """Note that the open connections get no answer."""
@@ -65,8 +67,13 @@ def hosts_of(url: str) -> Hosts:
     return Hosts(for_driver(url))
 
 
-def _vagueness(error: Exception) -> int:
-    """Rank errors: a refused login says the most, and a standby that only reads says the least."""
-    if isinstance(error, asyncpg.PostgresError):
-        return 0
-    return 1 if isinstance(error, OSError) else 2
+def _most_telling(errors: list[Exception]) -> Exception:
+    """Return the error to report if no host was good. A refused login or certificate says most."""
+    refusals = [
+        error for error in errors if isinstance(error, asyncpg.PostgresError | ssl.SSLError)
+    ]
+    unreachable = [error for error in errors if not isinstance(error, _ONLY_READS)]
+    if refusals or len(unreachable) in {0, len(errors)}:
+        return (refusals or errors)[0]
+    cause = str(unreachable[0]) or "timed out"
+    return OSError(f"only a standby answers, and it isn't promoted; another host: {cause}")

@@ -134,7 +134,9 @@ def check_nodes(
         yield Finding(WARN, "nodes", "no node is up, so nothing runs", "`everbell start`")
     for role in missing_roles(nodes, now_us):
         text = f"no node has the role {role}, so {WITHOUT_ROLE[role]}"
-        yield Finding(WARN, "roles", text, f"start a node whose node.roles has {role}")
+        has_agent = any(is_alive(agent, now_us) for agent in agents.values())
+        level = WARN if role == "worker" and has_agent else BAD
+        yield Finding(level, "roles", text, f"start a node whose node.roles has {role}")
     for one in up:
         if one.heartbeat_us > now_us + 2_000_000:
             ahead = (one.heartbeat_us - now_us) / 1e6
