@@ -130,12 +130,10 @@ _NODE_WORDING: dict[ServerCode, _NodeWording] = {
         "this node starts no jobs, and sends no other messages", "can write to the database again"
     ),
     "low_disk": _NodeWording("", "has enough disk space again"),
-    "no_scheduler": _NodeWording(
-        "no planned run starts", "no longer lacks a scheduler for its work"
-    ),
+    "no_scheduler": _NodeWording("no planned run starts", "no longer lacks a scheduler"),
     "no_worker": _NodeWording(
         "only agents run jobs, and no other messages are sent",
-        "no longer lacks a worker for its work",
+        "no longer lacks a worker",
     ),
 }
 

@@ -143,9 +143,8 @@ async def connect(
         settings["default_transaction_read_only"] = "on"
     # The server cuts longer names, with a notice.
     name = f"everbell {target.name:.49}".strip()
-    log_in = partial(
-        (hosts or hosts_of(target.url)).connect, partial(_log_in, trust=trust, name=name)
-    )
+    hosts = hosts or hosts_of(target.url)
+    log_in = partial(hosts.connect, partial(_log_in, trust=trust, name=name))
     try:
         con = await log_in()
     except ValueError as error:
