@@ -73,8 +73,7 @@ def of_new(definitions: Iterable[Definition]) -> list[str]:
     advice = []
     for definition in definitions:
         name, action = f"job `{definition.name:.80}`", definition.action
-        is_imported = definition.owner.startswith(("crontab:", "systemd:"))
-        if not is_imported and definition.expect is None and hides_failures(action):
+        if definition.expect is None and hides_failures(action):
             advice.append(
                 f"{name} has a pipe, which succeeds even if its first program fails; run it with"
                 " `bash -o pipefail -c '...'`, or begin a bash script with `set -o pipefail`"
