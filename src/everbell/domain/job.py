@@ -167,7 +167,8 @@ class NotifyAction(Record, frozen=True, tag_field="kind", tag="notify"):
     """A message to people: mail to ``ops@example.com``, or a signed request to ``https://...``.
 
     A job with this action and without a schedule is an alert: it reports events (``on``) of the
-    project's jobs, or only of those with the names ``jobs`` or with one of the ``tags``. ``late``
+    project's jobs, or only of those with the names ``jobs`` or with one of the ``tags``. A tag
+    such as ``!noisy`` removes the jobs with that tag from these, or from all. ``late``
     is a run that starts more than 5 minutes after its time, ``skipped`` one that did not run
     because too many others were running or waiting, ``output`` a successful one that wrote
     something, and ``short`` one that took less than half as long as each of the last ten.

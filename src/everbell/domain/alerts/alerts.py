@@ -12,6 +12,7 @@ import msgspec
 from everbell.domain.job import US, AlertOn, Job, NotifyAction, Record
 from everbell.domain.jobs.action_rules import QUIET
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.selectors import split_tags
 from everbell.domain.ledger.marks import planned_us
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.remembered import Topic, topic
@@ -78,13 +79,16 @@ def reports(alert: Job, job: Job) -> bool:
         return False
     if not isinstance(action, NotifyAction) or kind_of(job.definition.action).sends_messages:
         return False
-    if not action.jobs and not action.tags:
+    selected, excluded = split_tags(action.tags)
+    if not excluded.isdisjoint(job.definition.tags):
+        return False
+    if not action.jobs and not selected:
         return True
-    if action.tags and job.quarantined and not job.definition.tags:
+    if selected and job.quarantined and not job.definition.tags:
         return True  # the tags of a job that can't be read are unknown
     original = job.name.rpartition("@")[0] if job.copy_of else job.name
     is_named = job.name in action.jobs or original in action.jobs
-    return is_named or not set(action.tags).isdisjoint(job.definition.tags)
+    return is_named or not selected.isdisjoint(job.definition.tags)
 
 
 def has_event(alert: Job, on: AlertOn) -> bool:

@@ -17,6 +17,7 @@ import msgspec
 
 from everbell.domain import job
 from everbell.domain.job import Definition, Record
+from everbell.domain.jobs.selectors import split_tags
 from everbell.domain.records import LIVING, Node
 from everbell.domain.secrets.references import has_escapes
 
@@ -164,6 +165,9 @@ def new_parts(definition: Definition, known: int = 0) -> Iterator[str]:
         yield from _texts_of_format_1(definition)
     if known < 2:
         yield from _texts_of_format_2(definition)
+    if known < 5 and isinstance(definition.action, job.NotifyAction):
+        excluded = sorted(split_tags(definition.action.tags).excluded)
+        yield from (f"the exclusion `!{tag:.80}`" for tag in excluded)
     yield from _new_fields(definition, fields_of(Definition), "", known)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from datetime import date
 from typing import NamedTuple
 
+from everbell.config.schema import Settings
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import latest_sessions
 from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
@@ -20,6 +21,7 @@ from everbell.domain.machines.machines import has_containers
 from everbell.domain.machines.takers import missing_roles
 from everbell.domain.records import Node
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
+from everbell.usecases.alerts import coverage
 from everbell.usecases.alerts.alerts import unsent
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health
@@ -57,11 +59,17 @@ async def examine(services: Services, actor: Actor) -> list[Finding]:
     nodes = await store.list_nodes()  # before the time, or a new heartbeat would seem to be ahead
     of_nodes = check_nodes(nodes, services.clock.now_us(), services.own_problems())
     found = [*of_nodes, *await _stopped(store), *work]
+    found += await check_alerts(store, services.settings)
     if all(it.what != "jobs" for it in found):
         found.append(Finding(OK, "jobs", "none is failing, overdue, parked or on hold"))
     if problem := await missing_key(store, services.keys_of_values):
         found.append(Finding(BAD, "secrets", problem, MISSING_KEY_HINT))
     return found
+
+
+async def check_alerts(store: Store, settings: Settings) -> list[Finding]:
+    """Find the reasons why a failure could go unheard."""
+    return [Finding(WARN, "alerts", *gap) for gap in await coverage.find_gaps(store, settings)]
 
 
 async def _stopped(store: Store) -> list[Finding]:

@@ -1,0 +1,125 @@
+"""Says when no one would hear of a failure: jobs without an alert, and alerts without a job."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterable
+from typing import NamedTuple
+
+from everbell.config.schema import Settings
+from everbell.core.alerts.alerts import read_alerts
+from everbell.core.lookup import all_jobs
+from everbell.domain.alerts.alerts import has_event, is_alert, reports
+from everbell.domain.amounts import count
+from everbell.domain.job import Job, NotifyAction
+from everbell.domain.jobs.action_rules import MAIL
+from everbell.domain.jobs.selectors import split_tags
+from everbell.ports.store import JobFilter, Store
+from everbell.usecases.context import Services
+
+COUNTED = 1000
+"""The jobs of an alert are counted up to this number."""
+CHECKED = 20_000
+"""How many enabled jobs are checked for an alert; reading them takes about a second."""
+NAMED = 5
+_THIS_MACHINE = ("", "localhost", "127.0.0.1", "::1")
+"""Values of ``notifications.smtp.host``; without a host, mail goes through sendmail."""
+
+
+class Gap(NamedTuple):
+    """Why a failure could go unheard, and what to do about it."""
+
+    text: str
+    hint: str
+
+
+async def count_covered(store: Store, alert: Job) -> int:
+    """Return how many stored jobs an alert reports, up to ``COUNTED``. Raises StoreError."""
+    covered: set[int] = set()
+    async for job in _candidates(store, alert):
+        if reports(alert, job):
+            covered.add(job.id)
+        if len(covered) == COUNTED:
+            break
+    return len(covered)
+
+
+async def _candidates(store: Store, alert: Job) -> AsyncIterator[Job]:
+    """Yield the jobs that an alert may report, without reading all jobs of a large project."""
+    action, project_ids = alert.definition.action, (alert.project_id,)
+    if not isinstance(action, NotifyAction):
+        return
+    selected, excluded = split_tags(action.tags)
+    filters = [JobFilter(project_ids=project_ids, tag=tag) for tag in sorted(selected)]
+    if action.jobs:
+        for job in await store.named_jobs([(alert.project_id, name) for name in action.jobs]):
+            yield job
+    elif not selected:
+        filters = [JobFilter(project_ids=project_ids, without_tag=min(excluded, default=None))]
+    for where in filters:
+        async for job in all_jobs(store, where):
+            yield job
+
+
+async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Job]) -> list[str]:
+    """Return a warning for each alert among ``jobs`` that reports neither a stored job nor one of
+    those ``beside`` it, which may not be stored yet.
+    """
+    others = list(beside)
+    warnings = []
+    for alert in filter(is_alert, jobs):
+        if any(reports(alert, job) for job in others) or await count_covered(store, alert):
+            continue
+        warnings.append(f"alert `{alert.name:.80}` covers no job, so it reports no job's failure")
+    return warnings
+
+
+async def findings(services: Services) -> list[Gap]:
+    """Return why a failure on this server could go unheard. Raises StoreError."""
+    return await find_gaps(services.store, services.settings)
+
+
+async def find_gaps(store: Store, settings: Settings) -> list[Gap]:
+    """Like ``findings``, for a process without services."""
+    alerts = await read_alerts(store, None)
+    gaps = [await _uncovered_jobs(store, alerts), _only_local_mail(alerts, settings)]
+    hint = "change its jobs or tags with `everbell alert edit`"
+    gaps += [Gap(text, hint) for text in await empty_alerts(store, alerts[: NAMED * 10], beside=())]
+    return [gap for gap in gaps if gap is not None]
+
+
+async def _uncovered_jobs(store: Store, alerts: Iterable[Job]) -> Gap | None:
+    of_project = defaultdict(list)
+    for alert in alerts:
+        if has_event(alert, "failure"):
+            of_project[alert.project_id].append(alert)
+    names, checked = [], 0
+    async for job in all_jobs(store, JobFilter(enabled=True, without_alerts=True)):
+        if not any(reports(alert, job) for alert in of_project[job.project_id]):
+            names.append(job.name[:60])
+        checked += 1
+        if checked == CHECKED:
+            break
+    if not names:
+        return None
+    amount = ("at least " if checked == CHECKED else "") + count(len(names), "enabled job")
+    listed = ", ".join(names[:NAMED]) + (", ..." if len(names) > NAMED else "")
+    hint = "`everbell alert create ops --to ADDRESS` covers all jobs of a project"
+    return Gap(f"no alert reports the failures of {amount}: {listed}", hint)
+
+
+def _only_local_mail(alerts: Iterable[Job], settings: Settings) -> Gap | None:
+    notifications = settings.notifications
+    has_django_mail = any(label.startswith("app=django") for label in settings.node.labels)
+    if notifications.smtp.host not in _THIS_MACHINE or has_django_mail:
+        return None
+    if notifications.heartbeat_url:
+        return None  # an outside monitor notices when this machine falls silent
+    actions = (alert.definition.action for alert in alerts)
+    addresses = [to for action in actions if isinstance(action, NotifyAction) for to in action.to]
+    if not addresses or not all(MAIL.fullmatch(address) for address in addresses):
+        return None
+    return Gap(
+        "every alert depends on this machine's own mail system, which stops when its disk is full",
+        "set notifications.smtp.host to another machine, or set notifications.heartbeat_url",
+    )
