@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, settings
 
 from everbell.config import service
 from everbell.stores.sqlite.connection import empty_database
+from everbell.telemetry.disk import RESERVE_NAME, Reserve
 from support.effort import EFFORT
 from support.offline import loopback_only
 from support.postgres_server import PostgresServer
@@ -60,6 +61,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
     items.sort(key=limit, reverse=True)
     gc.freeze()  # otherwise each full collection visits all tests, and pauses the running one
+
+
+@pytest.fixture(autouse=True)
+def _without_reserves(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Delete the reserves of killed nodes: temporary directories stay in memory until the end."""
+    home = request.getfixturevalue("tmp_path") if "tmp_path" in request.fixturenames else None
+    yield
+    for directory, _, names in os.walk(home) if home else ():
+        if RESERVE_NAME in names:
+            Reserve(Path(directory)).remove()
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from everbell.bootstrap.own_problems import OwnAlerts, own_problems
-from everbell.domain.errors import StoreUnavailable
+from everbell.domain.errors import DiskFull, StoreUnavailable
 from everbell.domain.job import NotifyAction
-from everbell.telemetry.disk import DatabaseDisk
+from everbell.telemetry.disk import RESERVE_BYTES, RESERVE_NAME, DatabaseDisk, Reserve
 from everbell.usecases.context import LOCAL
 from everbell.usecases.projects import projects
 from support.receivers import HEALTHY, call, play
@@ -22,10 +22,10 @@ async def alert(world, name, path, project=None, **fields):
 
 
 @contextlib.asynccontextmanager
-async def watched(world, directory=None):
+async def watched(world, directory=None, reserve=None):
     problems = partial(own_problems, world.node, "db1", DatabaseDisk(directory, "db1"))
     services = dataclasses.replace(world.services, own_problems=problems)
-    alerts = OwnAlerts(world.node, services, world.node.dependencies.executors["notify"])
+    alerts = OwnAlerts(world.node, services, world.node.dependencies.executors["notify"], reserve)
     task = asyncio.create_task(alerts.watch())
     await world.clock.sleep(1)
     yield
@@ -113,5 +113,41 @@ def test_a_disk_near_the_limit_is_reported_once(monkeypatch, tmp_path):
         (_, low), (_, enough) = world.about_node
         assert f"900 MB are free on the disk of {tmp_path}" in low["text"]
         assert enough["node"] == {"name": "db1", "problem": "low_disk", "is_over": True}
+
+    play(story)
+
+
+@pytest.mark.parametrize("sign", ["no space", "a failed write"])
+def test_a_full_disk_releases_the_reserve_and_is_reported_at_once(sign, monkeypatch, tmp_path):
+    file, others = tmp_path / RESERVE_NAME, SimpleNamespace(free=100e6)
+
+    def usage(_):
+        reserved = file.stat().st_size if file.exists() else 0
+        return SimpleNamespace(total=200e6, free=others.free - reserved)
+
+    monkeypatch.setattr("shutil.disk_usage", usage)
+
+    async def story(world):
+        async def over_quota(*_):
+            raise DiskFull("full")
+
+        await alert(world, "ops", "alert")
+        async with watched(world, tmp_path, Reserve(tmp_path)):
+            assert file.stat().st_blocks * 512 >= RESERVE_BYTES
+            others.free = RESERVE_BYTES if sign == "no space" else 1.9 * RESERVE_BYTES
+            if sign == "a failed write":
+                world.database.heartbeat = over_quota
+            await world.clock.sleep(7)
+            vars(world.database).pop("heartbeat", None)
+            assert file.stat().st_size == 0
+            assert [data["node"]["problem"] for _, data in world.about_node] == ["low_disk"]
+            await world.clock.sleep(60)
+            assert (file.stat().st_size, len(world.about_node)) == (0, 1)
+            others.free = 2 * RESERVE_BYTES
+            await world.clock.sleep(45)
+            assert file.stat().st_size == RESERVE_BYTES
+            assert world.about_node[-1][1]["node"]["is_over"]
+        await world.clock.sleep(1)
+        assert not file.exists()
 
     play(story)

@@ -34,6 +34,7 @@ from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.job import Job
 from everbell.domain.jobs.holidays import day_of, removed_exclusion_notes
 from everbell.domain.jobs.order import KEY_TYPES
+from everbell.domain.jobs.selectors import split_tags
 from everbell.domain.run import RunKey, State
 from everbell.domain.run_input import RunInput
 from everbell.ports.store import PAGE_BYTES, JobFilter, JobOrder
@@ -242,7 +243,7 @@ async def project_ids(call: Call) -> tuple[int, ...] | None:
 async def job_filter(call: Call) -> JobFilter:
     """Return the filter of a query. Raises ParameterError, NotFoundError."""
     ids = await project_ids(call)
-    tag = call.typed("tag") or ""
+    tags = split_tags([call.typed("tag") or ""])
     before_us = call.instant("finished_before", past=True)
     return JobFilter(
         project_ids=ids,
@@ -256,8 +257,8 @@ async def job_filter(call: Call) -> JobFilter:
         finished=call.flag("finished") or before_us is not None,
         finished_before_us=before_us,
         last_state=call.word("last_state", get_args(State)),
-        tag=None if tag.startswith("!") else tag or None,
-        without_tag=tag[1:] if tag.startswith("!") else None,
+        tag=min(tags.selected, default=None),
+        without_tag=min(tags.excluded, default=None),
         kind=call.typed("kind"),
         run_on=call.typed("run_on"),
         owner=call.typed("owner"),

@@ -16,6 +16,7 @@ from everbell.domain.errors import ConfigError
 from everbell.engine.node import NodeEngine
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.ports.store import Store
+from everbell.telemetry.disk import Reserve
 from everbell.usecases.alerts.alerts import watch as watch_alerts
 from everbell.usecases.context import Services
 from everbell.usecases.machines import container_labels
@@ -41,7 +42,12 @@ async def refuse_shared_user(settings: Settings, store: Store) -> None:
 
 
 def start_watches(
-    engine: NodeEngine, services: Services, program: Program | None = None, *, is_first: bool = True
+    engine: NodeEngine,
+    services: Services,
+    program: Program | None = None,
+    *,
+    is_first: bool = True,
+    reserve: Reserve | None = None,
 ) -> list[asyncio.Task[None]]:
     """Start what every node does besides running jobs. ``is_first``: among those of one port."""
     loop = asyncio.get_running_loop()
@@ -54,7 +60,7 @@ def start_watches(
     if program is not None and program.watch is not None:
         watches.append(loop.create_task(program.watch(engine, services)))
     if is_first and isinstance(notify := engine.dependencies.executors["notify"], NotifyExecutor):
-        watches.append(loop.create_task(OwnAlerts(engine, services, notify).watch()))
+        watches.append(loop.create_task(OwnAlerts(engine, services, notify, reserve).watch()))
     settings = services.settings
     if is_first and settings.containers.labels:
         store = partial(

@@ -13,17 +13,18 @@ from typing import NamedTuple
 from everbell.core.alerts.alerts import read_alerts
 from everbell.core.secrets.secrets import SecretReader
 from everbell.domain.alerts.alerts import has_event, quiet_at
-from everbell.domain.errors import NotFoundError, RefusedError, StoreError
+from everbell.domain.errors import DiskFull, NotFoundError, RefusedError, StoreError
 from everbell.domain.health.server import ServerCode, ServerProblem
 from everbell.domain.job import Job, NotifyAction
 from everbell.domain.records import Project
 from everbell.domain.run import Run, RunKey
 from everbell.domain.secrets.signing import signing_secrets
 from everbell.engine.node import NodeEngine
+from everbell.engine.service import Wakeup
 from everbell.executors.notify.executor import NotifyExecutor
 from everbell.executors.notify.message import about_node
 from everbell.ports.executor import AttemptRequest
-from everbell.telemetry.disk import DatabaseDisk
+from everbell.telemetry.disk import DatabaseDisk, Reserve
 from everbell.usecases.context import Services
 from everbell.usecases.health.late_work import role_problems
 from everbell.usecases.projects.projects import DEFAULT_PROJECT
@@ -31,6 +32,8 @@ from everbell.usecases.projects.projects import DEFAULT_PROJECT
 log = logging.getLogger(__name__)
 
 CHECK_S = 15.0
+RESERVE_S = 5.0
+"""How often the reserve is checked, and so for how long a full disk can delay runs."""
 OUTAGE_S = 60.0
 """A shorter outage, such as a restart of the database, isn't reported."""
 READ_S, RETRY_S, TIMEOUT_S = 60.0, 60.0, 30.0
@@ -62,7 +65,16 @@ class _Recipient(NamedTuple):
 class OwnAlerts:
     """Sends each address one message when a problem begins, and one when it has ended."""
 
-    def __init__(self, engine: NodeEngine, services: Services, notify: NotifyExecutor) -> None:
+    def __init__(
+        self,
+        engine: NodeEngine,
+        services: Services,
+        notify: NotifyExecutor,
+        reserve: Reserve | None = None,
+    ) -> None:
+        self._reserve = reserve
+        self._wakeup = Wakeup(engine.clock)
+        self._reports: dict[tuple[str, ServerCode], asyncio.Task[None]] = {}
         self._engine = engine
         self._services = services
         self._clock = engine.clock
@@ -78,27 +90,48 @@ class OwnAlerts:
 
     async def watch(self) -> None:
         """Check the node until cancelled."""
-        reports: dict[tuple[str, ServerCode], asyncio.Task[None]] = {}
         suspected: set[ServerCode] = set()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_recipients())  # apart, because a read may hang
             tasks.create_task(self._keep_role_problems())
+            if self._reserve is not None:
+                tasks.create_task(self._keep_reserve(self._reserve))
             while True:
-                await self._clock.sleep(CHECK_S)
+                await self._wakeup.wait(CHECK_S)
                 current = [*self._services.own_problems(), *self._role_problems]
                 # Two checks must agree: a process that was paused hasn't tried to write yet.
                 self._problems = {
                     problem.code: problem
                     for problem in current
-                    if problem.code in suspected
+                    if (problem.code in suspected or problem.code == "low_disk")
                     and (problem.code != "cannot_write" or problem.lasted_s >= OUTAGE_S)
                 }
                 suspected = {problem.code for problem in current}
-                reports = {key: task for key, task in reports.items() if not task.done()}
+                reports = {key: task for key, task in self._reports.items() if not task.done()}
+                self._reports = reports
                 for code in self._problems:
                     for address in self._recipients:
                         if (address, code) not in reports:
                             reports[address, code] = tasks.create_task(self._report(address, code))
+
+    async def _keep_reserve(self, reserve: Reserve) -> None:
+        engine = self._engine
+        writers = (engine.finisher, engine.run_loop, engine.heartbeat)
+        try:
+            while True:
+                errors = [writer.outage[1] for writer in writers if writer.outage is not None]
+                if reserve.update(has_failed_write=any(isinstance(e, DiskFull) for e in errors)):
+                    log.error("the disk of the database is full; released the reserve")
+                    self._report_again("low_disk")
+                await self._clock.sleep(RESERVE_S)
+        finally:
+            reserve.remove()
+
+    def _report_again(self, code: ServerCode) -> None:
+        """Send a message now, even if one about the problem has arrived or waits for a retry."""
+        for key in [key for key in self._reports if key[1] == code]:
+            self._reports.pop(key).cancel()
+        self._wakeup.set()
 
     async def _keep_recipients(self) -> None:
         while True:

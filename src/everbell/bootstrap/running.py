@@ -50,6 +50,7 @@ from everbell.serving.server import (
 )
 from everbell.serving.tls import Certificate, certificate_of
 from everbell.telemetry.clock import SystemClock
+from everbell.telemetry.disk import Reserve
 from everbell.telemetry.instruments import watch_loop
 from everbell.telemetry.logs import set_up, stop_rotating
 from everbell.telemetry.metrics import Metrics
@@ -144,6 +145,7 @@ async def _serve_on(
     settings = fit_descriptors(loaded.settings)
     supervisor = member.reports if member else Supervisor(os.environ)
     is_first = member is None or member.number == 1
+    reserve = _reserve_of(loaded) if is_first else None
     host, port = listener.getsockname()[:2]
     address = f"{settings.server.scheme}://{host}:{port}"
     if warning := unencrypted(settings.server):
@@ -184,7 +186,7 @@ async def _serve_on(
             watching = supervisor.watching(SystemClock(), lambda: not engine.failed.is_set())
             until_closed.enter_context(watching)
             async with (
-                _watched(engine, services, program, is_first=is_first),
+                _watched(engine, services, program, reserve, is_first=is_first),
                 answer_commands(app, settings, loaded.socket if is_first else None),
                 serve_bus(bus, certificate, app, services),
             ):
@@ -202,6 +204,15 @@ async def _serve_on(
     if engine.failure:
         log.error("the node stopped because of an error: %s", engine.failure)
     return 1 if engine.failure else 0
+
+
+def _reserve_of(loaded: Loaded) -> Reserve | None:
+    """Return the reserve beside a SQLite file. After a crash, the start may need its space."""
+    if not loaded.settings.database.url.startswith("sqlite:") or loaded.database_directory is None:
+        return None
+    reserve = Reserve(loaded.database_directory)
+    reserve.update()
+    return reserve
 
 
 async def _step_aside(
@@ -271,10 +282,15 @@ async def _prepare_commands(settings: Settings, store: Store) -> None:
 
 @contextlib.asynccontextmanager
 async def _watched(
-    engine: NodeEngine, services: Services, program: Program | None, *, is_first: bool
+    engine: NodeEngine,
+    services: Services,
+    program: Program | None,
+    reserve: Reserve | None,
+    *,
+    is_first: bool,
 ) -> AsyncIterator[None]:
     clock, loop = SystemClock(), asyncio.get_running_loop()
-    watches = start_watches(engine, services, program, is_first=is_first)
+    watches = start_watches(engine, services, program, is_first=is_first, reserve=reserve)
     if isinstance(metrics := engine.dependencies.observer, Metrics):
         watches.append(loop.create_task(watch_loop(clock, metrics, engine.rest.ended)))
     try:

@@ -16,9 +16,10 @@ from everbell.cli.jobs.job import show_changed
 from everbell.cli.messages import EXIT_OK, EXIT_RUN_FAILED, UsageError, note, say
 from everbell.cli.output import Column, print_answer
 from everbell.cli.values import default_help
-from everbell.client.errors import Conflict, Invalid
+from everbell.client.errors import BadRequest, Conflict, Invalid
 from everbell.domain.errors import OLDER_NODE
 from everbell.domain.job import NEW_ALERT_ON, AlertOn, NotifyAction
+from everbell.domain.jobs.selectors import covered_text
 from everbell.domain.reasons import read_reason
 from everbell.domain.run import FINAL
 
@@ -39,6 +40,7 @@ COLUMNS: list[Column] = [
     ("LAST", "last_run"),
     ("STATUS", "last_status"),
 ]
+LISTED: list[Column] = [*COLUMNS, ("COVERS", "covers")]
 
 
 @click.group(cls=LazyGroup)
@@ -71,7 +73,11 @@ _RULES = (
     ),
     click.option("--job", "jobs", metavar="NAME", multiple=True, help="Only this job. Repeatable."),
     click.option(
-        "--tag", "tags", metavar="TAG", multiple=True, help="Jobs with this tag. Repeatable."
+        "--tag",
+        "tags",
+        metavar="TAG",
+        multiple=True,
+        help="Jobs with this tag; !TAG leaves jobs out. Repeatable.",
     ),
     click.option(
         "--per-hour",
@@ -104,6 +110,14 @@ def _note_unknown_jobs(api: Api, stored: dict[str, Any]) -> None:
         query = {"name": job, "project": stored["project"], "limit": 1}
         if not api.call("jobs_list", query=query)["data"]:
             note(f"there is no job `{job}` yet")
+
+
+def _say_covered(api: Api, stored: dict[str, Any]) -> None:
+    """Say how many jobs an alert covers. The server itself warns if there is none."""
+    with contextlib.suppress(BadRequest, Invalid):  # a server before 1.4
+        answer = api.call("jobs_get", stored["id"], query={"include": "covers"})
+        if number := answer["data"].get("covers"):
+            say(f"it covers {covered_text(number)}")
 
 
 def _get_alert(api: Api, key: str, project: str | None) -> dict[str, Any]:
@@ -139,10 +153,13 @@ def create(name: str, project: str | None, **given: Any) -> None:
     body = {"name": name, **_body(**given), **({"project": project} if project else {})}
     answer = api.call("jobs_create", body=body) if given["on"] else _create_usual(api, body)
     _note_unknown_jobs(api, answer["data"])
+    for text in answer.get("notes") or ():
+        note(text)
     if state().form != "table":
         print_answer(answer, COLUMNS)
         return
     click.echo(f"alert {answer['data']['id']} `{name}` created")
+    _say_covered(api, answer["data"])
     say(f"send a test message with: everbell alert test {quote(name)}")
 
 
@@ -158,6 +175,7 @@ def edit(key: str, project: str | None, **given: Any) -> None:
     answer = api.call("jobs_change", _get_alert(api, key, project)["id"], body=_body(**given))
     _note_unknown_jobs(api, answer["data"])
     show_changed(answer, "changed")
+    _say_covered(api, answer["data"])
 
 
 @alert.command("list")
@@ -165,7 +183,12 @@ def edit(key: str, project: str | None, **given: Any) -> None:
 def list_(project: str | None) -> None:
     """List alerts."""
     query = {"project": project, "notifies": True}
-    print_answer(connect(state(), reads=True).pages("jobs_list", query), COLUMNS)
+    api = connect(state(), reads=True)
+    try:
+        answer = api.pages("jobs_list", query | {"include": "covers"})
+    except (BadRequest, Invalid):  # a server before 1.4
+        answer = api.pages("jobs_list", query)
+    print_answer(answer, LISTED)
 
 
 @alert.command("test")
@@ -174,7 +197,11 @@ def list_(project: str | None) -> None:
 def test(key: str, project: str | None) -> int:
     """Send a test message, without retries; exit with 3 if it fails."""
     api = connect(state(), changes=True)
-    run_id = api.call("jobs_run", _get_alert(api, key, project)["id"], body={})["data"]["id"]
+    stored = _get_alert(api, key, project)
+    started = api.call("jobs_run", stored["id"], body={})
+    for text in started.get("notes") or ():
+        note(text)
+    run_id = started["data"]["id"]
     shown = ""
     while (run := api.call("runs_get", run_id)["data"])["state"] not in FINAL:
         if run["attempts"]:
@@ -193,6 +220,7 @@ def test(key: str, project: str | None) -> int:
         say(f"test message handed over: {limits}")
     else:
         say("test message sent")
+    _say_covered(api, stored)
     if state().form != "table":
         print_answer({"data": run}, [("ID", "id"), ("STATE", "state")])
     return EXIT_OK if is_sent else EXIT_RUN_FAILED

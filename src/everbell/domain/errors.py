@@ -192,6 +192,10 @@ class StoreUnavailable(StoreError):
     code = "store_unavailable"
 
 
+class DiskFull(StoreUnavailable):
+    """A write failed for lack of space, or because a quota is used up."""
+
+
 class NoQuorum(StoreUnavailable):
     """Too few nodes can be reached. The message names no address: anyone may see it."""
 

@@ -9,15 +9,16 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.domain.errors import FieldProblem, LimitError, ValidationError
-from everbell.domain.job import (
-    Definition,
-    Record,
-)
+from everbell.domain.job import Definition, HttpAction, Record
+from everbell.domain.jobs import shell_arguments
+from everbell.domain.jobs.action_rules import METHODS_WITH_BODY
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.run import State
 
 MAX_BYTES = 262_144
 """Maximum length of a run's input, as JSON."""
+_UNREAD = ", because the job's shell line doesn't read that position"
+_HOW_TO_READ = """write "$@" where they belong in the line, and a name after it: sh -c '...' NAME"""
 
 
 class RunInput(
@@ -92,12 +93,51 @@ def with_input(definition: Definition, given: RunInput) -> Definition:
     action = definition.action
     for name, field in kind_of(action).parameters.items():
         own, more = getattr(action, field), getattr(given, name)
-        action = replace(action, **{field: own | more if isinstance(own, dict) else own + more})
+        if field == "argv":
+            merged = shell_arguments.deliver(own, more).argv
+        else:
+            merged = own | more if isinstance(own, dict) else own + more
+        action = replace(action, **{field: merged})
     if given.data is msgspec.UNSET:
         return replace(definition, action=action)
     if hasattr(action, "data"):
         action = replace(action, data=None)  # it would override the job's data
     return replace(definition, action=action, data=given.data)
+
+
+def delivery_of(definition: Definition, given: RunInput) -> shell_arguments.Delivery:
+    """Return how the arguments reach a command. Other actions receive all of them."""
+    return shell_arguments.deliver(getattr(definition.action, "argv", ()), given.args)
+
+
+def input_warnings(definition: Definition, given: RunInput) -> Iterator[str]:
+    """Yield a warning if a shell line reads only some of the arguments."""
+    for argument in delivery_of(definition, given).unread[:1]:
+        yield f"the argument `{argument:.80}` has no effect{_UNREAD}; {_HOW_TO_READ}"
+
+
+def data_problems(definition: Definition, given: RunInput) -> Iterator[FieldProblem]:
+    """Yield a problem if there is data that the job's action would never receive."""
+    if given.data is not msgspec.UNSET and (why := _why_no_data(definition, given.data)):
+        yield FieldProblem("/data", f"would have no effect, because {why}", hint="leave it out")
+
+
+def _why_no_data(definition: Definition, data: Any) -> str:
+    action, kind = definition.action, kind_of(definition.action)
+    argv = getattr(action, "argv", None)
+    if isinstance(action, HttpAction) and action.body is not None:
+        return "the job sends its own body"
+    if isinstance(action, HttpAction) and action.method not in METHODS_WITH_BODY:
+        return f"a {action.method} request has no body"
+    if kind.runs_elsewhere:
+        return "the job runs elsewhere"
+    if kind.sends_messages and not isinstance(data, str | None):
+        return "a message takes only a text"
+    if argv == ():
+        return "a container that is only started receives none"
+    if argv and shell_arguments.has_own_input(argv):
+        return "the job's line has its own input after %"
+    return ""
 
 
 def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldProblem]:
@@ -107,11 +147,13 @@ def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldPro
         if getattr(given, name) and name not in kind.parameters:
             hint = "give " + " or ".join(("data", *kind.parameters))
             yield FieldProblem(f"/{name}", f"can't be used with {kind.name} jobs", hint=hint)
-    if given.args and getattr(definition.action, "argv", None) == ():
-        # They would become the command.
-        yield FieldProblem(
-            "/args", "can't be used with a job that has no command", hint="remove them"
-        )
+    if getattr(definition.action, "argv", None) == ():  # a container that is only started
+        for name in ("args", "env"):
+            if getattr(given, name):
+                message = "can't be used with a job that has no command"
+                yield FieldProblem(f"/{name}", message, hint="remove them")
+    elif given.args and len(delivery_of(definition, given).unread) == len(given.args):
+        yield FieldProblem("/args", "would not reach the program" + _UNREAD, hint=_HOW_TO_READ)
     if "env" in kind.parameters:  # a process, which only takes text
         for index, word in enumerate(given.args):
             if not isinstance(word, str):

@@ -39,7 +39,7 @@ class JobOut(Out, frozen=True, kw_only=True):
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
     median of the last ten successful runs; ``held_by``; ``overdue``, as in the status;
     ``attention``, why the job needs it, or null; ``future_run``, the time of the soonest run that
-    was requested for later.
+    was requested for later; ``covers``, how many jobs an alert reports, counted up to 1,000.
     """
 
     id: int
@@ -69,6 +69,7 @@ class JobOut(Out, frozen=True, kw_only=True):
     overdue: bool | msgspec.UnsetType = msgspec.UNSET
     attention: StallOut | msgspec.UnsetType | None = msgspec.UNSET
     future_run: Time | msgspec.UnsetType | None = msgspec.UNSET
+    covers: int | msgspec.UnsetType | None = msgspec.UNSET
 
 
 _FIELDS = [field.encode_name for field in msgspec.structs.fields(JobIn)]

@@ -1,7 +1,9 @@
-"""Watches the free space on the disk of a local database."""
+"""Watches the free space on the disk of a local database, and keeps a reserve there."""
 
 from __future__ import annotations
 
+import contextlib
+import os
 import shutil
 from pathlib import Path
 
@@ -11,6 +13,65 @@ LOW_BYTES, LOW_SHARE = 1e9, 0.1
 """Space is low when it is below both."""
 RECOVERY_FACTOR = 1.5
 """The problem ends well above the limit, so that a disk near the limit is reported only once."""
+RESERVE_NAME = ".everbell-reserve"
+RESERVE_BYTES = 32 << 20
+"""Enough for SQLite's log, which grows to 16 MB, and for a mail system."""
+MAIL_BYTES = 10 << 20
+"""Exim accepts no mail if less than this is free."""
+
+
+class Reserve:
+    """A file whose space lets jobs and messages continue for a while when the disk is full.
+
+    A released reserve is an empty file, so that commands can see that state too.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._path = directory / RESERVE_NAME
+
+    def _size(self) -> int | None:
+        try:
+            return self._path.stat().st_size
+        except OSError:
+            return None
+
+    @property
+    def is_released(self) -> bool:
+        """Whether the file has given up its space."""
+        return self._size() == 0
+
+    def update(self, *, has_failed_write: bool = False) -> bool:
+        """Release the space if it is needed, or take it if twice as much is free.
+
+        Returns whether it was released now. A disk that can't be used has no reserve.
+        """
+        with contextlib.suppress(OSError):
+            free = shutil.disk_usage(self._directory).free
+            if self._size() != RESERVE_BYTES:
+                if free >= 2 * RESERVE_BYTES and not has_failed_write:
+                    self._take()
+            elif has_failed_write or free < MAIL_BYTES:
+                os.truncate(self._path, 0)
+                return True
+        return False
+
+    def _take(self) -> None:
+        if not hasattr(os, "posix_fallocate"):  # macOS
+            return
+        file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        try:
+            os.posix_fallocate(file, 0, RESERVE_BYTES)
+        except OSError:
+            os.ftruncate(file, 0)  # a quota allows only a part of it
+            raise
+        finally:
+            os.close(file)
+
+    def remove(self) -> None:
+        """Delete the file."""
+        with contextlib.suppress(OSError):
+            self._path.unlink()
 
 
 class DatabaseDisk:
@@ -31,8 +92,9 @@ class DatabaseDisk:
             return []
         limit = min(LOW_BYTES, usage.total * LOW_SHARE)
         self._is_low = usage.free < limit * (RECOVERY_FACTOR if self._is_low else 1)
-        detail = (
-            f"{usage.free / 1e6:,.0f} MB are free on the disk of {self._directory}; free some"
-            " space, because no job starts when that disk is full"
-        )
+        free = f"{usage.free / 1e6:,.0f} MB are free on the disk of {self._directory}"
+        if usage.free < 2 * RESERVE_BYTES and Reserve(self._directory).is_released:
+            self._is_low = True
+            free += ", which was full until the node released its reserve"
+        detail = f"{free}; free some space, because no job starts when that disk is full"
         return [ServerProblem("low_disk", self._node, detail)] if self._is_low else []

@@ -12,11 +12,12 @@ from everbell.domain.errors import ConflictError, NotFoundError
 from everbell.domain.fields import MASK
 from everbell.domain.job import Job, NotifyAction
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.selectors import covered_text
 from everbell.domain.rights.masking import masked_addresses
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import JobFilter, Page
 from everbell.shapes.job import Draft, as_body, to_draft
-from everbell.usecases.alerts import alerts, deliveries
+from everbell.usecases.alerts import alerts, coverage, deliveries
 from everbell.usecases.alerts.deliveries import Delivery
 from everbell.usecases.jobs import jobs
 from everbell.usecases.recent import Pause
@@ -56,6 +57,10 @@ def _action(job: Job) -> NotifyAction:
     return job.definition.action
 
 
+async def _covered(visit: Visit, job: Job) -> str:
+    return covered_text(await coverage.count_covered(visit.services.store, job))
+
+
 async def _row(visit: Visit, job: Job) -> Row:
     last = await deliveries.last(visit.services, visit.actor, job)
     return Row(job, masked_addresses(_action(job).to), last)
@@ -83,7 +88,8 @@ async def list_alerts(visit: Visit) -> Response:
     """List alerts, each with its last message."""
     rows, total = await _rows(visit, JobFilter(notifies=True, order="name"), wanted(visit))
     owners = (it.job.project_id for it in rows)
-    return await show_list(visit, "alerts.html", total, owners, rows=rows)
+    covered = {row.job.id: await _covered(visit, row.job) for row in rows}
+    return await show_list(visit, "alerts.html", total, owners, rows=rows, covered=covered)
 
 
 @Route("GET", "alerts/{id}")
@@ -120,7 +126,9 @@ async def send_test(visit: Visit) -> Response:
     job = await visit.job()
     _action(job)
     await runs.trigger(visit.services, job, actor=visit.actor)
-    return visit.done("Test message queued", "alerts", job.id)
+    return visit.done(
+        f"Test message queued. The alert covers {await _covered(visit, job)}", "alerts", job.id
+    )
 
 
 def _fields(name: str, action: NotifyAction, zone: str) -> list[Field]:
@@ -137,7 +145,7 @@ def _fields(name: str, action: NotifyAction, zone: str) -> list[Field]:
             "tags",
             "And jobs with these tags",
             value=" ".join(action.tags),
-            hint="Without jobs and tags, it covers the whole project.",
+            hint="Without jobs and tags, it covers the whole project. `!noisy` leaves out a tag.",
         ),
         Field("per_hour", "Messages per hour, at most", value=str(action.per_hour)),
         Field("quiet", "Quiet hours", value=action.quiet, hint="Optional, such as `22:00-07:00`."),
@@ -170,7 +178,8 @@ async def create_alert(visit: Visit) -> Response:
             [job] = await jobs.create(visit.services, visit.actor, [draft])
         except ConflictError as error:
             raise invalid("name", error.message) from None
-        return visit.done(f"Created {job.name}", "alerts", job.id)
+        said = f"Created {job.name}. It covers {await _covered(visit, job)}"
+        return visit.done(said, "alerts", job.id)
 
     action = await alerts.new_alert(visit.services, visit.actor)
     name, *others = _fields("", action, visit.zone)
@@ -187,8 +196,9 @@ async def edit_alert(visit: Visit) -> Response:
     async def save() -> Response:
         draft, version = _draft(visit, as_body(job)), visit.number("version")
         visit.form["version"] = str(job.version)  # after a conflict, saving again replaces it
-        await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
-        return visit.done(f"Saved {draft.definition.name}", "alerts", job.id)
+        saved = await jobs.change(visit.services, visit.actor, job.id, lambda _: draft, version)
+        said = f"Saved {saved.name}. It covers {await _covered(visit, saved)}"
+        return visit.done(said, "alerts", job.id)
 
     fields = _fields(job.name, _action(job), job.definition.timezone)
     fields.append(Field("version", "", "hidden", str(job.version)))

@@ -351,6 +351,10 @@ METHODS: dict[str, tuple[str, Callable[[Any], Any]]] = {
             jobs=[1], project=1, start=NOON, end=NOON, step=60, limit=2, offset=4, cursor="a"
         ),
     ),
+    "overview.next_runs": (
+        "next_runs",
+        lambda c: c.overview.next_runs(job=1, project="shop", start=NOON, end=NOON, n=5),
+    ),
     "overview.slots": ("slots", lambda c: c.overview.slots(start=NOON, end=NOON, step=60)),
     "overview.events": ("events", lambda c: c.overview.events(limit=1)),
     "jobs.count": ("jobs_count", lambda c: c.jobs.count(project=1, search="a", tag="b", **FILTERS)),

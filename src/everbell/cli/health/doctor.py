@@ -44,6 +44,7 @@ from everbell.usecases.health.doctor import (
     OK,
     WARN,
     Finding,
+    check_alerts,
     check_nodes,
     check_work,
     is_alive,
@@ -415,6 +416,7 @@ async def _work(loaded: Loaded, now_us: int) -> list[Finding]:
     async with open_read_only(loaded) as store:
         settings = loaded.settings
         misread = await misread_commands(store, state().host())
-        return misread + await check_work(
+        work = await check_work(
             store, now_us, settings.sign_in.access, settings.engine.history_days
         )
+        return misread + work + await check_alerts(store, settings)

@@ -9,10 +9,9 @@ import msgspec
 
 from everbell.compat.crontab.environment import UNKNOWN, CronEnvironment
 from everbell.compat.crontab.model import Crontab, Entry, Source
+from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.machines.machines import AT_BOOT
 
-WITH_INPUT = 'printf %s "$2" | "$0" -c "$1"'
-"""A shell command that passes its second argument as input to its first, like cron's ``%``."""
 CRON_UMASK = "022"
 
 

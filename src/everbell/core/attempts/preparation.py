@@ -14,13 +14,13 @@ from everbell.core.secrets.redaction import Redaction
 from everbell.core.secrets.secrets import Filled, SecretReader
 from everbell.domain.attempts.settle import Defaults, timeout_of, wants_check
 from everbell.domain.errors import RefusedError
-from everbell.domain.job import Action, Job, Leftovers, Rights
+from everbell.domain.job import Action, Definition, Job, Leftovers, Rights
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.pipelines.needs import refusal
 from everbell.domain.records import Project
 from everbell.domain.run import PLANNED, Outcome, Run
 from everbell.domain.run_input import NOTHING, Parent, RunInput, input_problems, with_input
-from everbell.domain.runs.keys import allowed_rights, comes_from_later
+from everbell.domain.runs.keys import allowed_rights
 from everbell.ports.store import Store
 
 
@@ -63,8 +63,11 @@ class Preparation:
         self._secrets = SecretReader(store, keys)
         self._defaults = defaults
 
-    async def _outdated(self, run: Run, job: Job, given: RunInput) -> str:
-        """Return why a job can no longer take what was requested earlier; "" = it can."""
+    async def _outdated(self, run: Run, job: Job, filled: Definition, given: RunInput) -> str:
+        """Return why a job can no longer take what was requested earlier; "" = it can.
+
+        ``filled`` is the job's definition with its secrets, which can change a shell line.
+        """
         allowed, again = allowed_rights(run.key), "check the parameters, and request the run again"
         if allowed < Rights.ANY_USER:
             needed = await Chains(self._store, job.project_id).rights(job.definition)
@@ -72,7 +75,7 @@ class Preparation:
                 scope = "the scope `exec`" + (" for all projects" if needed > Rights.EXEC else "")
                 why = f"parameters for this job now need {scope}, which the run's requester lacked"
                 return f"{why}; {again}"
-        for problem in input_problems(job.definition, given):
+        for problem in input_problems(filled, given):
             return f"the job has changed: `{problem.pointer[1:]}` {problem.message}; {again}"
         return ""
 
@@ -98,9 +101,7 @@ class Preparation:
         if run.trigger not in PLANNED:
             received = await receive(self._store, run)
             work_id = (await work_key(self._store, run)).id
-            if comes_from_later(run.key) and (
-                why := await self._outdated(run, job, received.input)
-            ):
+            if why := await self._outdated(run, job, filled.definition, received.input):
                 return Prepared(definition.action, timeout_s, refusal=refused(why))
         definition = with_input(filled.definition, received.input)
         return Prepared(

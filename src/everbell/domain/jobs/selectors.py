@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from everbell.domain.amounts import count
+
 NOT = "!"
+COUNTED = 1000
+"""The jobs of an alert are counted up to this number."""
 
 
 class Tags(NamedTuple):
@@ -13,6 +17,13 @@ class Tags(NamedTuple):
 
     selected: frozenset[str]
     excluded: frozenset[str]
+
+
+def covered_text(number: int) -> str:
+    """Return how many jobs an alert covers, such as "12 jobs"."""
+    if number >= COUNTED:
+        return f"{COUNTED:,} jobs or more"
+    return count(number, "job") if number else "no job"
 
 
 def split_tags(selectors: Iterable[str]) -> Tags:

@@ -10,6 +10,7 @@ from types import TracebackType
 import apsw
 
 from everbell.domain.errors import (
+    DiskFull,
     StoreCorrupt,
     StoreError,
     StoreUnavailable,
@@ -126,7 +127,8 @@ def translate(error: apsw.Error, path: str, *, committing: bool = False) -> Stor
         return StoreUnavailable(f"{MOVED}: {path}", hint="restart this node with the new database")
     for kind, message, hint in _UNAVAILABLE:
         if isinstance(error, kind):
-            return StoreUnavailable(f"{message}: {path} ({error})", hint=_other_owner(path) or hint)
+            ours = DiskFull if kind is apsw.FullError else StoreUnavailable
+            return ours(f"{message}: {path} ({error})", hint=_other_owner(path) or hint)
     return StoreCorrupt(
         f"{path} does not have the schema that this version expects ({error})",
         hint="was the file changed by hand? " + RESTORE,

@@ -13,14 +13,14 @@ from everbell.domain.alerts.alerts import has_event, is_alert, reports
 from everbell.domain.amounts import count
 from everbell.domain.job import Job, NotifyAction
 from everbell.domain.jobs.action_rules import MAIL
-from everbell.domain.jobs.selectors import split_tags
+from everbell.domain.jobs.selectors import COUNTED, split_tags
 from everbell.ports.store import JobFilter, Store
 from everbell.usecases.context import Services
 
-COUNTED = 1000
-"""The jobs of an alert are counted up to this number."""
 CHECKED = 20_000
 """How many enabled jobs are checked for an alert; reading them takes about a second."""
+ALERTS_MAX = 50
+"""How many alerts are checked for a job; each may take a search by tag."""
 NAMED = 5
 _THIS_MACHINE = ("", "localhost", "127.0.0.1", "::1")
 """Values of ``notifications.smtp.host``; without a host, mail goes through sendmail."""
@@ -84,7 +84,7 @@ async def find_gaps(store: Store, settings: Settings) -> list[Gap]:
     alerts = await read_alerts(store, None)
     gaps = [await _uncovered_jobs(store, alerts), _only_local_mail(alerts, settings)]
     hint = "change its jobs or tags with `everbell alert edit`"
-    gaps += [Gap(text, hint) for text in await empty_alerts(store, alerts[: NAMED * 10], beside=())]
+    gaps += [Gap(text, hint) for text in await empty_alerts(store, alerts[:ALERTS_MAX], beside=())]
     return [gap for gap in gaps if gap is not None]
 
 

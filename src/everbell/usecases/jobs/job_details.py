@@ -7,11 +7,13 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
+from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.health.long_run import usual_s
 from everbell.domain.job import Job
 from everbell.shapes.job import JobOut
 from everbell.shapes.times import iso
 from everbell.usecases import holds, views
+from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health import job_health, status
 from everbell.usecases.health.long_runs import recent_durations
@@ -19,7 +21,7 @@ from everbell.usecases.ledger.timeline import schedule_of
 from everbell.usecases.runs import future_runs
 
 Detail = Literal[
-    "schedule_words", "last", "usual_s", "held_by", "overdue", "attention", "future_run"
+    "schedule_words", "last", "usual_s", "held_by", "overdue", "attention", "future_run", "covers"
 ]
 
 
@@ -51,6 +53,11 @@ async def show(
     if "future_run" in wanted:
         starts = await future_runs.starts(services, actor, [job.id for job in jobs], len(jobs))
         columns["future_run"] = [iso(starts.get(job.id)) for job in jobs]
+    if "covers" in wanted:
+        columns["covers"] = [
+            await coverage.count_covered(services.store, job) if is_alert(job) else None
+            for job in jobs
+        ]
     if "attention" in wanted:
         problems = await job_health.first_problems(services.store, jobs, services.clock.now_us())
         causes = {it.job_id: it for it in await views.stalls(services, problems)}

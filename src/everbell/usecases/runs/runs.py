@@ -14,9 +14,17 @@ from everbell.domain.alerts.alerts import is_alert
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.pipelines.needs import NEEDS, must_wait
-from everbell.domain.reasons import Reason
+from everbell.domain.reasons import START_URL, Reason
 from everbell.domain.run import FINAL, PLANNED, Attempt, NewRun, Run, RunKey
-from everbell.domain.run_input import NO_INPUT, RunInput, decode_input, encode_input
+from everbell.domain.run_input import (
+    NO_INPUT,
+    RunInput,
+    data_problems,
+    decode_input,
+    delivery_of,
+    encode_input,
+    input_warnings,
+)
 from everbell.domain.runs.keys import is_future, is_of_slot, retry_key
 from everbell.domain.runs.work import gave_way, is_done
 from everbell.domain.times import time_text
@@ -24,6 +32,7 @@ from everbell.ports.observer import Change
 from everbell.ports.store import OutputChunk, RunFilter, Store
 from everbell.ports.work import WorkFilter
 from everbell.usecases.audit import audited_store
+from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import LOCAL, Actor, Services, missing, require_on
 from everbell.usecases.ids import short_id
 from everbell.usecases.jobs.validate import run_problems
@@ -32,6 +41,9 @@ from everbell.usecases.rights import control
 from everbell.usecases.runs import lingering
 
 QUEUED_MESSAGES_READ = 5000
+
+APPENDS_ARGUMENTS = 5
+"""The first format whose nodes append a run's arguments to a shell line."""
 
 
 async def trigger(
@@ -53,8 +65,12 @@ async def trigger(
     actor.require("run")
     if given != NO_INPUT:
         await control.require(services.store, actor, [job])
-    if problems := run_problems(job.definition, given):
+    problems = run_problems(job.definition, given)
+    if code != START_URL:  # its sender has a body, whether or not the job needs one
+        problems += tuple(data_problems(job.definition, given))
+    if problems:
         raise ValidationError("the run can't be started", problems=problems)
+    await _check_arguments(services, actor, job, given)
     key = key or _new_key(services, job)
     new = NewRun(
         key=key,
@@ -68,6 +84,14 @@ async def trigger(
         input=encode_input(given),
     )
     return await _queue(services, job, new, audited_store(services, actor, "run.start"))
+
+
+async def _check_arguments(services: Services, actor: Actor, job: Job, given: RunInput) -> None:
+    """Warn of an unread argument. Raises ConflictError if an older node would drop all of them."""
+    if delivery_of(job.definition, given).is_rewritten:
+        await require_format(services, actor, "arguments for a shell line", APPENDS_ARGUMENTS)
+    for warning in input_warnings(job.definition, given):
+        services.warn(warning)
 
 
 async def _test_due_us(services: Services, key: RunKey) -> int:
@@ -149,6 +173,7 @@ async def _retry(services: Services, actor: Actor, run: Run, job: Job, key: RunK
     await control.require_for_retry(services.store, actor, job, run)
     new = await new_retry(services, job, run, key, await work_key(services.store, run))
     new = msgspec.structs.replace(new, input=await services.store.read_input(run.key))
+    await _check_arguments(services, actor, job, decode_input(new.input))
     return await _queue(services, job, new, audited_store(services, actor, "run.retry"))
 
 

@@ -1,0 +1,65 @@
+"""An alert says how many jobs it covers, and `doctor` says when a failure would go unheard."""
+
+import json
+
+import pytest
+
+from everbell.domain.cluster.formats import new_parts
+from everbell.domain.job import Definition, NotifyAction
+
+TO = ("--to", "https://example.com/ops")
+
+
+@pytest.fixture
+def shop(ready):
+    for name, tags in (("backup", ["db"]), ("vacuum", ["db", "noisy"]), ("mails", [])):
+        words = [word for tag in tags for word in ("--tag", tag)]
+        assert ready("job", "create", name, *words, "--", "true") == 0
+    return ready
+
+
+@pytest.mark.parametrize(
+    ("selectors", "number"),
+    [
+        ("", 3),
+        ("--tag !noisy", 2),
+        ("--tag db --tag !noisy", 1),
+        ("--tag !db --tag !noisy", 1),
+        ("--job mails --job vacuum --tag !noisy", 1),
+        ("--job backup --tag db", 2),
+        ("--tag nosy", 0),
+    ],
+)
+def test_creating_and_listing_an_alert_count_its_jobs(shop, selectors, number):
+    assert shop("alert", "create", "ops", *TO, *selectors.split()) == 0
+    assert (f"covers {number} job" if number else "covers no job") in shop.err
+    shop("alert", "list", "--json")
+    assert [alert["covers"] for alert in json.loads(shop.out)["data"]] == [number]
+
+
+@pytest.mark.parametrize("selector", ["db", "!db", "!noisy", "!other"])
+def test_a_selector_means_the_same_as_in_the_list_of_jobs(shop, selector):
+    shop("job", "list", "--tag", selector, "--json")
+    listed = len(json.loads(shop.out)["data"])
+    shop("alert", "create", "ops", *TO)
+    assert shop("alert", "edit", "ops", "--tag", selector) == 0
+    assert f"covers {listed} job" in shop.err
+
+
+def test_doctor_names_the_jobs_without_an_alert_and_a_dependence_on_local_mail(shop, tmp_path):
+    shop("doctor")
+    assert "failures of 3 enabled jobs: backup, vacuum, mails" in shop.out
+    (tmp_path / "sendmail").touch(0o755)
+    assert shop("alert", "create", "ops", "--to", "ops@example.com", "--tag", "!noisy") == 0
+    shop("doctor")
+    assert "failures of 1 enabled job: vacuum" in shop.out
+    assert "own mail system" in shop.out
+    shop("alert", "create", "chat", *TO)
+    shop("doctor")
+    assert "no alert reports" not in shop.out
+    assert "own mail system" not in shop.out
+
+
+def test_nodes_of_1_3_cannot_read_an_exclusion():
+    alert = Definition(name="ops", action=NotifyAction(to=("a@example.com",), tags=("a", "!b")))
+    assert list(new_parts(alert, 4)) == ["the exclusion `!b`"]
