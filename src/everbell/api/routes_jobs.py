@@ -482,6 +482,7 @@ async def run_job(call: Call) -> Response:
         notes = future_runs.notes(job, run, at_us)
     headers = {"location": f"/api/v1/runs/{run.id}"}
     headers |= REPLAYED if plan.replayed else {}
+    notes = [*call.warnings, *notes]
     extra: dict[str, Any] = {"notes": notes} if notes else {}
     return answer(views.run(run, job), 201, headers, **extra)
 

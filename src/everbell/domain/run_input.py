@@ -18,7 +18,7 @@ from everbell.domain.run import State
 MAX_BYTES = 262_144
 """Maximum length of a run's input, as JSON."""
 _UNREAD = ", because the job's shell line doesn't read that position"
-_HOW_TO_READ = """write "$@" where they belong in the line, and a name after it: sh -c '...' NAME"""
+_HOW_TO_READ = """change the job to a command such as: sh -c 'cd /srv && ./purge "$@"' purge"""
 
 
 class RunInput(
