@@ -8,7 +8,14 @@ bin="$(dirname "$(command -v everbell)")"
 dir="${EVERBELL_RUN_DIR:-$PWD/.everbell-run}"
 unset EVERBELL_RUN_DIR # not a setting, so the node would reject it
 
-[ -e "$dir/.first-job" ] || everbell init "$dir"
+if [ ! -e "$dir/.first-job" ]; then
+    # This script starts the node itself, so it leaves out the advice to do that.
+    # A pipe would hide a failure of `init`.
+    status=0
+    said="$(everbell init "$dir" 2>&1)" || status=$?
+    printf '%s\n' "$said" | sed '/^next: /d'
+    [ "$status" -eq 0 ] || exit "$status"
+fi
 cd "$dir"
 if [ ! -e .first-job ]; then
     # Commands write to the database, so a job can be created before the node starts.

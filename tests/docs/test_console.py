@@ -109,6 +109,7 @@ def make_run(tmp_path: Path) -> list[str]:
                 break
         assert any(f"http://127.0.0.1:{port}" in line for line in said), said
         assert any(f"127.0.0.1:{port}/ui/sign-in?link=" in line for line in said), said
+        assert not any(line.startswith("next: ") for line in said), said
         assert node.poll() is None, said
     finally:
         node.terminate()
