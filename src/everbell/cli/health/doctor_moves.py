@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from everbell.cli.importing.moving import drift, record
+from everbell.cli.importing.moving import drift, news, record
 from everbell.cli.importing.moving.drift import Drift
 from everbell.cli.importing.moving.record import Original
 from everbell.cli.messages import plain
@@ -43,6 +43,12 @@ def check_originals(moved: Sequence[Original], *, with_advice: bool) -> list[Fin
     for change in drifts:
         if not change.is_settled(stored):
             groups.setdefault((change.original.name, change.change, change.why), []).append(change)
+    if not with_advice:
+        # A finding names all jobs of a file, so its text also changes when one of them is settled.
+        problems = {finding.found for finding in findings}
+        for group in groups.values():
+            problems |= {f"{change.job.uuid} {change.change}" for change in group}
+        news.report_again_if_new(moved, problems)
     # A person has chosen to keep these originals, so another move must leave them alone.
     kept = (back[name] for name in sorted(back.keys() - {name for name, *_ in groups}))
     options = "".join(f" --exclude {shlex.quote(old.path or Path(old.timer).name)}" for old in kept)
@@ -63,7 +69,9 @@ def _describe(change: Drift, names: Sequence[str], options: str) -> tuple[str, s
     match change.change:
         case "back":
             text = f"{original.name} is switched on again, so jobs may run twice: {jobs}"
-            return text, f"`{original.command}{options}` switches it off; to keep it, run {disable}"
+            scheduler = "cron" if original.path else "systemd"
+            undo = f"to let {scheduler} do the work instead, run {disable}"
+            return text, f"`{original.command}{options}` switches it off; {undo}"
         case "blocked":
             text = f"{original.name} is enabled again, but can't start since its move to {jobs}"
             undo = f"to go back, run {disable} and remove {original.timer}.d/{MOVED_DROP_IN}"

@@ -11,6 +11,7 @@ import pytest
 from everbell.cli.importing.moving import record
 from everbell.cli.server import service
 from everbell.compat.crontab.moved import MARK
+from everbell.usecases.jobs import jobs
 from support.fake_machine import MOVE, SPOOL, UNITS, fake_machine
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root imports a machine")
@@ -222,11 +223,11 @@ def test_stored_jobs_that_may_differ_are_named_and_not_changed(machine):
     copy = machine.write("srv/copy", f"# slash\n{ODD['slash']}\n")
     assert "as one backslash" in machine("import", "crontab", str(copy))
     assert "omitted: slash" in machine("export", "--crontab", "--system")
-    jobs = machine.jobs()
+    stored = machine.jobs()
     assert sorted(re.findall(r"  (\S+) may differ", doctor(machine))) == ["slash", "week"]
     machine(*CHECK)
     machine("import", "machine", "--accept", "week")
-    assert ("week may differ" in doctor(machine), machine.jobs()) == (False, jobs)
+    assert ("week may differ" in doctor(machine), machine.jobs()) == (False, stored)
 
 
 def test_cronie_runs_the_system_lines_of_root_with_an_expired_password(machine):
@@ -246,3 +247,35 @@ def test_a_mount_is_not_called_a_service(machine):
 def test_the_check_fails_without_its_record(machine):
     assert machine.cli(*CHECK) == 1
     assert "no record of a move" not in doctor(machine)
+
+
+def test_a_further_change_makes_the_failure_of_the_check_new_again(machine, monkeypatch):
+    first = machine.write("etc/cron.d/first", "@daily root echo a\n@daily root echo b\n")
+    second = machine.write("etc/cron.d/second", "@daily root echo c\n")
+    machine(*MOVE)
+    uuid = machine.jobs()[WATCHER]["uuid"]
+    resolved = []
+    resolve = jobs.resolve
+
+    async def watched_resolve(*arguments):
+        job = await resolve(*arguments)
+        resolved.append(job.uuid)
+        return job
+
+    def check_as_the_job():
+        with monkeypatch.context() as patch:
+            patch.setenv("EVERBELL_JOB_UUID", uuid)
+            assert machine.cli(*CHECK) == 1
+
+    monkeypatch.setattr(jobs, "resolve", watched_resolve)
+    first.unlink()
+    check_as_the_job()
+    machine("job", "disable", "first-echo-a")
+    check_as_the_job()
+    second.write_text("@daily root echo c\n")
+    assert machine.cli(*CHECK) == 1
+    assert "to let cron do the work instead" in machine.cli.err
+    assert resolved == [], "neither a settled problem nor a person's check is news"
+    check_as_the_job()
+    check_as_the_job()
+    assert resolved == [uuid]

@@ -76,6 +76,11 @@ def directory() -> Path:
     return ROOT / "var/lib/everbell-moved"
 
 
+def problems_file() -> Path:
+    """Return the file with the problems that the check of the originals found in its last run."""
+    return directory() / "problems.json"
+
+
 def load() -> list[Original]:
     """Return what was moved; nothing for users other than root. Raises ConfigError."""
     file = directory() / "record.json"
