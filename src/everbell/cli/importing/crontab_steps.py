@@ -39,7 +39,7 @@ def cron_variables(dialect: Dialect, *, is_elsewhere: bool) -> CronEnvironment:
 
     found = UNKNOWN if is_elsewhere else cron_environment()
     if dialect == "cron":
-        _say(*about_variables(found, is_here=not is_elsewhere))
+        say_remarks(*about_variables(found, is_here=not is_elsewhere))
     return found
 
 
@@ -70,12 +70,19 @@ def places_of(read: Sequence[Crontab]) -> list[str]:
 
 def fit_lines(bodies: Sequence[Any], stored: Sequence[Any], owner: Owner, **options: Any) -> Fitted:
     """Fit the lines to the stored jobs, and print the remarks. Raises ConflictError."""
+    fitted = fit_quietly(bodies, stored, owner, **options)
+    say_remarks(*fitted.remarks)
+    return fitted
+
+
+def fit_quietly(
+    bodies: Sequence[Any], stored: Sequence[Any], owner: Owner, **options: Any
+) -> Fitted:
+    """Fit the lines to the stored jobs. Raises ConflictError."""
     from everbell.usecases.importing.crontab_jobs import fit  # --help can do without it
 
     jobs = {one["name"]: one for one in stored if "copy_of" not in one}
-    fitted = fit(bodies, jobs, owner, **options)
-    _say(*fitted.remarks)
-    return fitted
+    return fit(bodies, jobs, owner, **options)
 
 
 def moved_jobs(
@@ -106,7 +113,7 @@ def send_lines(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[st
             raise
     body["jobs"] = for_older_nodes(body["jobs"])
     answer = importing.send_imported(api, body, places)
-    _say(OLDER_NODES)
+    say_remarks(OLDER_NODES)
     return answer
 
 
@@ -119,12 +126,13 @@ def add_alerts(api: Api, alerts: Sequence[dict[str, Any]], body: Mapping[str, An
             api.call("jobs_apply", body={**body, "jobs": [alert]})
         except (Invalid, Forbidden) as error:
             why = error.fields[0] if error.fields else error
-            _say(no_alert(alert, why.message, why.hint))
+            say_remarks(no_alert(alert, why.message, why.hint))
         else:
-            _say(new_alert(alert, dry_run=body["plan"]))
+            say_remarks(new_alert(alert, dry_run=body["plan"]))
 
 
-def _say(*remarks: Remark) -> None:
+def say_remarks(*remarks: Remark) -> None:
+    """Print remarks with their hints."""
     for one in remarks:
         text = "; ".join(filter(None, (one.message, one.option)))
         if one.level == "note":

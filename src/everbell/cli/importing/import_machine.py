@@ -16,13 +16,23 @@ from everbell.cli.api import Api
 from everbell.cli.base import Command, Layout, project_option, state, yes_option
 from everbell.cli.connection import connect
 from everbell.cli.importing import crontab_steps, import_systemd, importing
-from everbell.cli.importing.moving import drift, notices, originals, record, sources
+from everbell.cli.importing.moving import drift, notices, originals, record, rewritten, sources
 from everbell.cli.importing.moving import move as moves
 from everbell.cli.importing.moving.plan import Plan
 from everbell.cli.importing.moving.sources import Sources
 from everbell.cli.importing.moving.watcher import Watcher
-from everbell.cli.messages import EXIT_FAILED, EXIT_USAGE, UsageError, can_ask, confirm, plain, say
+from everbell.cli.messages import (
+    EXIT_FAILED,
+    EXIT_USAGE,
+    UsageError,
+    can_ask,
+    confirm,
+    note,
+    plain,
+    say,
+)
 from everbell.cli.output import count, print_answer, print_json, some
+from everbell.client.errors import ClientError
 from everbell.compat.crontab import Choices, files
 from everbell.compat.crontab.installed import KnownCron, installed_cron
 from everbell.core.importing import local_zone
@@ -111,7 +121,9 @@ def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
     cron = given["dialect"] or installed_cron()
     found = Sources(given["include"], given["exclude"], zone, SystemClock().now_us(), cron)
     read = [it.crontab for it in found.tables]
-    crontab_steps.report(read, (), notes=True, general=False)
+    # The other findings follow the plan, where they can name their jobs.
+    errors = [replace(crontab, findings=crontab.errors) for crontab in read]
+    crontab_steps.report(errors, (), notes=False, general=False)
     if any(it.entries for it in read) and (limits := sources.files_with_limits()):
         names = plain(", ".join(map(str, limits)))
         say(f"warning: jobs get the node's resource limits, not those in {names}")
@@ -128,6 +140,8 @@ def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
     found.stays |= dict.fromkeys(sorted(bad), "can't be imported")
     policies = Choices(overlap=given["overlap"], misfire=given["misfire"])
     plan = Plan(api, found, timers, host, given["project"], policies)
+    if given["move"]:
+        rewritten.refuse_stopped_lines(plan, found)
     answer = plan.send(dry_run=True)  # no batch is stored unless all are valid
     if not (dry_run or given["move"]):
         answer = plan.send(dry_run=False)
@@ -136,7 +150,7 @@ def _import(api: Api, host: str, given: Mapping[str, Any]) -> int | None:
     rows = _rows(plan, answer)
     if state().form == "table":
         _show(rows, found, answer)
-    findings += notices.show(plan, found, policies)
+    findings += notices.show(plan, found, policies, answer.get("notes", ()))
     watcher = Watcher(api, plan.nodes, host, given["project"])
     has_moved = any(original.server == moves.server() for original in record.load())
     loose = _announce(api, watcher, given) if rows or has_moved else []
@@ -213,9 +227,25 @@ def _move(
     is_whole = moves.finish(api)
     if is_whole:
         say(f"done; `everbell service uninstall{' --agent' * by_agent}` restores the originals")
+        _say_who_would_not_hear(api)
     else:
         say(f"error: not everything was moved\nhint: run `{_command(given)}` again")
     return is_whole
+
+
+def _say_who_would_not_hear(api: Api) -> None:
+    """Print the warnings of `doctor` about alerts: cron's mails have just ended."""
+    try:
+        findings = api.call("doctor")["data"]
+    except ClientError as error:
+        # The move is complete, and a key that can move jobs may lack the scope `admin`.
+        note(plain(f"can't check whether alerts cover the jobs: {error}"))
+        return
+    for finding in findings:
+        if finding["what"] == "alerts" and finding["level"] != "ok":
+            say(f"warning: {plain(finding['found'])}")
+            if finding["hint"]:
+                say(f"  hint: {plain(finding['hint'])}")
 
 
 def _runner(nodes: Sequence[Any], host: str, bodies: Sequence[Any]) -> Mapping[str, Any]:

@@ -248,6 +248,7 @@ def read_timers(
 ) -> tuple[dict[Timer, Imported], list[dict[str, str]]]:
     """Return the timers that can be imported, and the findings, which it also prints."""
     read, findings = {}, []
+    timer_names: dict[tuple[str, str], list[str]] = {}
     for timer in timers:
         try:
             imported = import_timer(timer.name, Manager(host, timer.units, is_local), zone)
@@ -265,7 +266,9 @@ def read_timers(
             said = [("error", str(error))]
         for level, message in said:
             findings.append({"timer": timer.name, "level": level, "message": message})
-            say(f"{level}: {timer.name}: {message}")
+            timer_names.setdefault((level, message), []).append(timer.name)
+    for (level, message), names in timer_names.items():
+        say(f"{level}: {', '.join(names)}: {message}")
     return read, findings
 
 

@@ -14,9 +14,15 @@ from pathlib import Path
 
 from everbell.compat.crontab.installed import Cron
 from everbell.compat.crontab.model import Dialect
+from everbell.compat.crontab.moved import ENTRY, lines_of
 
 MAX_COMMAND = 998
 """Bytes of a command in Debian's cron."""
+MAX_COMMENTS = 32_768
+"""Bytes of comments and blanks in a row that cronie skips in a user's crontab: its MAX_GARBAGE."""
+COMMENTS_LIMIT = (
+    f"cronie stops reading a user's crontab after {MAX_COMMENTS:,} bytes of comments in a row"
+)
 _LIKE_DEBIAN = ("debian", "none")
 _NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
 _CRONIE_SKIPS = re.compile(r"[.#]|.*(?:~|.\.rpm(?:save|orig|new))\Z")
@@ -67,6 +73,33 @@ def ignored_text(cron: Cron, text: str, *, system: bool) -> str:
     """Return why cron skips a whole file because of one line, as Debian's does."""
     bad = bad_lines(cron, text, system=system) if cron in _LIKE_DEBIAN else {}
     return next((f"line {number} {why}" for number, why in bad.items()), "")
+
+
+def last_read_line(cron: Cron, data: bytes, *, system: bool) -> int | None:
+    """Return the number of the last line that cron reads; None = it reads the whole file."""
+    if cron != "cronie" or system:
+        return None
+    skipped = 0
+    for index, line in enumerate(lines_of(data.removesuffix(b"\n"))):
+        code = line.lstrip(" \t")
+        is_comment = not code or code.startswith("#")
+        indent = len(line) - len(code)
+        # One more byte counts: a comment's newline, or the first character of any other line.
+        skipped += (len(line) if is_comment else indent) + 1
+        if skipped > MAX_COMMENTS:
+            return index
+        if not is_comment:
+            skipped = 0
+    return None
+
+
+def unread_lines(cron: Cron, data: bytes, *, system: bool) -> list[int]:
+    """Return the numbers of the lines with a command that come after the last one cron reads."""
+    last = last_read_line(cron, data, system=system)
+    if last is None:
+        return []
+    numbered = enumerate(lines_of(data), 1)
+    return [number for number, line in numbered if number > last and ENTRY.match(line)]
 
 
 def bad_lines(cron: Cron, text: str, *, system: bool) -> dict[int, str]:

@@ -26,6 +26,10 @@ MISSED = _note(
     "cron never catches up; here the latest missed run starts late, as with anacron",
     "to get cron's behavior: --misfire skip",
 )
+MAIL_HINT = (
+    "an alert about failures doesn't replace cron's mails, but MAILTO= in the crontab or an alert"
+    " with `--on output` does"
+)
 OVERLAP = _note(
     "overlap",
     "cron starts a command again while it is still running; here that run is skipped",
@@ -89,7 +93,9 @@ def of_file(source: Source, entries: Sequence[Entry]) -> list[Finding]:
     whom = f" to {', '.join(to)[:100]}" if to else ""
     what = f"cron mails the output{whom}; Everbell stores it with the run"
     what += ", and the import creates an alert that mails it" if to else ""
-    found.append(_note("mail", what, "`everbell run logs --job NAME` shows it"))
+    is_all_mailed = all("MAILTO" in entry.env for entry in entries)
+    hint = "`everbell run logs --job NAME` shows it" if is_all_mailed else MAIL_HINT
+    found.append(_note("mail", what, hint))
     what = "as under cron, a run never starts twice, so these jobs are not retried"
     found.append(_note("delivery", what, "to allow retries: --delivery at-least-once"))
     return [*found, MISSED, OVERLAP]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import count as numbers
 from pathlib import Path, PurePath
 from typing import Any, Literal, NamedTuple
@@ -19,11 +19,14 @@ from everbell.compat.crontab.moved import TAG
 from everbell.compat.crontab.names import programs
 from everbell.compat.crontab.reimport import command_of, match_lines, merged
 from everbell.domain.errors import ConflictError
+from everbell.domain.jobs.notes import joined_notes
 from everbell.domain.machines.machines import AT_BOOT
 from everbell.shapes.job import JobIn
 from everbell.usecases.files.exports import without_defaults
 
 Body = dict[str, Any]
+LONG_NAME = 32
+"""With a name of more characters, lists of jobs no longer fit a terminal."""
 _FULL_PATH = re.compile(r"/[\w./+-]+")
 
 
@@ -86,9 +89,22 @@ def fit(
         remarks += _new_boot_lines(bodies, jobs)
     if is_here:
         remarks += _missing_programs(bodies)
+    remarks += _long_names(bodies, jobs)
     alerts = {alert["name"]: alert for body in bodies if (alert := alert_body(body))}
     missing = [alert for name, alert in alerts.items() if name not in jobs]
-    return Fitted(bodies, missing, changes_owner, remarks)
+    return Fitted(bodies, missing, changes_owner, joined_remarks(remarks))
+
+
+def joined_remarks(remarks: Iterable[Remark]) -> list[Remark]:
+    """Return the remarks, with one for all that say the same about different jobs."""
+    messages: dict[Remark, list[str]] = {}
+    for remark in remarks:
+        messages.setdefault(remark._replace(message=""), []).append(remark.message)
+    return [
+        kind._replace(message=message)
+        for kind, similar in messages.items()
+        for message in joined_notes(similar)
+    ]
 
 
 def about_variables(cron: CronEnvironment, *, is_here: bool) -> Iterator[Remark]:
@@ -196,6 +212,17 @@ def _new_boot_lines(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator
                 f"`{body['name']}` is a new job for an @reboot line, so its command may start twice"
             )
             yield Remark("warning", said, "if your init system starts it too, remove one of them")
+
+
+def _long_names(bodies: Sequence[Body], jobs: Mapping[str, Any]) -> Iterator[Remark]:
+    """Say how new jobs get shorter names. The import can't choose any: scripts rely on these."""
+    hint = (
+        "a comment above the line gives a shorter one before the import, and"
+        " `everbell job edit JOB --name NAME` after it"
+    )
+    for body in bodies:
+        if len(body["name"]) > LONG_NAME and body["name"] not in jobs:
+            yield Remark("note", f"`{body['name']}` has a long name", hint)
 
 
 def _missing_programs(bodies: Sequence[Body]) -> Iterator[Remark]:

@@ -5,6 +5,7 @@ The author has no account here, so jobs get a user only if the request or the cr
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from collections.abc import Sequence
 from functools import partial
@@ -25,6 +26,7 @@ from everbell.domain.errors import (
     FieldProblem,
     ForbiddenError,
     NotFoundError,
+    UserError,
     ValidationError,
 )
 from everbell.domain.job import Job, Record
@@ -159,6 +161,7 @@ async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
     it = await _prepare(services, actor, paste, only_adds=True)
     bodies = [body | {"owner": str(it.owner)} for body in it.fitted.bodies]
     remarks = list(it.fitted.remarks)
+    remarks += await services.offload.run(_advice, it.fitted.bodies)
     older = older_nodes(await services.store.current_nodes(), services.clock.now_us())
     if any(not node.format for node in older):
         bodies = crontab_jobs.for_older_nodes(bodies)
@@ -174,6 +177,17 @@ async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
             bodies.append(alert)
             remarks.append(crontab_jobs.new_alert(alert, dry_run=True))
     return Preview(it.crontab, bodies, list(it.existing.values()), remarks)
+
+
+def _advice(bodies: Sequence[Body]) -> list[Remark]:
+    """Return the warnings that creating these jobs would give."""
+    definitions = []
+    for body in bodies:
+        # A preview refuses no job; creating it reports its problems.
+        with contextlib.suppress(UserError):
+            draft, _ = to_draft(body)
+            definitions.append(draft.definition)
+    return [Remark("warning", text) for text in job_warnings.of_new(definitions)]
 
 
 async def convert(

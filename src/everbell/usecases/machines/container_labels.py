@@ -26,7 +26,7 @@ from everbell.ports.store import JobFilter, Store
 from everbell.shapes.job import Draft, to_draft
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files import apply
-from everbell.usecases.jobs import jobs
+from everbell.usecases.jobs import job_warnings, jobs
 from everbell.usecases.projects import projects
 
 log = logging.getLogger(__name__)
@@ -198,6 +198,9 @@ async def _store(
         is_part=True,
     )
     await apply.apply(services, LABELS, request)
+    if stored is None:
+        for advice in job_warnings.of_new([draft.definition]):
+            log.warning("%s", advice)
     for field in ("schedule", "action"):
         if stored and getattr(stored.definition, field) != getattr(draft.definition, field):
             log.info("job %s has a new %s, to match its labels", stored.name, field)

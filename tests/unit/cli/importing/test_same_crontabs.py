@@ -128,6 +128,11 @@ def previewed(ways, text, **fields):
     return ways.api("POST", "/crontabs/preview", body).data
 
 
+def test_the_api_names_a_pipe(ways):
+    remarks = previewed(ways, "@daily date | gzip")["remarks"]
+    assert any("has a pipe" in remark["message"] for remark in remarks)
+
+
 @pytest.mark.parametrize(
     ("name", "has_mail", "is_alone"),
     [("messy", True, True), ("messy", False, False), ("system", True, True), ("zone", True, True)],

@@ -386,3 +386,10 @@ async def test_a_list_is_delivered_when_it_changes_after_a_failure_and_each_minu
     with pytest.raises(EOFError):
         await watch_labels(clock, read, deliver)
     assert times == [0, 5, 20, 80]
+
+
+async def test_a_new_job_with_a_pipe_is_logged_once(services, caplog):
+    labels = VACUUM | {"everbell.vacuum.command": "sh -c 'pg_dump shop | gzip'"}
+    for _ in range(2):
+        await update(services, db(labels))
+    assert caplog.text.count("has a pipe") == 1

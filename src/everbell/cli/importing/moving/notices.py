@@ -5,15 +5,18 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, Literal
 
-from everbell.cli.importing.crontab_steps import finding
+from msgspec.structs import replace
+
+from everbell.cli.importing.crontab_steps import finding, say_remarks
+from everbell.cli.importing.moving import rewritten
 from everbell.cli.importing.moving.plan import Plan
 from everbell.cli.importing.moving.sources import Sources
-from everbell.cli.messages import plain, say
+from everbell.cli.messages import note, plain
 from everbell.cli.output import some
 from everbell.compat.crontab import Choices, Crontab, Finding, Source
-from everbell.compat.crontab.differences import MISSED, OVERLAP
+from everbell.compat.crontab.differences import MAIL_HINT, MISSED, OVERLAP
 from everbell.domain.machines.machines import AT_BOOT
 
 _COMMENT = re.compile(r"^[ \t]*[#;].*", re.MULTILINE)
@@ -25,15 +28,50 @@ _MANAGED = re.compile(
 _GUARD = re.compile(r"(?:test|\[\[?|pgrep|pidof|mountpoint|grep)\s[^&;|]*&&[^;|]*\Z")
 
 
-def show(plan: Plan, sources: Sources, policies: Choices) -> list[dict[str, Any]]:
-    """Print the notices of a plan, and return them as findings for JSON output."""
-    notices = list(_of_plan(plan, sources, policies))
-    for notice in notices:
-        say(f"{notice.level}: {plain(notice.message)}")
-        if notice.hint:
-            say(f"  hint: {plain(notice.hint)}")
+def show(
+    plan: Plan, sources: Sources, policies: Choices, job_warnings: Sequence[str]
+) -> list[dict[str, Any]]:
+    """Print each kind of notice once, warnings first. ``job_warnings`` come from the server.
+
+    Returns the notices about the whole plan as findings for JSON output.
+    """
+    from everbell.usecases.importing import crontab_jobs  # --help can do without it
+
+    notices = [*_of_plan(plan, sources, policies), *rewritten.problems(plan, sources)]
+    remarks = [crontab_jobs.Remark("warning", text) for text in job_warnings]
+    remarks += crontab_jobs.joined_remarks(plan.remarks)
+    for notice in (*_of_single_lines(plan, sources), *notices):
+        message, hint = plain(notice.message), plain(notice.hint)
+        level: Literal["note", "warning"] = "note" if notice.level == "note" else "warning"
+        remarks.append(crontab_jobs.Remark(level, message, hint))
+    say_remarks(*(remark for remark in remarks if remark.level == "warning"))
+    # A note has its hint on the same line, so that the warnings stand out.
+    for remark in remarks:
+        if remark.level == "note":
+            note("; ".join(filter(None, (remark.message, remark.hint))))
     no_file = Crontab(source=Source(name=""), entries=(), findings=())
     return [finding(no_file, notice) for notice in notices]
+
+
+def _of_single_lines(plan: Plan, sources: Sources) -> Iterator[Finding]:
+    """Yield each kind of finding about lines once, with the jobs of all crontabs that have it."""
+    job_names = {
+        place: body["name"]
+        for batch in plan.batches
+        for body, place in zip(batch.bodies, batch.places, strict=True)
+    }
+    subjects: dict[Finding, list[str]] = {}
+    for table in sources.tables:
+        for about_line in table.crontab.findings:
+            # Errors were printed while reading, and `_of_plan` has what is true of a whole file.
+            if about_line.level == "error" or not about_line.line:
+                continue
+            place = f"{table.crontab.source.name}:{about_line.line}"
+            kind = replace(about_line, line=0, column=0, text="")
+            # A line that sets a variable has no job.
+            subjects.setdefault(kind, []).append(job_names.get(place, place))
+    for kind, names in subjects.items():
+        yield replace(kind, message=f"{', '.join(names)}: {kind.message}")
 
 
 def _of_plan(plan: Plan, sources: Sources, policies: Choices) -> Iterator[Finding]:
@@ -66,8 +104,8 @@ def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterat
     if unmailed and mails_users:
         yield _note(
             "mail",
-            f"cron mails the user if there is no MAILTO; these jobs don't: {some(unmailed)}",
-            "to keep that mail, set MAILTO= in the crontab first",
+            f"output is no longer mailed for {some(unmailed, 5)}",
+            MAIL_HINT,
         )
     guarded = [
         job["name"] for job in jobs if _GUARD.match("".join(job["action"].get("argv", ())[2:3]))
@@ -88,8 +126,8 @@ def _of_lines(jobs: Sequence[Mapping[str, Any]], *, mails_users: bool) -> Iterat
     )
     yield _note(
         "crontab_edit",
-        "after a move, users can no longer stop or change a job with `crontab -e`",
-        "`everbell job disable NAME` needs sudo or a key; --exclude USER leaves a crontab in cron",
+        "users can't change moved jobs with `crontab -e`",
+        "--exclude USER leaves a crontab in cron",
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,6 +18,10 @@ from everbell.cli.importing.moving.sources import Sources, Table
 from everbell.compat.crontab import Choices, Owner, files, moved
 from everbell.compat.crontab.daemons import dialect_of
 from everbell.compat.systemd.jobs import Imported
+from everbell.domain.jobs.notes import joined_notes
+
+if TYPE_CHECKING:
+    from everbell.usecases.importing.crontab_jobs import Remark
 
 Body = dict[str, Any]
 
@@ -50,6 +54,7 @@ class Plan:
         self.batches: list[Batch] = []
         self.alerts: dict[str, Body] = {}
         self.timers: list[Timer] = []
+        self.remarks: list[Remark] = []
         self.nodes = api.call("nodes_list")["data"]
         self._api, self._found, self._host, self._project = api, found, host, project
         self._jobs = {it["name"]: it for it in importing.stored_jobs(api, project or "default")}
@@ -70,14 +75,19 @@ class Plan:
         common = {"plan": dry_run} | ({"project": self._project} if self._project else {})
         total: Body = {"applied": not dry_run, "steps": []}
         total |= dict.fromkeys(("added", "changed", "removed", "unchanged"), 0)
+        notes: list[str] = []
         for batch in self.batches:
             jobs = _waiting(batch) if moving else batch.bodies
             request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
             request |= common | {"prune": False}
-            data = crontab_steps.send_lines(self._api, request, batch.places)["data"]
+            answer = crontab_steps.send_lines(self._api, request, batch.places)
+            notes += answer.get("notes") or ()
             for name in total.keys() - {"applied"}:
-                total[name] += data[name]
-        return {"data": total, "success": True}
+                total[name] += answer["data"][name]
+        whole: Body = {"data": total, "success": True}
+        if notes:
+            whole["notes"] = joined_notes(notes)
+        return whole
 
     def add_alerts(self, *, dry_run: bool) -> None:
         """Create the alerts that MAILTO asks for."""
@@ -156,9 +166,10 @@ class Plan:
             self._jobs[name] = self._jobs[name] | {"owner": str(owner)}
         names = [name for it in tables for name in self._earlier.names_of(it)]
         known = {index: name for index, name in enumerate(names) if name}
-        fitted = crontab_steps.fit_lines(
+        fitted = crontab_steps.fit_quietly(
             bodies, list(self._jobs.values()), owner, take_over=False, is_here=True, known=known
         )
+        self.remarks += fitted.remarks
         self.alerts |= {it["name"]: it for it in fitted.alerts}
         each, found = iter(fitted.bodies), []
         for path, data, crontab in tables:

@@ -133,6 +133,8 @@ class Sources:
             cron=cron,
         )
         author, bad = "root" if system else path.name, daemons.bad_lines(cron, raw, system=system)
+        for number in daemons.unread_lines(cron, data, system=system):
+            bad[number] = f"comes too late: {daemons.COMMENTS_LIMIT}"
         different = meanings.different_lines(cron, found, text)
         judged = {
             it.line: self._line(it, author, bad.get(it.line, ""), different.get(it.line, ""))

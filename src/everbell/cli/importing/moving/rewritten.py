@@ -1,0 +1,53 @@
+"""Checks each crontab as a move will write it, with the moved lines as comments."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from everbell.cli.importing.moving.plan import Plan
+from everbell.cli.importing.moving.sources import Sources
+from everbell.cli.output import some
+from everbell.compat.crontab import Finding, daemons, files, moved
+from everbell.domain.errors import ConflictError
+
+_STOPS_LINES = "stops_lines"
+
+
+def problems(plan: Plan, sources: Sources) -> Iterator[Finding]:
+    """Yield a warning for each crontab that cron would no longer read to its end."""
+    originals = {original.path: original for batch in plan.batches for original in batch.originals}
+    cron = sources.cron
+    for table in sources.tables:
+        original = originals.get(str(table.path))
+        if original is None:
+            continue
+        system = not files.is_spool(table.path.parent)
+        after = moved.switched_off(table.data, {job.line for job in original.jobs})
+        unread_before = set(daemons.unread_lines(cron, table.data, system=system))
+        unread_after = daemons.unread_lines(cron, after, system=system)
+        stopped = [str(number) for number in unread_after if number not in unread_before]
+        cause = f"the moved lines become comments, and {daemons.COMMENTS_LIMIT}"
+        if stopped:
+            lines = "line" if len(stopped) == 1 else "lines"
+            yield Finding(
+                level="warning",
+                code=_STOPS_LINES,
+                message=f"a move would stop {lines} {some(stopped)} of {table.path}: {cause}",
+                hint="put the lines that stay above the others, or add"
+                f" --exclude {shlex.quote(str(table.path))}",
+            )
+        elif daemons.last_read_line(cron, after, system=system) is not None:
+            yield Finding(
+                level="warning",
+                code="too_many_comments",
+                message=f"after a move, `crontab -e` will refuse {table.path}: {cause}",
+                hint="to add a line later, put it into /etc/cron.d",
+            )
+
+
+def refuse_stopped_lines(plan: Plan, sources: Sources) -> None:
+    """Raise ConflictError if a move would stop lines that stay in a crontab."""
+    for problem in problems(plan, sources):
+        if problem.code == _STOPS_LINES:
+            raise ConflictError(f"{problem.message}; nothing was moved", hint=problem.hint)
