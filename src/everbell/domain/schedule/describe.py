@@ -11,7 +11,7 @@ from everbell.domain.schedule.words import clock_words, join_words, ordinal
 
 _MAX_TIMES = 6
 _MAX_STEPS = 4
-"""With more hours than this, ``*/n`` is said as a rhythm."""
+"""With more hours than this, even steps are said as a rhythm."""
 
 
 def describe_cron(parsed: tuple[Field, ...], times: tuple[int, ...] = ()) -> str:
@@ -23,10 +23,9 @@ def describe_cron(parsed: tuple[Field, ...], times: tuple[int, ...] = ()) -> str
     days = _days(*parsed[3:6])
     if len(parsed) > 6 and not parsed[6].every:
         days += " of " + _numbers(parsed[6])
-    is_rhythm = _even_step(hour) is not None and hour.mask.bit_count() > _MAX_STEPS
     if times:
         return f"{days} at {join_words([clock_words(time) for time in times])}"
-    if _are_few(second, minute, hour) and not (is_rhythm and second.mask == 1):
+    if _are_few(second, minute, hour) and not (_is_rhythm(hour) and second.mask == 1):
         return f"{days} {_times(second, minute, hour)}"
     words = (second.mask == 1 and _rhythm(minute, hour)) or _times(second, minute, hour)
     if days == "every day":
@@ -43,13 +42,19 @@ def _rhythm(minute: Field, hour: Field) -> str:
         window = f", {hours[0]:02}:00 to {hours[-1]:02}:59"
     else:
         return ""
-    if minute.every or _even_step(minute):
-        return "" if step and not hour.every else _clock(minute) + window
+    if not step and (minute.every or _even_step(minute)):
+        return _clock(minute) + window
     if not _are_few(minute):
         return ""
-    every = f"every {step} hours" if step and not hour.every else "every hour"
+    every = f"every {step} hours" if step else "every hour"
     marks = join_words([f":{value:02}" for value in _values(minute)])
-    return every + (", on the hour" if minute.mask == 1 else f" at {marks}") + window
+    at = ", on the hour" if minute.mask == 1 else f" at {marks}"
+    return every + at + _offset(hour) + window
+
+
+def _is_rhythm(hour: Field) -> bool:
+    """Return whether the hours have even steps, and are too many to list."""
+    return _even_step(hour) is not None and hour.mask.bit_count() > _MAX_STEPS
 
 
 def _values(field: Field) -> list[int]:
@@ -77,10 +82,12 @@ def _times(second: Field, minute: Field, hour: Field) -> str:
     if second.mask == 1 or not minute.every:
         parts.append(_clock(minute))
     if not hour.every:
-        parts.append("of " + _clock(hour) if hour.steps else f"of the hours {_numbers(hour)}")
+        parts.append("of " + _clock(hour) if _is_rhythm(hour) else f"of the hours {_numbers(hour)}")
     elif not minute.every and _even_step(minute) is None:
         parts.append("of every hour")
-    return " ".join(parts)
+    # "from second 4" is an aside, so it also ends with a comma.
+    closed = [f"{part}," if ", from " in part else part for part in parts]
+    return " ".join(closed).removesuffix(",")
 
 
 def _clock(field: Field) -> str:
@@ -89,18 +96,29 @@ def _clock(field: Field) -> str:
         return f"every {name}"
     rhythm = _even_step(field)
     if rhythm is not None:
-        return f"every {rhythm} {name}s"
+        return f"every {rhythm} {name}s{_offset(field)}"
     plural = "s" if field.mask.bit_count() > 1 else ""
     return f"at {name}{plural} {_numbers(field)}"
 
 
 def _even_step(field: Field) -> int | None:
-    """Return the step of a field that is a single even ``*/n``."""
+    """Return the distance of a field's values, if it is the same from the last to the first too.
+
+    Only the values count, so a step, a list and ``H`` get the same words. None for ``*``.
+    """
+    values = _values(field)
+    if field.every or len(values) < 2:
+        return None
     span = field.kind.high + 1
-    if len(field.steps) == 1 and field.text == f"*/{field.steps[0][2]}":
-        step = field.steps[0][2]
-        return step if span % step == 0 and step < span else None
-    return None
+    step = values[1] - values[0]
+    is_even = span % step == 0 and values == list(range(values[0] % step, span, step))
+    return step if is_even else None
+
+
+def _offset(field: Field) -> str:
+    """Return ``, from second 4`` for even steps that don't begin at 0."""
+    first = _values(field)[0]
+    return f", from {field.kind.name} {first}" if first and _even_step(field) else ""
 
 
 def _numbers(field: Field) -> str:

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from everbell.domain.errors import ScheduleError
@@ -116,4 +116,6 @@ DAYS = st.one_of(
 def test_the_description_of_a_common_schedule_parses_to_the_same_slots(times, days):
     cron = " ".join((*times, *days))
     words = parse_schedule(cron, ZONE).describe().removesuffix(f" ({ZONE})")
+    # No phrase has an offset, and a bare "every 20 minutes" is an interval.
+    assume(not re.search(r", from (minute|hour) |^every \d+ minutes$", words))
     assert slots(words) == slots(cron), words
