@@ -29,6 +29,7 @@ class ReportRowOut(Out, frozen=True, kw_only=True):
     period: FiguresOut
     before: FiguresOut
     slower_percent: int | None
+    project: str = ""
 
 
 class ReportOut(Out, frozen=True, kw_only=True):

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from datetime import datetime
 
+import msgspec
 from starlette.responses import Response
 
 from everbell.domain.errors import UserError
 from everbell.domain.job import US
-from everbell.domain.ledger.sums import FIGURES, ORDERS, PARTIAL, figure_text
+from everbell.domain.ledger.sums import ORDERS
 from everbell.ports.store import RunFilter
+from everbell.shapes.report_table import FIGURES, report_table
 from everbell.usecases.ledger import report
 from everbell.usecases.ledger.totals import PERIODS_S
 from everbell.web.render import page
@@ -40,6 +42,5 @@ async def show_report(visit: Visit) -> Response:
         period=period,
         periods=PERIODS_S,
         figures=FIGURES,
-        figure_text=figure_text,
-        partial=PARTIAL,
+        table=report_table(msgspec.to_builtins(compared.jobs) if compared else ()),
     )

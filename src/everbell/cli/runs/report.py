@@ -12,7 +12,8 @@ from everbell.cli.connection import connect
 from everbell.cli.messages import note, say
 from everbell.cli.output import Column, print_answer
 from everbell.cli.values import PAST
-from everbell.domain.ledger.sums import FIGURES, MAX_JOBS, ORDERS, PARTIAL, figure_text
+from everbell.domain.ledger.sums import MAX_JOBS, ORDERS
+from everbell.shapes.report_table import FIGURES, Table, report_table
 
 _EXACT: list[Column] = [
     ("ID", "id"),
@@ -23,9 +24,11 @@ _EXACT: list[Column] = [
         for period, suffix in (("period", ""), ("before", " before"))
     ),
     ("SLOWER PERCENT", "slower_percent"),
+    ("PROJECT", "project"),
 ]
 _READABLE: list[Column] = [
     ("JOB", "name"),
+    ("PROJECT", "project"),
     *((heading.upper(), field) for heading, field in FIGURES.values()),
     ("SLOWER", "slower"),
 ]
@@ -42,25 +45,21 @@ def report(**query: Any) -> None:
     compared = connect(state(), reads=True).call("report", query=query)["data"]
     rows = compared.pop("jobs")
     if state().form == "table" and sys.stdout.isatty():
-        print_answer({"data": rows}, _READABLE, _readable)
-        say("The period before is in brackets.")
-        if any(row["before"]["is_partial"] for row in rows):
-            say(f"* {PARTIAL}")
+        _print_table(report_table(rows))
     else:
         print_answer({"data": rows, **compared}, _EXACT)
     if compared["total"] > len(rows):
         note(f"these are {len(rows):,} of {compared['total']:,} jobs; raise --limit to see more")
 
 
-def _readable(row: dict[str, Any]) -> dict[str, Any]:
-    cells = {
-        field: "{} ({})".format(
-            *(
-                figure_text(field, figures[field], is_partial=figures["is_partial"])
-                for figures in (row["period"], row["before"])
-            )
-        )
-        for _, field in FIGURES.values()
-    }
-    slower = figure_text("slower_percent", row["slower_percent"])
-    return {"name": row["name"], **cells, "slower": slower}
+def _print_table(table: Table) -> None:
+    """Print the period before on a line of its own, so that the table fits a narrow terminal."""
+    lines = []
+    for row in table.rows:
+        project = row.project if table.has_projects else ""  # an empty column is left out
+        lines.append({"name": row.name, "project": project, "slower": row.slower, **row.period})
+        if row.before:
+            lines.append({"name": "(before)", **row.before})
+    print_answer({"data": lines}, _READABLE)
+    if table.note:
+        say(table.note)

@@ -1,11 +1,9 @@
-"""What the runs of one job add up to in a period, and how a report shows that. Pure."""
+"""What the runs of one job add up to in a period, and how a report sorts that. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import NamedTuple
-
-from everbell.domain.amounts import size, span
 
 
 class RunSums(NamedTuple):
@@ -51,25 +49,3 @@ ORDERS: dict[str, Callable[[RunSums, RunSums], float | None]] = {
 """The figure by which each order of a report sorts: the highest first, and then by name."""
 MAX_JOBS = 20_000
 """The most jobs with runs that a report can compare."""
-FIGURES = {
-    "runs": ("Runs", "runs"),
-    "failures": ("Failures", "failures"),
-    "duration": ("Mean duration", "duration_ms"),
-    "cpu": ("Total CPU", "cpu_ms"),
-    "memory": ("Peak memory", "memory_bytes"),
-}
-"""The heading and the field of each figure of a report, by the order that sorts by it."""
-PARTIAL = "The job, or the history that is kept, covers only a part of this period."
-
-
-def figure_text(field: str, value: float | None, *, is_partial: bool = False) -> str:
-    """Return a figure of a report with its unit. The runs of a partial period get a ``*``."""
-    if value is None:
-        return "-"
-    if field.endswith("_ms"):
-        return span(value / 1000)
-    if field.endswith("_percent"):
-        return f"{value:+,} %"
-    if field.endswith("_bytes"):
-        return size(value)
-    return f"{value:,}" + "*" * (is_partial and field == "runs")

@@ -12,6 +12,7 @@ from everbell.shapes.report import FiguresOut, ReportOut, ReportRowOut
 from everbell.shapes.times import iso
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger import ledger
+from everbell.usecases.projects import projects
 
 DAY_US = 86_400 * US
 DEFAULT_US = 7 * DAY_US
@@ -41,14 +42,20 @@ async def compare(
     _check_count(len(job_ids := sorted({*sums, *earlier})))
     kept_us = now_us - int(services.settings.engine.history_days * DAY_US)
     ranked = []
+    project_names: dict[int, str] = {}
     for first in range(0, len(job_ids), JOBS_AT_ONCE):
-        for job in await services.store.get_jobs(job_ids[first : first + JOBS_AT_ONCE]):
+        jobs = await services.store.get_jobs(job_ids[first : first + JOBS_AT_ONCE])
+        unnamed = {job.project_id for job in jobs} - project_names.keys()
+        for project in (await projects.by_ids(services, unnamed)).values():
+            project_names[project.id] = project.name
+        for job in jobs:
             period, before = sums.get(job.id, RunSums()), earlier.get(job.id, RunSums())
             known_us, figure = max(kept_us, job.created_us), ORDERS[order](period, before)
             row = ReportRowOut(
                 id=job.id,
                 name=job.name,
                 project_id=job.project_id,
+                project=project_names.get(job.project_id, ""),
                 period=_figures(period, is_partial=start_us < known_us),
                 before=_figures(before, is_partial=before_us < known_us),
                 slower_percent=slower_percent(period, before),
