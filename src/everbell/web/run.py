@@ -15,8 +15,10 @@ from everbell.domain.jobs.script_hints import silence_hint
 from everbell.domain.ledger.why import wait_in_reason
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import FINAL, UNFINISHED, Attempt, Run
+from everbell.domain.run_input import RunInput
 from everbell.domain.runs.run_rules import holding
 from everbell.ports.store import RunFilter
+from everbell.shapes.parameter_lines import parameter_lines
 from everbell.usecases import holds, views
 from everbell.usecases.cluster import nodes
 from everbell.usecases.health import long_runs
@@ -34,7 +36,9 @@ from everbell.web.visit import Needs, Route, Visit
 from everbell.web.words import count, sentence, span
 
 ATTEMPTS, FOLLOWERS = 10, 16
-PARAMETERS_LENGTH = 2000
+PARAMETER_LINES = 20
+PARAMETER_LENGTH = 500
+"""A run's parameters can have 256 KiB. `everbell run get` shows all of them."""
 NAMED_JOBS = 20
 _ORIGINS = {
     "schedule": "Its schedule",
@@ -79,7 +83,7 @@ async def show_run(visit: Visit) -> Response:
     lines = excerpt.lines if excerpt else []
     is_open = bool(excerpt and lines and lines[-1].offset == excerpt.resume)
     bars, ticks = _bars(visit, run, earlier[-ATTEMPTS:], usual_s(durations))
-    given, hold = views.run_input(received), holds.held_by(job, held)
+    hold = holds.held_by(job, held)
     if run.due_us > services.clock.now_us():
         hold = None  # it waits for its time
     work = (await runs.works_of(services, actor, [run]))[run.key]
@@ -109,11 +113,23 @@ async def show_run(visit: Visit) -> Response:
         names=await nodes.names(services, actor, (run.node, *(it.node for it in earlier))),
         origin=_ORIGINS[run.trigger],
         note=_note(run),
-        parameters=given and msgspec.json.encode(given).decode()[:PARAMETERS_LENGTH],
+        parameters=_parameters(received),
         followers=await _followers(visit, run, job),
         graph=draw(await slot_graph.run_graph(services, actor, job, run)),
         near=await row(visit, job, held),
     )
+
+
+def _parameters(received: RunInput) -> list[str]:
+    """Return the first lines of a run's parameters, with a mark where something is left out."""
+    lines = parameter_lines(msgspec.to_builtins(views.run_input(received)) or {})
+    shown = [
+        line if len(line) <= PARAMETER_LENGTH else f"{line[:PARAMETER_LENGTH]}…"
+        for line in lines[:PARAMETER_LINES]
+    ]
+    if len(lines) > PARAMETER_LINES:
+        shown.append(f"… and {len(lines) - PARAMETER_LINES:,} more")
+    return shown
 
 
 def _note(run: Run) -> str:

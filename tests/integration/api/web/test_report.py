@@ -121,3 +121,22 @@ async def test_one_slow_query_does_not_make_the_others_long(memory_world, monkey
 
     costs_s = await queries_of_report(memory_world, monkeypatch, cost_s)
     assert max(costs_s[1:]) <= 2 * ledger.QUERY_S
+
+
+async def test_the_page_has_no_riddles_and_names_several_projects(world, target, admin):
+    text = (await admin.open(target[1:])).text
+    assert "was 2 s" in text
+    assert "Project" not in text.partition("Mean duration")[0].rpartition("Job")[2]
+    await world.local.post("/projects", {"name": "shop"})
+    await run_once(world, await world.job(name="cpu", project="shop"))
+    text = " ".join((await admin.open("report")).text.split())
+    assert "cpu shop 1 0 2 s" in text
+    assert "only a part of these periods for all of these jobs" in text
+    assert not any(riddle in text for riddle in ("*", "(-)", "(0)", "was "))
+
+
+async def test_the_page_of_a_run_lists_its_parameters_as_text(world, admin):
+    job = await world.job(name="mail")
+    body = {"data": {"to": "<b>Ann</b>"}}
+    run = (await world.local.post(f"/jobs/{job['id']}/runs", body)).data
+    assert 'data.to: "<b>Ann</b>"' in (await admin.open(f"runs/{run['id']}")).text
