@@ -7,7 +7,7 @@ from starlette.responses import Response
 from everbell.domain.agents.agents import address_warning
 from everbell.domain.records import LIVING
 from everbell.usecases import agents
-from everbell.usecases.cluster import nodes
+from everbell.usecases.cluster import nodes, shares
 from everbell.usecases.projects import projects
 from everbell.web.job_actions import reason
 from everbell.web.lists import project_field, project_of, wanted
@@ -35,10 +35,15 @@ async def list_nodes(visit: Visit) -> Response:
     owners = {it.credential.project_id for it in shown if it.credential.project_id}
     for it in alive:
         gone.pop(it.node.name, None)
+    is_shared = cluster.alive > 1 and cluster.assigned > 0
+    node_shares = (
+        await shares.of_nodes(visit.services, visit.actor, alive[:SHOWN]) if is_shared else {}
+    )
     return await page(
         visit,
         "nodes.html",
         cluster=cluster,
+        shares=node_shares,
         alive=alive[:SHOWN],
         gone=list(gone.values())[-SHOWN // 4 :],
         agents=shown,

@@ -30,6 +30,7 @@ class NodeStatus(Record, frozen=True):
     """A node, the number of its shards, their load in seconds of work per hour, and warnings.
 
     Several ``processes`` that were started together are one node, with the id of the oldest.
+    ``process_ids`` has the ids of all that are alive.
     """
 
     node: Node
@@ -37,6 +38,7 @@ class NodeStatus(Record, frozen=True):
     load: float = 0.0
     notes: tuple[str, ...] = ()
     processes: int = 1
+    process_ids: tuple[str, ...] = ()
 
 
 class ClusterStatus(Record, frozen=True):
@@ -135,6 +137,7 @@ def _by_machine(members: Iterable[NodeStatus]) -> tuple[NodeStatus, ...]:
                 load=round(sum(it.load for it in live), 1),
                 notes=tuple(dict.fromkeys(note for it in live for note in it.notes)),
                 processes=len(live),
+                process_ids=tuple(member.node.id for member in live),
             )
         )
     return tuple(found)
@@ -164,7 +167,8 @@ def _outline(it: NodeStatus) -> NodeStatus:
     machine = dict.fromkeys(("machine_cpu", "memory_total_bytes", "memory_free_bytes"), 0)
     labels = given_labels(it.node.labels)
     return NodeStatus(
-        node=replace(it.node, name=it.node.id, labels=labels, **hidden, **usage, **machine)
+        node=replace(it.node, name=it.node.id, labels=labels, **hidden, **usage, **machine),
+        process_ids=it.process_ids,
     )
 
 
