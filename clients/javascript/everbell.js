@@ -106,6 +106,7 @@ export const OPERATIONS = {
   totals: ['GET', '/totals'],
   ledger: ['GET', '/ledger'],
   slots: ['GET', '/slots'],
+  next_runs: ['GET', '/next-runs'],
   events: ['GET', '/events'],
   jobs_count: ['GET', '/job-counts'],
   jobs_versions: ['GET', '/jobs/{id}/versions'],
@@ -740,6 +741,7 @@ class Overview extends Group {
   totals (query) { return this._data('totals', { query }) }
   ledger (query) { return this._list('ledger', query) }
   slots (query) { return this._data('slots', { query }) }
+  nextRuns (query) { return this._data('next_runs', { query }) }
 
   async * events (query) {
     for await (const { name, data } of this._core.events('events', { query })) {

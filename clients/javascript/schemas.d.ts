@@ -286,7 +286,7 @@ export interface ExternalAction {
   url_number?: number
 }
 
-/** A message to people: mail to `ops@example.com`, or a signed request to `https://...`. A job with this action and without a schedule is an alert: it reports events (`on`) of the project's jobs, or only of those with the names `jobs` or with one of the `tags`. `late` is a run that starts more than 5 minutes after its time, `skipped` one that did not run because too many others were running or waiting, `output` a successful one that wrote something, and `short` one that took less than half as long as each of the last ten. `after`: how many runs must fail in a row. `per_hour`: message limit; the first event is reported at once, and those that follow closely in a summary. `quiet`: a time of day without messages, such as `22:00-07:00` in the job's time zone; a summary follows. */
+/** A message to people: mail to `ops@example.com`, or a signed request to `https://...`. A job with this action and without a schedule is an alert: it reports events (`on`) of the project's jobs, or only of those with the names `jobs` or with one of the `tags`. A tag such as `!noisy` removes the jobs with that tag from these, or from all. `late` is a run that starts more than 5 minutes after its time, `skipped` one that did not run because too many others were running or waiting, `output` a successful one that wrote something, and `short` one that took less than half as long as each of the last ten. `after`: how many runs must fail in a row. `per_hour`: message limit; the first event is reported at once, and those that follow closely in a summary. `quiet`: a time of day without messages, such as `22:00-07:00` in the job's time zone; a summary follows. */
 export interface NotifyAction {
   kind: "notify"
   to: Array<string>
@@ -353,7 +353,7 @@ export interface ExpectIn<Duration = number | string> {
   no_text?: Array<string> | null
 }
 
-/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status; `attention`, why the job needs it, or null; `future_run`, the time of the soonest run that was requested for later. */
+/** A job. `spec` is `schedule` under its name in Scheduler0. `ping_url`: the address to which an `external` job reports. `start_url`: the address at which a POST starts the job. `copy_of`: the id of the job that this one runs on one machine. Only if `include` names them: `schedule_words`; `last`, the last run; `usual_s`, the median of the last ten successful runs; `held_by`; `overdue`, as in the status; `attention`, why the job needs it, or null; `future_run`, the time of the soonest run that was requested for later; `covers`, how many jobs an alert reports, counted up to 1,000. */
 export interface JobOut {
   id: number
   uuid: string
@@ -384,6 +384,7 @@ export interface JobOut {
   overdue?: boolean
   attention?: StallOut | null
   future_run?: string | null
+  covers?: number | null
   description: string
   schedule: string | null
   override: string | null
@@ -1247,6 +1248,7 @@ export interface ReportRowOut {
   period: FiguresOut
   before: FiguresOut
   slower_percent: number | null
+  project?: string
 }
 
 /** The finished runs of a job in a period. A figure that no run has is null. `duration_ms` is the mean, `cpu_ms` the sum, and `memory_bytes` the highest peak. `is_partial`: the period begins before the history that is kept, or before the job existed. */
@@ -1289,6 +1291,30 @@ export interface CountOut {
   /** ISO 8601, UTC, ends with Z */
   at: string
   count: number
+}
+
+/** The runs of a period, soonest first. `is_cut`: the period has more than were requested. */
+export interface NextRunsOut {
+  /** ISO 8601, UTC, ends with Z */
+  from: string
+  /** ISO 8601, UTC, ends with Z */
+  to: string
+  runs: Array<NextRunOut>
+  is_cut: boolean
+}
+
+/** A slot, or a future run with its id in `run`. Only the state `planned` starts on time. With `last`, it stands for all of the job's slots in the period, up to that time. `timezone` is the job's. */
+export interface NextRunOut {
+  /** ISO 8601, UTC, ends with Z */
+  at: string
+  job_id: number
+  job: string
+  project: string
+  timezone: string
+  state: "disabled" | "held" | "parked" | "planned" | "skipped"
+  note: string
+  last: string | null
+  run: string | null
 }
 
 /** `jobs`: the ids of those with a changed run. `others`: anything else may have changed. */

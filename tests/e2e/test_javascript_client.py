@@ -44,6 +44,8 @@ const calls = [
   ['overview.totals', c => c.overview.totals({ period: 'week' })],
   ['overview.ledger', c => c.overview.ledger({ jobs: [1], project: 1, from: noon, to: noon,
     step: 60, limit: 2, offset: 4, cursor: 'a' }).first()],
+  ['overview.nextRuns', c => c.overview.nextRuns({ job: 1, project: 1, from: noon, to: noon,
+    n: 5 })],
   ['overview.slots', c => c.overview.slots({ from: noon, to: noon, step: 60 })],
   ['overview.events', c => c.overview.events({ limit: 1 }).next()],
   ['jobs.count', c => c.jobs.count({ project: 1, search: 'a', tag: 'b', ...filters })],

@@ -15,6 +15,7 @@ from everbell.api.call import NAMED, PROJECT, Call, Endpoint, Param, answer
 from everbell.api.paging import PAGED, Paging
 from everbell.api.routes_jobs import FILTERS, job_filter, project_ids
 from everbell.domain.errors import EverbellError
+from everbell.domain.fields import FOLDED_ABOVE, NEXT_RUNS
 from everbell.domain.job import US, Job
 from everbell.domain.ledger.sums import MAX_JOBS, ORDERS
 from everbell.ports.store import PAGE_BYTES, JobFilter, RunFilter
@@ -29,6 +30,8 @@ from everbell.shapes.overview import (
     DiagnosisOut,
     JobCountsOut,
     LedgerRowOut,
+    NextRunOut,
+    NextRunsOut,
     OutlookOut,
     StatusOut,
     StretchOut,
@@ -41,8 +44,9 @@ from everbell.usecases.health import overview, status
 from everbell.usecases.jobs import jobs
 from everbell.usecases.jobs.changes import Changes
 from everbell.usecases.ledger import report, timeline, totals
+from everbell.usecases.projects import projects
 from everbell.usecases.rights.credentials import check_still_valid
-from everbell.usecases.schedule import outlook
+from everbell.usecases.schedule import next_runs, outlook
 
 DAY_US = 86_400 * US
 MAX_STEPS, DEFAULT_STEPS, MAX_ROWS = 500, 100, 50
@@ -227,6 +231,61 @@ async def get_slots(call: Call) -> Response:
     peak = found.peak(from_us - outlook.MINUTE_US)
     busiest = None if peak is None else CountOut(at=iso(peak[0]), count=peak[1])
     return answer(OutlookOut(steps=steps, peak=busiest))
+
+
+@Endpoint(
+    "GET /next-runs",
+    "next_runs",
+    "read",
+    query=(
+        Param("job", "Id or uuid of a job; its name together with project.", NAMED),
+        PROJECT,
+        Param("from", "Start of the period, ISO 8601 (default: now).", _TIME),
+        Param("to", "End of the period, ISO 8601 (default: a day after from).", _TIME),
+        Param(
+            "n",
+            f"How many (default: {NEXT_RUNS.default}). Without job, a job with more than"
+            f" {FOLDED_ABOVE} slots counts once.",
+            {"type": "integer", "minimum": 1, "maximum": NEXT_RUNS.maximum},
+        ),
+    ),
+    answer=NextRunsOut,
+    large=True,
+    errors=(413, 422),
+)
+async def get_next_runs(call: Call) -> Response:
+    """List the slots and future runs of a period, for one job or for all."""
+    services, actor = call.services, call.actor
+    key = call.typed("job")
+    request = next_runs.Request(
+        from_us=call.instant("from"),
+        to_us=call.instant("to"),
+        job=None if key is None else await jobs.get(services, actor, key, call.typed("project")),
+        project_ids=await project_ids(call),
+        limit=call.integer("n", NEXT_RUNS.default, 1, NEXT_RUNS.maximum),
+    )
+    period = await next_runs.in_period(services, actor, request)
+    owners = await projects.by_ids(services, {run.job.project_id for run in period.runs})
+    runs = tuple(
+        NextRunOut(
+            at=iso(run.at_us),
+            job_id=run.job.id,
+            job=run.job.name,
+            project=owners[run.job.project_id].name,
+            timezone=run.job.definition.timezone,
+            state=run.state,
+            note=run.note,
+            last=iso(run.last_us),
+            run=run.run_id,
+        )
+        for run in period.runs
+        if run.job.project_id in owners  # unless the project was deleted meanwhile
+    )
+    return answer(
+        NextRunsOut(
+            from_=iso(period.from_us), to=iso(period.to_us), runs=runs, is_cut=period.is_cut
+        )
+    )
 
 
 async def _no_pause() -> None:

@@ -184,7 +184,7 @@ def fit_columns(table: list[list[str]], room: int) -> tuple[list[list[str]], lis
     ``table`` begins with the headings. Empty columns are left out, and so are the project if it is
     the same in all rows, and times in UTC if others have that zone. If it is still too wide,
     columns that matter less are left out, then the widest texts and names are cut. Times, ids and
-    states are never cut.
+    states are never cut, and time zones stay if they differ.
     """
     widths = [max(len(line[i]) for line in table) for i in range(len(table[0]))]
     kept = []
@@ -199,7 +199,10 @@ def fit_columns(table: list[list[str]], room: int) -> tuple[list[list[str]], lis
         shown = [min(widths[i], enough.get(table[0][i], widths[i])) for i in kept]
         return sum(shown) + 2 * (len(shown) - 1) - room
 
-    for optional in _OPTIONAL:
+    zones = {line[table[0].index("ZONE")] for line in table[1:]} if "ZONE" in table[0] else set()
+    # Without their zones, equal schedules would seem to mean equal times. So tags make room.
+    optionals = ["TAGS" if name == "ZONE" and len(zones) > 1 else name for name in _OPTIONAL]
+    for optional in optionals:
         column = next((i for i in kept if f"{table[0][i]} ".startswith(f"{optional} ")), None)
         if column is not None and excess(_PREFERRED_WIDTHS) > 0:
             kept.remove(column)

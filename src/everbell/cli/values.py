@@ -17,7 +17,7 @@ from everbell.cli.messages import UsageError, note
 from everbell.config.limited_files import FileKind
 from everbell.core.importing import local_zone
 from everbell.domain.fields import Count
-from everbell.domain.times import duration_text, parse_duration, parse_time
+from everbell.domain.times import duration_text, is_recurring, parse_duration, parse_time
 from everbell.telemetry.clock import SystemClock
 
 
@@ -98,28 +98,32 @@ TIME = Time()
 PAST = Time(past=True)
 
 
-def time_in(text: str, zone: str, option: str, *, past: bool = False) -> str:
+def time_in(
+    text: str, zone: str, option: str, *, past: bool = False, after: str | None = None
+) -> str:
     """Return a time as ISO 8601 in UTC, read in a job's zone unless it names another.
 
-    ``past``: a time of day alone is the last one that passed. Raises UsageError, and
-    ScheduleError for an unknown zone.
+    ``past``: a time of day alone is the last one that passed. ``after``: it is the first one after
+    this time, as the end of a period is. Raises UsageError, and ScheduleError for an unknown zone.
     """
     from everbell.domain.schedule.zones import get_zone  # loads the parser of schedules
 
     get_zone(zone, zone, 0)
     try:
-        return _read(text, zone, past=past)
+        return _read(text, zone, past=past, after=after)
     except ValueError as error:
         hint = f"more examples: {'2h' if past else 'now + 5 minutes'}, noon, friday 18:00"
         raise UsageError(f"{option}: `{text}` {error}", hint=hint) from None
 
 
-def _read(text: str, zone: str, *, past: bool, usual: str = "") -> str:
+def _read(text: str, zone: str, *, past: bool, usual: str = "", after: str | None = None) -> str:
     """Return a time as ISO 8601 in UTC, and say which zone was used if that may surprise.
 
     ``usual``: a zone that the user may have expected, besides that of this machine.
     """
     now_us, here = SystemClock().now_us(), local_zone()
+    if after is not None and is_recurring(text):
+        now_us = parse_time(after, None)
 
     def read_in(name: str) -> int:
         return parse_time(text, now_us, ZoneInfo(name), past=past)

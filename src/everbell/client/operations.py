@@ -98,6 +98,7 @@ OPERATIONS = {
     "totals": Operation("GET", "/totals"),
     "ledger": Operation("GET", "/ledger"),
     "slots": Operation("GET", "/slots"),
+    "next_runs": Operation("GET", "/next-runs"),
     "events": Operation("GET", "/events"),
     "jobs_count": Operation("GET", "/job-counts"),
     "jobs_versions": Operation("GET", "/jobs/{id}/versions"),

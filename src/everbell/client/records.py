@@ -298,13 +298,14 @@ class NotifyAction(
     """A message to people: mail to ``ops@example.com``, or a signed request to ``https://...``.
 
     A job with this action and without a schedule is an alert: it reports events (``on``) of the
-    project's jobs, or only of those with the names ``jobs`` or with one of the ``tags``.
-    ``late`` is a run that starts more than 5 minutes after its time, ``skipped`` one that did
-    not run because too many others were running or waiting, ``output`` a successful one that
-    wrote something, and ``short`` one that took less than half as long as each of the last ten.
-    ``after``: how many runs must fail in a row. ``per_hour``: message limit; the first event is
-    reported at once, and those that follow closely in a summary. ``quiet``: a time of day
-    without messages, such as ``22:00-07:00`` in the job's time zone; a summary follows.
+    project's jobs, or only of those with the names ``jobs`` or with one of the ``tags``. A tag
+    such as ``!noisy`` removes the jobs with that tag from these, or from all. ``late`` is a run
+    that starts more than 5 minutes after its time, ``skipped`` one that did not run because too
+    many others were running or waiting, ``output`` a successful one that wrote something, and
+    ``short`` one that took less than half as long as each of the last ten. ``after``: how many
+    runs must fail in a row. ``per_hour``: message limit; the first event is reported at once,
+    and those that follow closely in a summary. ``quiet``: a time of day without messages, such
+    as ``22:00-07:00`` in the job's time zone; a summary follows.
     """
 
     to: tuple[str, ...]
@@ -404,7 +405,8 @@ class Job(Record, frozen=True, kw_only=True):
     Only if ``include`` names them: ``schedule_words``; ``last``, the last run; ``usual_s``, the
     median of the last ten successful runs; ``held_by``; ``overdue``, as in the status;
     ``attention``, why the job needs it, or null; ``future_run``, the time of the soonest run
-    that was requested for later.
+    that was requested for later; ``covers``, how many jobs an alert reports, counted up to
+    1,000.
     """
 
     id: int
@@ -435,6 +437,7 @@ class Job(Record, frozen=True, kw_only=True):
     overdue: bool | None = None
     attention: Stall | None = None
     future_run: datetime | None = None
+    covers: int | None = None
     description: str = ""
     schedule: str | None = None
     override: str | None = None
@@ -1316,6 +1319,7 @@ class ReportRow(Record, frozen=True, kw_only=True):
     period: Figures
     before: Figures
     slower_percent: int | None = None
+    project: str = ""
 
 
 class Figures(Record, frozen=True, kw_only=True):
@@ -1368,6 +1372,34 @@ class Count(Record, frozen=True, kw_only=True):
 
     at: datetime
     count: int = 0
+
+
+class NextRuns(Record, frozen=True, kw_only=True, rename={"start": "from", "end": "to"}):
+    """The runs of a period, soonest first. ``is_cut``: the period has more than were requested."""
+
+    start: datetime
+    end: datetime
+    runs: tuple[NextRun, ...] = ()
+    is_cut: bool = False
+
+
+class NextRun(Record, frozen=True, kw_only=True):
+    """A slot, or a future run with its id in ``run``. Only the state ``planned`` starts on
+    time.
+
+    With ``last``, it stands for all of the job's slots in the period, up to that time.
+    ``timezone`` is the job's.
+    """
+
+    at: datetime
+    job_id: int = 0
+    job: str = ""
+    project: str = ""
+    timezone: str = ""
+    state: str = ""
+    note: str = ""
+    last: datetime | None = None
+    run: str | None = None
 
 
 class Changed(Record, frozen=True, kw_only=True):

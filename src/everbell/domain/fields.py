@@ -47,6 +47,9 @@ class Count(NamedTuple):
 BACKFILL_RUNS = Count(default=100, maximum=1000)
 PLAN_DAYS = Count(default=7, maximum=366)
 NEXT_SLOTS = Count(default=5, maximum=100)
+NEXT_RUNS = Count(default=100, maximum=1_000)
+FOLDED_ABOVE = 12
+"""In the next runs of all jobs, a job with more slots than this has only one line."""
 MAX_SHARED_LIMIT = 10_000
 
 MASK = "********"

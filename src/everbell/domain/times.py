@@ -134,6 +134,13 @@ def parse_time(
     return (at - _EPOCH) // _US
 
 
+def is_recurring(text: str) -> bool:
+    """Return whether a time comes each day or each week, as ``04:00`` and ``friday`` do."""
+    text = text.strip().lower()
+    day = _DAY.fullmatch(text)
+    return day[1] in _WEEKDAY if day else _CLOCK.fullmatch(text) is not None
+
+
 def _relative(text: str, now_us: int | None, zone: tzinfo | None, *, past: bool) -> int | None:
     """Return a relative time; None if the text isn't one."""
     day, clock = _DAY.fullmatch(text), _CLOCK.fullmatch(text)

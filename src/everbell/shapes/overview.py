@@ -140,6 +140,33 @@ class OutlookOut(Out, frozen=True, kw_only=True):
     peak: CountOut | None
 
 
+class NextRunOut(Out, frozen=True, kw_only=True):
+    """A slot, or a future run with its id in ``run``. Only the state ``planned`` starts on time.
+
+    With ``last``, it stands for all of the job's slots in the period, up to that time.
+    ``timezone`` is the job's.
+    """
+
+    at: Time
+    job_id: int
+    job: str
+    project: str
+    timezone: str
+    state: Literal["planned", "held", "parked", "disabled", "skipped"]
+    note: str
+    last: Time | None
+    run: str | None
+
+
+class NextRunsOut(Out, frozen=True, kw_only=True):
+    """The runs of a period, soonest first. ``is_cut``: the period has more than were requested."""
+
+    from_: Time = msgspec.field(name="from")
+    to: Time
+    runs: tuple[NextRunOut, ...]
+    is_cut: bool
+
+
 class LineOut(Out, frozen=True, kw_only=True):
     """A line of output, without its end. ``cut``: how many of its bytes are left out."""
 

@@ -29,7 +29,7 @@ from everbell.usecases.ledger import explain_run, timeline
 from everbell.usecases.ledger.timeline import Stretch
 from everbell.usecases.pipelines import slot_graph
 from everbell.usecases.rights import control
-from everbell.usecases.runs import failed_work, future_runs, output_lines
+from everbell.usecases.runs import failed_work, future_runs, output_lines, runs
 from everbell.usecases.schedule import preview
 from everbell.usecases.urls import refusals
 from everbell.web import attention, settings_words, strips
@@ -43,6 +43,8 @@ from everbell.web.words import span
 PAST, AHEAD = 60, 12
 HISTORY, VERSIONS, FUTURE = 25, 6, 5
 OUTPUT_LINES = 8
+RUNNING = 5
+"""How many running runs get a button to cancel them."""
 FOLDED = 3
 """This many runs in a row with the same result are one line of the history."""
 _PLAIN = {"ran", "running"}
@@ -87,6 +89,8 @@ async def show_job(visit: Visit) -> Response:
     graph_us = next(slots_us, job.next_slot_us)
     later = RunFilter(job_id=job.id, future=True)
     future = await future_runs.soonest(services, actor, later, FUTURE)
+    # A long run can be older than all slots of the strip.
+    running = RunFilter(job_id=job.id, states=("running",), future=None)
     is_plain = bool(problems) or not why.slot or (chosen is not None and mark_of(chosen) in _PLAIN)
     return await page(
         visit,
@@ -127,6 +131,7 @@ async def show_job(visit: Visit) -> Response:
         slots=(await preview.job_slots(services, job, 5))[1] if has_slots else (),
         settings=settings_words.of(shown_definition, job_defaults(services.settings)),
         changes=[(it, changed_names(it)) for it in changes],
+        running=await runs.list_all(services, actor, running, RUNNING),
         future=future,
         future_count=await future_runs.count(services, actor, later),
         refusal=await refusals.last_refusal(services, job),

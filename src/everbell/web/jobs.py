@@ -78,6 +78,7 @@ async def list_jobs(visit: Visit) -> Response:
         "jobs.html",
         rows=await asyncio.gather(*(row(visit, job, held, future.get(job.id)) for job in found)),
         owners=await projects.by_ids(services, {job.project_id for job in found}),
+        has_several_zones=len({job.definition.timezone for job in found}) > 1,
         projects=known,
         project_count=project_count,
         inside=await _inside(visit, overview.in_group(where, group)),

@@ -21,6 +21,7 @@ _MODULES = (
     "everbell.web.job_form",
     "everbell.web.jobs",
     "everbell.web.limits",
+    "everbell.web.next_runs",
     "everbell.web.nodes",
     "everbell.web.oidc",
     "everbell.web.overview",

@@ -27,14 +27,12 @@ from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
 from everbell.cli.messages import UsageError, confirm, note, say
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
-from everbell.cli.runs.future_runs import count_future, jobs_with_future, list_future
-from everbell.cli.values import DURATION, count_option, read_data, read_json, read_pairs, time_in
+from everbell.cli.runs.future_runs import count_future, jobs_with_future
+from everbell.cli.values import DURATION, read_data, read_json, read_pairs, time_in
 from everbell.client.errors import ApiError, BadRequest, Invalid, NotFound
 from everbell.core.importing import local_zone
-from everbell.domain.fields import NEXT_SLOTS
 from everbell.domain.finite import non_finite_places
 from everbell.domain.times import duration_text
-from everbell.shapes.times import zone_or_utc
 from everbell.telemetry.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -95,6 +93,7 @@ LAZY = {
     "erase-actions": ("everbell.cli.history:erase_actions", "Erase a job's earlier actions."),
     "history": ("everbell.cli.history:history", "Show who changed a job, and what."),
     "restore": ("everbell.cli.history:restore", "Bring back an earlier version of a job."),
+    "next": ("everbell.cli.jobs.next_runs:next_", "Show the next runs of a job, or of all jobs."),
     "logs": ("everbell.cli.runs.run:job_logs", "Print the output of a job's latest run."),
 }
 HINTS = {
@@ -447,31 +446,6 @@ def _run_body(given: dict[str, Any], kind: str) -> dict[str, Any]:
 def _show_run(run: dict[str, Any]) -> None:
     why = f": {run['why']}" if run["why"] and run["state"] == "queued" else ""
     click.echo(f"run {run['id']} {run['state']}{why}")
-
-
-@job.command("next")
-@job_argument
-@project_option
-@click.option("-n", "--n", "number", metavar="N", **count_option(NEXT_SLOTS))
-def next_(key: str, project: str | None, number: int) -> None:
-    """Show the next runs of a job."""
-    api = connect(state(), reads=True)
-    found = get_job(api, key, project)
-    answer = api.call("jobs_next", found["id"], query={"n": number})
-    if state().form == "table":
-        remark = "requested" if found["enabled"] else "requested; waits while the job is disabled"
-        rows = answer["data"] + [
-            {"at": it["slot"], "local": _iso_in(it["slot"], found["timezone"]), "note": remark}
-            for it in list_future(api, {"job": found["id"]}, number)
-        ]
-        answer["data"] = sorted(rows, key=lambda row: datetime.fromisoformat(row["at"]))[:number]
-    for row in answer["data"]:
-        row["timezone"] = found["timezone"]
-    print_answer(answer, [("AT", "local"), ("UTC", "at"), ("NOTE", "note")])
-
-
-def _iso_in(at: str, zone: str) -> str:
-    return datetime.fromisoformat(at).astimezone(zone_or_utc(zone)).isoformat()
 
 
 @job.command("import")

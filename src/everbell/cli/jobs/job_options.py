@@ -12,6 +12,7 @@ import click
 
 from everbell.cli.base import FIRST_EXAMPLES, Layout, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, note_if_no_node
+from everbell.cli.jobs.default_zone import note_default_zone
 from everbell.cli.jobs.holidays import CalendarFiles, keep_timer_weekdays
 from everbell.cli.jobs.job import show_changed
 from everbell.cli.jobs.job_action import ACTION_OPTIONS, action_body, keep_place, use_full_paths
@@ -282,9 +283,12 @@ def create(
     if api.is_local:
         use_full_paths(body)
     copied = _with_schedule(api, body, project, {})
-    show_changed(api.call("jobs_create", body=body), "created", new_url=True)
+    answer = api.call("jobs_create", body=body)
+    show_changed(answer, "created", new_url=True)
     if copied:
         note(copied)
+    elif "timezone" not in body:
+        note_default_zone(answer["data"])
     program = (body["action"].get("argv") or [""])[0]
     is_here = api.is_local and body["action"]["kind"] == "command"
     if is_here and program and not shutil.which(program):

@@ -337,16 +337,50 @@ def _run_id_of(api: Api, given_id: str) -> str:
 
 
 @run.command("cancel")
-@click.argument("run_id", metavar="ID")
-def cancel(run_id: str) -> None:
-    """Cancel a run."""
+@_run_id
+@click.option("--job", "job_key", metavar="JOB", help="Cancel what this job is running.")
+@project_option
+@click.option(
+    "--state",
+    "wanted",
+    type=click.Choice(["running", "queued"]),
+    help="With --job: queued cancels its waiting runs instead, but no future ones.",
+)
+@yes_option
+def cancel(
+    run_id: str | None, job_key: str | None, project: str | None, wanted: str | None, *, yes: bool
+) -> None:
+    """Cancel a run, or the running or waiting runs of a job."""
+    from everbell.cli.runs import cancelling
+
+    if (run_id is None) == (job_key is None):
+        raise UsageError("which run?", hint="give either its ID, or --job JOB for a job's runs")
+    if wanted and job_key is None:
+        raise UsageError("--state needs --job", hint="leave it out to cancel the run with this ID")
     api = connect(state(), changes=True)
-    outbox = outbox_of(api)
-    stored_id = outbox.withdraw(run_id) if outbox else run_id
-    if stored_id is None:
-        _show_run({"data": {"id": run_id, "state": "cancelled"}}, "cancelled")
+    if run_id is not None:
+        _show_cancelled(cancelling.cancel_run(api, run_id))
         return
-    answer = api.call("runs_cancel", stored_id)
+    assert job_key is not None
+    if job := stored_job(api, job_key, project):
+        job["id"] = _id_with_runs(job)
+    else:
+        job = {"id": None, "name": job_key, "project": project}
+    if wanted == "queued":
+        run_ids = cancelling.confirmed_waiting_runs(api, job, yes=yes)
+    else:
+        run_ids = cancelling.running_runs(api, job)
+    answers = cancelling.cancel_each(api, run_ids)
+    if state().form != "table":
+        print_answer({"data": [answer["data"] for answer in answers], "success": True}, COLUMNS)
+    elif wanted != "queued":
+        for answer in answers:
+            _show_cancelled(answer)
+    elif run_ids:
+        click.echo(f"{count(len(list(answers)), 'waiting run')} of `{job['name']}` cancelled")
+
+
+def _show_cancelled(answer: dict[str, Any]) -> None:
     ended = answer["data"]["state"] == "cancelled"
     _show_run(answer, "cancelled" if ended else "is being cancelled, waiting for a node to end it")
 

@@ -12,6 +12,7 @@ from everbell.client.records import (
     Changed,
     Diagnosis,
     LedgerRow,
+    NextRuns,
     Outlook,
     Report,
     Setting,
@@ -83,6 +84,19 @@ class AsyncOverview:
         """Count the planned slots of all jobs (default: of the next day) by ``step`` seconds."""
         ask = Ask("slots", query={"from": start, "to": end, "step": step})
         return await self._core.data(ask, Outlook)
+
+    async def next_runs(
+        self,
+        *,
+        job: int | str | None = None,
+        project: ProjectRef | None = None,
+        start: datetime | str | None = None,
+        end: datetime | str | None = None,
+        n: int | None = None,
+    ) -> NextRuns:
+        """List the first ``n`` slots and future runs of a period (default: the next day)."""
+        query = {"job": job, "project": project, "from": start, "to": end, "n": n}
+        return await self._core.data(Ask("next_runs", query=query), NextRuns)
 
     async def events(self, *, limit: int | None = None) -> AsyncGenerator[Changed]:
         """Yield what has changed, until the stream ends. Raises ClientError.

@@ -11,6 +11,7 @@ from everbell.client.records import (
     Changed,
     Diagnosis,
     LedgerRow,
+    NextRuns,
     Outlook,
     Report,
     Setting,
@@ -84,6 +85,19 @@ class Overview:
         """Count the planned slots of all jobs (default: of the next day) by ``step`` seconds."""
         ask = Ask("slots", query={"from": start, "to": end, "step": step})
         return self._core.data(ask, Outlook)
+
+    def next_runs(
+        self,
+        *,
+        job: int | str | None = None,
+        project: ProjectRef | None = None,
+        start: datetime | str | None = None,
+        end: datetime | str | None = None,
+        n: int | None = None,
+    ) -> NextRuns:
+        """List the first ``n`` slots and future runs of a period (default: the next day)."""
+        query = {"job": job, "project": project, "from": start, "to": end, "n": n}
+        return self._core.data(Ask("next_runs", query=query), NextRuns)
 
     def events(self, *, limit: int | None = None) -> Generator[Changed]:
         """Yield what has changed, until the stream ends. Raises ClientError.

@@ -52,11 +52,16 @@ def count_slots(schedule: Schedule, after_us: int, until_us: int, most: int) -> 
     return 1 + (most - 1) * (until_us - found[0]) // (found[-1] - found[0])
 
 
+def hold_at(holds: Sequence[Hold], at_us: int) -> Hold | None:
+    """Return the first of the holds that hasn't ended at a time."""
+    return next((hold for hold in holds if hold.until_us is None or at_us < hold.until_us), None)
+
+
 def _undecided(job: Job, at_us: int, now_us: int, holds: Sequence[Hold]) -> Stretch:
     """Return a slot that has no row yet; ``holds`` are those of its job."""
     if job.parked or job.quarantined:
         return Stretch("held", at_us, at_us, why="the job is parked")
-    if hold := next((it for it in holds if at_us < (it.until_us or at_us + 1)), None):
+    if hold := hold_at(holds, at_us):
         return Stretch("held", at_us, at_us, why=hold.reason)
     if at_us > now_us:
         return Stretch("planned", at_us, at_us)

@@ -104,8 +104,15 @@ def _next_slots(job: Job, now_us: int, count: int) -> tuple[str, tuple[Slot, ...
     return schedule.tz, mark_slots(schedule, schedule.slots_us(now_us, count))
 
 
+def skipped_note(run: Run) -> str:
+    """Return the note for a slot that a person has skipped; "" for any other run."""
+    if run.skip_note is None:
+        return ""
+    return "skipped by hand" + (f": {run.skip_note}" if run.skip_note else "")
+
+
 def _with_note(slot: Slot, run: Run | None) -> Slot:
-    if run is None or run.skip_note is None:
+    note = "" if run is None else skipped_note(run)
+    if not note:
         return slot
-    note = "skipped by hand" + (f": {run.skip_note}" if run.skip_note else "")
     return msgspec.structs.replace(slot, note=f"{note}; {slot.note}" if slot.note else note)

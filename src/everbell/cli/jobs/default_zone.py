@@ -1,0 +1,41 @@
+"""Notices a new job whose times would be different in this machine's time zone."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from everbell.cli.messages import note
+from everbell.core.importing import local_zone
+from everbell.domain.errors import ScheduleError
+from everbell.domain.job import US
+from everbell.telemetry.clock import SystemClock
+
+_STEP_US = 221 * 3_600 * US
+_STEPS = 48
+"""These steps meet each hour of the day, each weekday, and both summer and winter time."""
+
+
+def note_default_zone(job: dict[str, Any]) -> None:
+    """Say that a job got the default zone, if its schedule means other times on this machine."""
+    zone = job["timezone"]
+    here = local_zone()
+    schedule = job.get("override") or job["schedule"]
+    if schedule and zone != here and _has_other_times(schedule, zone, here):
+        note(
+            f"the schedule is in {zone}, but this machine is in {here}; `--tz {here}` changes that"
+            " for one job, and the setting `server.timezone` for new jobs"
+        )
+
+
+def _has_other_times(text: str, zone: str, other_zone: str) -> bool:
+    """Return whether the zone matters; it doesn't for `@every 1h`, or for `*/5 * * * *`."""
+    from everbell.domain.schedule import parse_schedule  # --help can do without schedules
+
+    now_us = SystemClock().now_us()
+    try:
+        schedule = parse_schedule(text, zone, anchor_us=now_us)
+        other = parse_schedule(text, other_zone, anchor_us=now_us)
+    except ScheduleError:  # a newer server may know more forms
+        return False
+    samples_us = range(now_us, now_us + _STEPS * _STEP_US, _STEP_US)
+    return any(schedule.next_us(at_us) != other.next_us(at_us) for at_us in samples_us)

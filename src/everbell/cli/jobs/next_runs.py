@@ -1,0 +1,120 @@
+"""``everbell job next``."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from everbell.cli.base import Command, project_option, state
+from everbell.cli.connection import connect, get_job
+from everbell.cli.messages import UsageError, note, say
+from everbell.cli.output import Column, local_time, print_answer
+from everbell.cli.runs.future_runs import list_future
+from everbell.cli.values import time_in
+from everbell.core.importing import local_zone
+from everbell.domain.fields import FOLDED_ABOVE, NEXT_RUNS, NEXT_SLOTS
+from everbell.shapes.times import zone_or_utc
+
+if TYPE_CHECKING:
+    from everbell.cli.api import Api
+
+_COLUMNS: list[Column] = [
+    ("AT", "at"),
+    ("JOB", "job"),
+    ("PROJECT", "project"),
+    ("ZONE", "job_timezone|timezone"),
+    ("STATE", "state"),
+    ("UNTIL", "last"),
+    ("NOTE", "note"),
+    ("RUN", "run"),
+]
+
+
+@click.command("next", cls=Command)
+@click.argument("key", metavar="[JOB]", required=False)
+@project_option
+@click.option("--since", metavar="TIME", help="Start of the period, such as 02:00 (default: now).")
+@click.option("--until", metavar="TIME", help="End of the period (default: a day after its start).")
+@click.option(
+    "-n",
+    "--n",
+    "number",
+    metavar="N",
+    type=click.IntRange(1, NEXT_RUNS.maximum),
+    help=f"How many (default: {NEXT_SLOTS.default}; in a period, {NEXT_RUNS.default}).",
+)
+def next_(
+    key: str | None, project: str | None, since: str | None, until: str | None, number: int | None
+) -> None:
+    """Show the next runs of a job, or of all jobs.
+
+    Times are in the job's time zone; without a job, in this machine's.
+    """
+    api = connect(state(), reads=True)
+    job = None if key is None else get_job(api, key, project)
+    if job is not None and since is None and until is None:
+        _show_next_slots(api, job, number or NEXT_SLOTS.default)
+        return
+    zone = local_zone() if job is None else job["timezone"]
+    start = None if since is None else time_in(since, zone, "--since")
+    end = None if until is None else time_in(until, zone, "--until", after=start)
+    scope = {"project": project} if job is None else {"job": job["id"]}
+    period = api.call("next_runs", query={**scope, "from": start, "to": end, "n": number})["data"]
+    _show_period(period, zone)
+
+
+def _show_period(period: dict[str, Any], zone: str) -> None:
+    runs = period.pop("runs")
+    if state().form == "table":
+        say(f"from {local_time(period['from'], zone)} to {local_time(period['to'], zone)}")
+    shows_zones = len({run["timezone"] for run in runs}) > 1
+    print_answer(
+        {"data": runs, "success": True, **period},
+        _COLUMNS,
+        lambda run: _for_people(run, zone, shows_zone=shows_zones),
+    )
+    if period["is_cut"]:
+        stop = local_time(runs[-1]["at"], zone)
+        advice = "choose a later --since" if len(runs) == NEXT_RUNS.maximum else "raise -n"
+        note(f"the list stops after {len(runs):,}, at {stop}; {advice} to see more")
+
+
+def _for_people(run: dict[str, Any], zone: str, *, shows_zone: bool) -> dict[str, Any]:
+    """Return a run whose time a table shows in ``zone``, and whose note says all the rest."""
+    notes = [run["note"]] if run["note"] else []
+    if run["last"]:
+        notes.append(f"over {FOLDED_ABOVE} runs")
+    return {
+        "at": run["at"],
+        "last": run["last"],
+        "job": run["job"],
+        "project": run["project"],
+        "timezone": zone,
+        # A blank, so that the column doesn't fall back to the zone of the times.
+        "job_timezone": run["timezone"] if shows_zone else " ",
+        "note": "; ".join(notes),
+    }
+
+
+def _show_next_slots(api: Api, job: dict[str, Any], number: int) -> None:
+    """Print a number of slots of one job, however far ahead they are."""
+    if number > NEXT_SLOTS.maximum:
+        message = f"-n is at most {NEXT_SLOTS.maximum} for a job without a period"
+        raise UsageError(message, hint="add --until TIME")
+    answer = api.call("jobs_next", job["id"], query={"n": number})
+    if state().form == "table":
+        remark = "requested" if job["enabled"] else "requested; waits while the job is disabled"
+        rows = answer["data"] + [
+            {"at": run["slot"], "local": _iso_in(run["slot"], job["timezone"]), "note": remark}
+            for run in list_future(api, {"job": job["id"]}, number)
+        ]
+        answer["data"] = sorted(rows, key=lambda row: datetime.fromisoformat(row["at"]))[:number]
+    for row in answer["data"]:
+        row["timezone"] = job["timezone"]
+    print_answer(answer, [("AT", "local"), ("UTC", "at"), ("NOTE", "note")])
+
+
+def _iso_in(at: str, zone: str) -> str:
+    return datetime.fromisoformat(at).astimezone(zone_or_utc(zone)).isoformat()

@@ -1,0 +1,85 @@
+"""Cancels a run, or all running or waiting runs of a job."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+from everbell.cli.messages import confirm, note, say
+from everbell.cli.output import count
+from everbell.cli.runs.future_runs import count_future, without_future
+from everbell.cli.runs.outbox import outbox_of
+from everbell.client.errors import Conflict
+from everbell.domain.ledger.marks import STATES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from everbell.cli.api import Api
+
+_MOST_RUNS = 1_000_000
+"""How many runs one command cancels; an outbox can only be read with a limit."""
+
+
+def cancel_run(api: Api, run_id: str) -> dict[str, Any]:
+    """Cancel a run, or a request in the application's outbox. Return the API's response."""
+    outbox = outbox_of(api)
+    stored_id = outbox.withdraw(run_id) if outbox else run_id
+    if stored_id is None:
+        return {"data": {"id": run_id, "state": "cancelled"}}
+    return api.call("runs_cancel", stored_id)
+
+
+def cancel_each(api: Api, run_ids: list[str]) -> Iterator[dict[str, Any]]:
+    """Cancel runs, and yield the responses. A run that has ended meanwhile is left out."""
+    for run_id in run_ids:
+        with suppress(Conflict):
+            yield cancel_run(api, run_id)
+
+
+def running_runs(api: Api, job: dict[str, Any]) -> list[str]:
+    """Return the ids of a job's running runs; if it has none, say so."""
+    run_ids = _stored_runs(api, job, STATES["running"])
+    name = job["name"]
+    if not run_ids:
+        say(f"`{name}` is not running")
+    # One of them starts as soon as there is room, which would look as if cancelling had failed.
+    if _waiting(api, job, limit=1):
+        command = f"everbell run cancel --job {quote(name)} --state queued"
+        note(f"`{name}` has waiting runs; to cancel those: {command}")
+    return run_ids
+
+
+def confirmed_waiting_runs(api: Api, job: dict[str, Any], *, yes: bool) -> list[str]:
+    """Return the ids of a job's waiting runs, once the person agrees. Raises as ``confirm``."""
+    run_ids = _waiting(api, job)
+    name = job["name"]
+    if job["id"] and (future := count_future(api, {"job": job["id"]})):
+        command = f"everbell run list --job {quote(name)} --future"
+        note(f"this doesn't cancel {count(future, 'future run')}; see `{command}`")
+    if not run_ids:
+        say(f"`{name}` has no waiting runs")
+        return []
+    confirm(f"Cancel {count(len(run_ids), 'waiting run')} of `{name}`?", yes=yes)
+    # Some may have started while the question was open.
+    still_waiting = set(run_ids if yes else _waiting(api, job))
+    return [run_id for run_id in run_ids if run_id in still_waiting]
+
+
+def _waiting(api: Api, job: dict[str, Any], limit: int = _MOST_RUNS) -> list[str]:
+    """Return the ids of the queued runs whose time has come, and of such requests."""
+    run_ids = _stored_runs(api, job, STATES["waiting"], limit)
+    if outbox := outbox_of(api, job["project"]):
+        due = outbox.list_requests(job["name"], future=False, since=None, until=None, limit=limit)
+        run_ids += [request["id"] for request in due["data"]]
+    return run_ids
+
+
+def _stored_runs(
+    api: Api, job: dict[str, Any], states: tuple[str, ...], limit: int = _MOST_RUNS
+) -> list[str]:
+    if job["id"] is None:  # only the outbox knows the job
+        return []
+    query, _ = without_future(api, {"job": job["id"], "state": states})
+    return [run["id"] for run in api.pages("runs_list", query, limit)["data"]]

@@ -1,0 +1,205 @@
+"""Lists the runs that are planned in a period, for one job or for all."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal
+
+from msgspec.structs import replace
+
+from everbell.domain.errors import FieldProblem, ValidationError
+from everbell.domain.fields import FOLDED_ABOVE, NEXT_RUNS
+from everbell.domain.job import US, Job, Record
+from everbell.domain.records import Hold
+from everbell.domain.schedule.explain import mark_slots
+from everbell.ports.store import JobFilter, RunFilter
+from everbell.usecases import holds
+from everbell.usecases.context import Actor, Services
+from everbell.usecases.jobs import jobs
+from everbell.usecases.ledger.timeline import hold_at, schedule_of
+from everbell.usecases.runs import future_runs
+from everbell.usecases.schedule.outlook import PAGE
+from everbell.usecases.schedule.preview import skipped_note
+
+DAY_US = 86_400 * US
+State = Literal["planned", "held", "parked", "disabled", "skipped"]
+
+
+class NextRun(Record, frozen=True):
+    """A slot, or a future run with its ``run_id``. Only the state ``planned`` starts on time.
+
+    With ``last_us``, it stands for all of the job's slots in the period, up to that time.
+    """
+
+    job: Job
+    at_us: int
+    state: State = "planned"
+    note: str = ""
+    last_us: int | None = None
+    run_id: str | None = None
+
+
+class NextRuns(Record, frozen=True):
+    """The runs of a period, soonest first. ``is_cut``: the period has more than the limit."""
+
+    from_us: int
+    to_us: int
+    runs: tuple[NextRun, ...]
+    is_cut: bool
+
+
+class Request(Record, frozen=True):
+    """A period that includes both ends; by default, it starts now and lasts a day.
+
+    Without ``job``, it covers the enabled jobs of ``project_ids``; None = all that the actor sees.
+    """
+
+    from_us: int | None = None
+    to_us: int | None = None
+    job: Job | None = None
+    project_ids: tuple[int, ...] | None = None
+    limit: int = NEXT_RUNS.default
+
+
+class _Search(Record, frozen=True):
+    """A request with its defaults filled in. ``wanted`` is one more than its limit."""
+
+    from_us: int
+    to_us: int
+    wanted: int
+    job: Job | None
+    project_ids: tuple[int, ...] | None
+
+    def run_filter(self) -> RunFilter:
+        """Return the filter for the stored runs of the period."""
+        return RunFilter(
+            project_ids=self.project_ids,
+            job_id=None if self.job is None else self.job.id,
+            from_us=self.from_us,
+            to_us=self.to_us,
+            future=None,
+        )
+
+
+async def in_period(services: Services, actor: Actor, request: Request) -> NextRuns:
+    """Return the slots and future runs of a period, without the part that has passed.
+
+    Raises ForbiddenError, ValidationError for a period without a future part, and LimitError.
+    """
+    actor.require("read")
+    now_us = services.clock.now_us()
+    from_us = max(request.from_us or 0, now_us + 1)
+    to_us = from_us + DAY_US if request.to_us is None else request.to_us
+    if to_us < from_us:
+        start = "now" if to_us <= now_us else "the start of the period"
+        raise ValidationError.of(FieldProblem("/to", f"is before {start}", hint="use a later time"))
+    search = _Search(
+        from_us=from_us,
+        to_us=to_us,
+        wanted=request.limit + 1,
+        job=request.job,
+        project_ids=actor.project_ids or request.project_ids,
+    )
+    slots = await _scheduled(services, search)
+    slots = await _with_skips(services, search, slots)
+    runs = sorted([*slots, *await _requested(services, actor, search)], key=_order)
+    all_holds = await holds.list_all(services, actor)
+    return NextRuns(
+        from_us=from_us,
+        to_us=to_us,
+        runs=tuple(_with_obstacle(run, all_holds) for run in runs[: request.limit]),
+        is_cut=len(runs) > request.limit,
+    )
+
+
+def _order(run: NextRun) -> tuple[int, str, int]:
+    return run.at_us, run.job.name, run.job.id
+
+
+async def _scheduled(services: Services, search: _Search) -> list[NextRun]:
+    """Return the first slots of the period. Only one page of jobs is in memory at a time."""
+    if search.job is not None:
+        return await services.offload.run(_merge, [], [search.job], search)
+    soonest: list[NextRun] = []
+    where = JobFilter(project_ids=search.project_ids, enabled=True, without_alerts=True)
+    while True:
+        page, total = await services.store.list_jobs(where, PAGE)
+        soonest = await services.offload.run(_merge, soonest, page, search)
+        if not page or len(page) >= total:
+            return soonest
+        where = replace(where, after=page[-1].id)
+
+
+def _merge(soonest: list[NextRun], page: Sequence[Job], search: _Search) -> list[NextRun]:
+    """Return the first slots among those so far and those of further jobs."""
+    is_full = len(soonest) == search.wanted
+    cutoff_us = soonest[-1].at_us if is_full else search.to_us
+    further = [slot for job in page for slot in _slots_of(job, search, cutoff_us)]
+    return sorted([*soonest, *further], key=_order)[: search.wanted]
+
+
+def _slots_of(job: Job, search: _Search, cutoff_us: int) -> list[NextRun]:
+    """Return a job's slots in the period; none if the first one is after the cutoff."""
+    schedule = schedule_of(job)
+    if schedule is None or not schedule.slots_us(search.from_us - 1, 1, cutoff_us):
+        return []
+    is_alone = search.job is not None
+    most = search.wanted if is_alone else FOLDED_ABOVE + 1
+    slots_us = schedule.slots_us(search.from_us - 1, most, search.to_us)
+    # Otherwise, a job that runs every second would push all others off the list.
+    if not is_alone and len(slots_us) > FOLDED_ABOVE:
+        last_us = schedule.previous_us(search.to_us + 1)
+        return [NextRun(job=job, at_us=slots_us[0], last_us=last_us)]
+    marked = mark_slots(schedule, slots_us)
+    return [NextRun(job=job, at_us=slot.at_us, note=slot.note) for slot in marked]
+
+
+async def _with_skips(services: Services, search: _Search, slots: list[NextRun]) -> list[NextRun]:
+    """Return the slots, with those marked that a person has skipped in advance."""
+    if not slots:
+        return []
+    where = replace(
+        search.run_filter(), states=("skipped",), triggers=("schedule",), to_us=slots[-1].at_us
+    )
+    skipped = await services.store.list_runs(where, NEXT_RUNS.maximum)
+    notes = {(run.key.job_id, run.key.slot_us): skipped_note(run) for run in skipped}
+    marked = []
+    for slot in slots:
+        note = notes.get((slot.job.id, slot.at_us))
+        # The other slots of a folded line still run.
+        is_skipped = note and slot.last_us is None
+        marked.append(replace(slot, state="skipped", note=note) if is_skipped else slot)
+    return marked
+
+
+async def _requested(services: Services, actor: Actor, search: _Search) -> list[NextRun]:
+    """Return the first future runs of the period."""
+    runs = await future_runs.soonest(services, actor, search.run_filter(), search.wanted)
+    owners = await jobs.by_ids(services, actor, sorted({run.key.job_id for run in runs}))
+    by_id = {job.id: job for job in owners}
+    return [
+        NextRun(job=by_id[run.key.job_id], at_us=run.key.slot_us, note="requested", run_id=run.id)
+        for run in runs
+        if run.key.job_id in by_id  # unless the job was deleted meanwhile
+    ]
+
+
+def _with_obstacle(run: NextRun, all_holds: Sequence[Hold]) -> NextRun:
+    """Return a run with the state of its job, if that keeps the run from starting."""
+    job = run.job
+    if run.state == "skipped":
+        return run
+    if not job.enabled:
+        return _blocked(run, "disabled", "the job is disabled")
+    if job.parked or job.quarantined:
+        return _blocked(run, "parked", "the job is parked")
+    hold = hold_at([hold for hold in all_holds if hold.covers(job)], run.at_us)
+    if hold is None:
+        return run
+    ends_within = hold.until_us is not None and hold.until_us <= (run.last_us or 0)
+    words = "on hold at first" if ends_within else "on hold"
+    return _blocked(run, "held", f"{words}: {hold.reason}" if hold.reason else words)
+
+
+def _blocked(run: NextRun, state: State, why: str) -> NextRun:
+    return replace(run, state=state, note=f"{why}; {run.note}" if run.note else why)
