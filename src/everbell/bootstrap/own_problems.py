@@ -120,9 +120,12 @@ class OwnAlerts:
         try:
             while True:
                 errors = [writer.outage[1] for writer in writers if writer.outage is not None]
-                if reserve.update(has_failed_write=any(isinstance(e, DiskFull) for e in errors)):
+                has_failed_write = any(isinstance(error, DiskFull) for error in errors)
+                if reserve.release_if_needed(has_failed_write=has_failed_write):
                     log.error("the disk of the database is full; released the reserve")
                     self._report_again("low_disk")
+                elif not has_failed_write:
+                    reserve.take_if_possible()
                 await self._clock.sleep(RESERVE_S)
         finally:
             reserve.remove()

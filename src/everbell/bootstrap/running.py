@@ -211,7 +211,7 @@ def _reserve_of(loaded: Loaded) -> Reserve | None:
     if not loaded.settings.database.url.startswith("sqlite:") or loaded.database_directory is None:
         return None
     reserve = Reserve(loaded.database_directory)
-    reserve.update()
+    reserve.release_if_needed()
     return reserve
 
 

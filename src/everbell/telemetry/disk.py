@@ -41,20 +41,21 @@ class Reserve:
         """Whether the file has given up its space."""
         return self._size() == 0
 
-    def update(self, *, has_failed_write: bool = False) -> bool:
-        """Release the space if it is needed, or take it if twice as much is free.
-
-        Returns whether it was released now. A disk that can't be used has no reserve.
-        """
-        with contextlib.suppress(OSError):
-            free = shutil.disk_usage(self._directory).free
-            if self._size() != RESERVE_BYTES:
-                if free >= 2 * RESERVE_BYTES and not has_failed_write:
-                    self._take()
-            elif has_failed_write or free < MAIL_BYTES:
+    def release_if_needed(self, *, has_failed_write: bool = False) -> bool:
+        """Give up the space if the disk is full; return whether that happened now."""
+        with contextlib.suppress(OSError):  # a disk that can't be used has no reserve
+            is_full = has_failed_write or shutil.disk_usage(self._directory).free < MAIL_BYTES
+            if is_full and self._size():
                 os.truncate(self._path, 0)
                 return True
         return False
+
+    def take_if_possible(self) -> None:
+        """Take the space, if twice as much is free."""
+        with contextlib.suppress(OSError):
+            has_room = shutil.disk_usage(self._directory).free >= 2 * RESERVE_BYTES
+            if has_room and self._size() != RESERVE_BYTES:
+                self._take()
 
     def _take(self) -> None:
         if not hasattr(os, "posix_fallocate"):  # macOS

@@ -58,7 +58,7 @@ def _action(job: Job) -> NotifyAction:
 
 
 async def _covered(visit: Visit, job: Job) -> str:
-    return covered_text(await coverage.count_covered(visit.services.store, job))
+    return covered_text(await coverage.covered(visit.services, visit.actor, job))
 
 
 async def _row(visit: Visit, job: Job) -> Row:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from everbell.cli.output import some
 from everbell.compat.crontab.installed import installed_cron
-from everbell.compat.crontab.jobs import WITH_INPUT
 from everbell.compat.crontab.meanings import of_command
 from everbell.core.lookup import all_jobs
+from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.jobs.tags import MOVED_TAG
 from everbell.ports.store import JobFilter, Store
 from everbell.usecases.health.doctor import WARN, Finding

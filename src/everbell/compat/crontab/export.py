@@ -8,10 +8,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from everbell.compat.crontab.environment import CRON_PATH
-from everbell.compat.crontab.jobs import CRON_UMASK, WITH_INPUT
+from everbell.compat.crontab.jobs import CRON_UMASK
 from everbell.compat.crontab.parse import split_percent
 from everbell.domain.fields import MASK
 from everbell.domain.hidden import HIDDEN
+from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.machines.machines import AT_BOOT
 
 _FIELDS = re.compile(r"[0-9*][0-9*/,-]*(?: [0-9*][0-9*/,-]*){2}(?: [0-9A-Za-z*][\w*/,-]*){2}\Z")

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from everbell.compat.crontab import export, meanings
 from everbell.compat.crontab.environment import CronEnvironment
 from everbell.compat.crontab.installed import Cron
-from everbell.compat.crontab.jobs import WITH_INPUT
 from everbell.domain.fields import MASK
+from everbell.domain.jobs.shell_arguments import WITH_INPUT
 
 Job = Mapping[str, Any]
 _USER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]*\$?\Z")

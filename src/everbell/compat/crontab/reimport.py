@@ -9,8 +9,8 @@ import re
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
-from everbell.compat.crontab.jobs import WITH_INPUT
 from everbell.compat.crontab.moved import MAX_PAIRS, REDIRECT, TAG
+from everbell.domain.jobs.shell_arguments import WITH_INPUT
 from everbell.domain.machines.machines import AT_BOOT
 
 Body = Mapping[str, Any]

@@ -15,7 +15,7 @@ from everbell.domain.job import Job, NotifyAction
 from everbell.domain.jobs.action_rules import MAIL
 from everbell.domain.jobs.selectors import COUNTED, split_tags
 from everbell.ports.store import JobFilter, Store
-from everbell.usecases.context import Services
+from everbell.usecases.context import Actor, Services
 
 CHECKED = 20_000
 """How many enabled jobs are checked for an alert; reading them takes about a second."""
@@ -33,15 +33,21 @@ class Gap(NamedTuple):
     hint: str
 
 
-async def count_covered(store: Store, alert: Job) -> int:
+async def covered(services: Services, actor: Actor, alert: Job) -> int:
+    """Return how many jobs an alert covers, up to ``COUNTED``. Raises ForbiddenError."""
+    actor.require("read")
+    return await _count_covered(services.store, alert)
+
+
+async def _count_covered(store: Store, alert: Job) -> int:
     """Return how many stored jobs an alert reports, up to ``COUNTED``. Raises StoreError."""
-    covered: set[int] = set()
+    job_ids: set[int] = set()
     async for job in _candidates(store, alert):
         if reports(alert, job):
-            covered.add(job.id)
-        if len(covered) == COUNTED:
+            job_ids.add(job.id)
+        if len(job_ids) == COUNTED:
             break
-    return len(covered)
+    return len(job_ids)
 
 
 async def _candidates(store: Store, alert: Job) -> AsyncIterator[Job]:
@@ -68,7 +74,7 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
     others = list(beside)
     warnings = []
     for alert in filter(is_alert, jobs):
-        if any(reports(alert, job) for job in others) or await count_covered(store, alert):
+        if any(reports(alert, job) for job in others) or await _count_covered(store, alert):
             continue
         warnings.append(f"alert `{alert.name:.80}` covers no job, so it reports no job's failure")
     return warnings

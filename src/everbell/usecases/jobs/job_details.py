@@ -55,8 +55,7 @@ async def show(
         columns["future_run"] = [iso(starts.get(job.id)) for job in jobs]
     if "covers" in wanted:
         columns["covers"] = [
-            await coverage.count_covered(services.store, job) if is_alert(job) else None
-            for job in jobs
+            await coverage.covered(services, actor, job) if is_alert(job) else None for job in jobs
         ]
     if "attention" in wanted:
         problems = await job_health.first_problems(services.store, jobs, services.clock.now_us())

@@ -18,6 +18,7 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import Definition, Job, compile_schedule, needed_names
 from everbell.domain.jobs.job_rules import actions_of
 from everbell.domain.jobs.kinds import kind_of
+from everbell.domain.jobs.notes import joined_notes
 from everbell.domain.jobs.script_hints import hides_failures
 from everbell.domain.ledger.why import is_retired
 from everbell.domain.pipelines.needs import has_given_up, obstacle
@@ -27,6 +28,7 @@ from everbell.domain.schedule.days_off import cut_off_warning, excluded_warning,
 from everbell.domain.schedule.intervals import EverySchedule
 from everbell.domain.secrets.shell_text import secrets_in_shell_text
 from everbell.ports.store import NewJob, RunFilter, Store
+from everbell.usecases.alerts import coverage
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.files.apply import Planned
 from everbell.usecases.importing.twins import twin_notes
@@ -63,6 +65,7 @@ async def of_jobs(services: Services, actor: Actor, jobs: Sequence[Job]) -> list
                 )
     if with_days_off := [it for it in jobs if it.definition.exclude or it.definition.on_day_off]:
         found += await services.offload.run(_lost_slots, with_days_off, now_us)
+    found += await coverage.empty_alerts(store, jobs, beside=jobs)
     found += await needs_warnings(services, jobs)
     found += await stopped_links(store, jobs)
     return found + await missing_followers(store, _with_outside_followers(jobs))
@@ -83,7 +86,7 @@ def of_new(definitions: Iterable[Definition]) -> list[str]:
                 f"{name} expects pings at fixed times that count from now, not from its last ping;"
                 " give it the cron schedule of the watched job, or a start at one of its runs"
             )
-    return advice[:WARNINGS_MAX]
+    return joined_notes(advice)
 
 
 def _counts_from_creation(definition: Definition) -> bool:
@@ -114,6 +117,7 @@ async def of_manual_run(services: Services, actor: Actor, job: Job) -> list[str]
     store, now = services.store, RunKey(services.clock.now_us(), job.id)
     unmet = obstacle(await needs_of(store, job, now))
     found = [f"a manual run doesn't wait for {unmet.text()}"] if unmet else []
+    found += await coverage.empty_alerts(store, [job], beside=())
     return found + await _still_blocked(services, job)
 
 
