@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from everbell.client.records import Run
 from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.runs.waiting import WAIT_BY_CODE
+from everbell.shapes.parameter_lines import parameter_lines
 
 COLUMNS: list[Column] = [
     ("ID", "id"),
@@ -165,8 +166,9 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
     """Show a run."""
     api, chosen = _choose(run_id, job_key, project, allows_request=True)
     if request := _request(api, chosen):
-        row = request | {"truncated": None, "count": None} if state().form == "table" else request
-        print_record({"data": row}, DETAILS)
+        if state().form == "table":
+            request = request | _for_people(request)
+        print_record({"data": request}, DETAILS)
         return
     chosen = _run_id_of(api, chosen)
     answer = api.call("runs_get", chosen)
@@ -178,7 +180,7 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
     if state().form == "table":
         data = _row(answer["data"])
         data["lateness_ms"] = data["lateness_ms"] and round(data["lateness_ms"])
-        data |= {"truncated": data["truncated"] or None, "count": None}
+        data |= _for_people(data)
         nodes = api.call("nodes_list")["data"] if data["node"] else []
         data["node"] = next((it["name"] for it in nodes if it["id"] == data["node"]), data["node"])
         data["earlier"] = [
@@ -199,6 +201,15 @@ def get(run_id: str | None, job_key: str | None, project: str | None, *, tree: b
             data["deciding_run"] = f"{work['state']} (run {work['run']})"
         answer = {"data": data}
     print_record(answer, [*DETAILS, *ONLY_FOR_PEOPLE] if state().form == "table" else DETAILS)
+
+
+def _for_people(run: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of a run, or of a request in the outbox, that people see differently."""
+    return {
+        "input": "; ".join(parameter_lines(run.get("input") or {})),
+        "truncated": run.get("truncated") or None,
+        "count": None,
+    }
 
 
 def _wait_text(code: str | None) -> str | None:
