@@ -304,3 +304,10 @@ def test_no_text_is_cut_off_with_long_names_and_errors_and_pages_stay_short(visi
             "document.querySelector('main').lastElementChild.getBoundingClientRect().bottom"
         )
         assert bottom <= screens * height, (path, width)
+    page.set_viewport_size({"width": 390, "height": 844})
+    page.goto(demo.url)
+    tops = page.evaluate(
+        "ids => ids.map(id => document.getElementById(id).getBoundingClientRect().top)",
+        ["needy", "coming", "checked", "all"],
+    )
+    assert tops == sorted(tops), "on a phone, problems and next runs come before the timeline"
