@@ -174,3 +174,22 @@ def test_what_a_shell_line_does_with_two_arguments(show, line, expected):
 )
 def test_what_a_command_does_with_one_argument(show, words, expected):
     assert delivered(words, ("1",)) == expected
+
+
+@pytest.mark.parametrize(
+    ("line", "arrives"),
+    [
+        ("MODE=prod printenv MODE", False),
+        ("cd /; A=b MODE='prod' printenv MODE", False),
+        ("export MODE=prod; printenv MODE", False),
+        ("MODE=${MODE:-prod} printenv MODE", True),
+        ("OTHER_MODE=prod printenv MODE", True),
+        ("echo MODE=prod >&2; printenv MODE", True),
+    ],
+)
+def test_a_variable_is_refused_exactly_if_the_line_replaces_it(line, arrives):
+    definition = Definition(name="a", action=CommandAction(argv=("sh", "-c", line)))
+    env = {"MODE": "test", "PATH": "/usr/bin:/bin"}
+    shown = subprocess.run(definition.action.argv, env=env, capture_output=True, text=True).stdout
+    is_accepted = not list(input_problems(definition, RunInput(env={"MODE": "test"})))
+    assert (shown == "test\n", is_accepted) == (arrives, arrives)

@@ -17,8 +17,10 @@ from everbell.domain.run import State
 
 MAX_BYTES = 262_144
 """Maximum length of a run's input, as JSON."""
-_UNREAD = ", because the job's shell line doesn't read that position"
-_HOW_TO_READ = """change the job to a command such as: sh -c 'cd /srv && ./purge "$@"' purge"""
+_HOW_TO_READ = (
+    'with `everbell job edit`, put "$@" where the arguments belong, and any name after the line:'
+    """ sh -c '... "$@"' name"""
+)
 
 
 class RunInput(
@@ -113,7 +115,8 @@ def delivery_of(definition: Definition, given: RunInput) -> shell_arguments.Deli
 def input_warnings(definition: Definition, given: RunInput) -> Iterator[str]:
     """Yield a warning if a shell line reads only some of the arguments."""
     for argument in delivery_of(definition, given).unread[:1]:
-        yield f"the argument `{argument:.80}` has no effect{_UNREAD}; {_HOW_TO_READ}"
+        why = "the job's shell line doesn't read it"
+        yield f"the argument `{argument:.80}` has no effect, because {why}; {_HOW_TO_READ}"
 
 
 def data_problems(definition: Definition, given: RunInput) -> Iterator[FieldProblem]:
@@ -153,7 +156,12 @@ def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldPro
                 message = "can't be used with a job that has no command"
                 yield FieldProblem(f"/{name}", message, hint="remove them")
     elif given.args and len(delivery_of(definition, given).unread) == len(given.args):
-        yield FieldProblem("/args", "would not reach the program" + _UNREAD, hint=_HOW_TO_READ)
+        why = "the job's shell line is more than one plain program, and doesn't read them"
+        yield FieldProblem("/args", f"would not reach the program: {why}", hint=_HOW_TO_READ)
+    for name in given.env:
+        if shell_arguments.sets_variable(getattr(definition.action, "argv", ()), name):
+            message = f"would have no effect, because the job's line sets {name:.80} itself"
+            yield FieldProblem("/env", message, hint="move the variable to the job's `env`")
     if "env" in kind.parameters:  # a process, which only takes text
         for index, word in enumerate(given.args):
             if not isinstance(word, str):

@@ -46,6 +46,11 @@ def test_a_selector_means_the_same_as_in_the_list_of_jobs(shop, selector):
     assert f"covers {listed} job" in shop.err
 
 
+def test_a_misspelled_tag_gets_a_warning(shop):
+    assert shop("alert", "create", "ops", *TO, "--tag", "db", "--tag", "!nosiy") == 0
+    assert "the tag `nosiy`, which no job has" in shop.err
+
+
 def test_doctor_names_the_jobs_without_an_alert_and_a_dependence_on_local_mail(shop, tmp_path):
     shop("doctor")
     assert "failures of 3 enabled jobs: backup, vacuum, mails" in shop.out

@@ -74,6 +74,16 @@ def deliver(argv: Sequence[str], arguments: Sequence[str]) -> Delivery:
     return Delivery(appended, tuple(unread))
 
 
+def sets_variable(argv: Sequence[str], name: str) -> bool:
+    """Return whether a shell line replaces a variable before it reads it, as in ``MODE=prod run``."""
+    name = re.escape(name)
+    assignment = re.compile(rf"(?:^|[;&|(\n])\s*(?:export\s+|env\s+)?(?:\w+=\S*\s+)*{name}=\S*")
+    for code in map(_code, shell_texts(argv)):
+        if match := assignment.search(code):
+            return not re.search(rf"\$\{{?{name}\b", code[: match.end()])
+    return False
+
+
 def has_own_input(argv: Sequence[str]) -> bool:
     """Return whether a command is a crontab's line with input after ``%``."""
     return WITH_INPUT in argv

@@ -14,13 +14,15 @@ from everbell.domain.amounts import count
 from everbell.domain.job import Job, NotifyAction
 from everbell.domain.jobs.action_rules import MAIL
 from everbell.domain.jobs.selectors import COUNTED, split_tags
-from everbell.ports.store import JobFilter, Store
+from everbell.ports.store import JobFilter, Page, Store
 from everbell.usecases.context import Actor, Services
 
 CHECKED = 20_000
 """How many enabled jobs are checked for an alert; reading them takes about a second."""
 ALERTS_MAX = 50
 """How many alerts are checked for a job; each may take a search by tag."""
+TAGS_MAX = 10
+"""How many tags of an alert are checked; each takes such a search."""
 NAMED = 5
 _THIS_MACHINE = ("", "localhost", "127.0.0.1", "::1")
 """Values of ``notifications.smtp.host``; without a host, mail goes through sendmail."""
@@ -68,16 +70,35 @@ async def _candidates(store: Store, alert: Job) -> AsyncIterator[Job]:
 
 
 async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Job]) -> list[str]:
-    """Return a warning for each alert among ``jobs`` that reports neither a stored job nor one of
-    those ``beside`` it, which may not be stored yet.
+    """Warn of each alert among ``jobs`` that covers no job, or names a tag that no job has.
+
+    The jobs ``beside`` it count too, although they may not be stored yet.
     """
     others = list(beside)
     warnings = []
     for alert in filter(is_alert, jobs):
-        if any(reports(alert, job) for job in others) or await _count_covered(store, alert):
-            continue
-        warnings.append(f"alert `{alert.name:.80}` covers no job, so it reports no job's failure")
+        name = f"alert `{alert.name:.80}`"
+        if not any(reports(alert, job) for job in others) and not await _count_covered(
+            store, alert
+        ):
+            warnings.append(f"{name} covers no job, so it reports no job's failure")
+        elif unused := await _unused_tags(store, alert, others):
+            warnings.append(f"{name} names the tag `{unused[0]:.80}`, which no job has")
     return warnings
+
+
+async def _unused_tags(store: Store, alert: Job, others: Iterable[Job]) -> list[str]:
+    """Return the tags of an alert that select or exclude nothing, such as a misspelled one."""
+    assert isinstance(alert.definition.action, NotifyAction)
+    selected, excluded = split_tags(alert.definition.action.tags)
+    known = {tag for job in others for tag in job.definition.tags}
+    unused = []
+    for tag in sorted((selected | excluded) - known)[:TAGS_MAX]:
+        where = JobFilter(project_ids=(alert.project_id,), tag=tag)
+        tagged, _ = await store.list_jobs(where, Page(limit=1, most_counted=1))
+        if not tagged:
+            unused.append(tag)
+    return unused
 
 
 async def findings(services: Services) -> list[Gap]:
