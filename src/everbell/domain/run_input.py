@@ -158,8 +158,9 @@ def input_problems(definition: Definition, given: RunInput) -> Iterator[FieldPro
     elif given.args and len(delivery_of(definition, given).unread) == len(given.args):
         why = "the job's shell line is more than one plain program, and doesn't read them"
         yield FieldProblem("/args", f"would not reach the program: {why}", hint=_HOW_TO_READ)
-    for name in given.env:
-        if shell_arguments.sets_variable(getattr(definition.action, "argv", ()), name):
+    if given.env:
+        replaced = shell_arguments.replaced_variables(getattr(definition.action, "argv", ()))
+        for name in sorted(replaced.intersection(given.env)):
             message = f"would have no effect, because the job's line sets {name:.80} itself"
             yield FieldProblem("/env", message, hint="move the variable to the job's `env`")
     if "env" in kind.parameters:  # a process, which only takes text

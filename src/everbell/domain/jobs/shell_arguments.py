@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
 from everbell.domain.secrets.shell_text import shell_texts
@@ -30,10 +31,12 @@ _TOKEN = re.compile(
 _ESCAPED = re.compile(r"\\.", re.DOTALL)
 _POSITION = re.compile(r"\$(?:(\d)|\{#?(\d+))")
 _READS_ALL = re.compile(r"\$\{?(?:[@*]|argv|args)|\b(?:shift|getopts)\b|\bfor\s+\w+\s*(?:;|do\b)")
-_RUNS_OTHER_CODE = re.compile(r"(?:^|[;&|\n])\s*(?:\.|source|eval)\s")
+_RUNS_OTHER_CODE = re.compile(r"(?:^|[;&|\n])[ \t]*(?:\.|source|eval)\s")
 _REDIRECTION = re.compile(r"(?:&|(?<!\S)\d)?(?:>>|>\||>&|<&|>|<)[ \t]*[^\s;&|<>()]+")
 _NOT_PLAIN = re.compile(r"""[;&|<>()`\n'"\\]""")
 _ASSIGNMENT = re.compile(r"\w+=.*", re.DOTALL)
+_VARIABLE = re.compile(r"\$\{?(\w+)")
+_BETWEEN_COMMANDS = re.compile(r"[;&|(\n]")
 _NOT_PROGRAMS = frozenset({"!", ":", "[", "[[", "{", "cd", "eval", "exit", "export", "test"})
 
 
@@ -74,14 +77,18 @@ def deliver(argv: Sequence[str], arguments: Sequence[str]) -> Delivery:
     return Delivery(appended, tuple(unread))
 
 
-def sets_variable(argv: Sequence[str], name: str) -> bool:
-    """Return whether a shell line replaces a variable before it reads it, as in ``MODE=prod run``."""
-    name = re.escape(name)
-    assignment = re.compile(rf"(?:^|[;&|(\n])\s*(?:export\s+|env\s+)?(?:\w+=\S*\s+)*{name}=\S*")
+def replaced_variables(argv: Sequence[str]) -> set[str]:
+    """Return the variables that a shell line sets before it reads them, as in ``MODE=prod run``."""
+    replaced: set[str] = set()
+    read: set[str] = set()
     for code in map(_code, shell_texts(argv)):
-        if match := assignment.search(code):
-            return not re.search(rf"\$\{{?{name}\b", code[: match.end()])
-    return False
+        for command in _BETWEEN_COMMANDS.split(code):
+            words = (word for word in command.split() if word not in {"env", "export"})
+            for assignment in takewhile(_ASSIGNMENT.fullmatch, words):
+                read.update(_VARIABLE.findall(assignment))
+                replaced |= {assignment.partition("=")[0]} - read
+            read.update(_VARIABLE.findall(command))
+    return replaced
 
 
 def has_own_input(argv: Sequence[str]) -> bool:
