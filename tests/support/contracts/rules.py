@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import NotifyAction
-from everbell.domain.ledger.rewind import AHEAD_US, waits_for_wrong_time
+from everbell.domain.ledger.rewind import AHEAD_US
 from everbell.domain.run import TRANSITIONS, RunKey, Trigger
-from everbell.domain.runs.run_rules import Failures, after_end, may_plan, may_start, never_starts
+from everbell.domain.runs.run_rules import Failures, after_end, may_plan, may_start
 from everbell.ports.store import RunFilter, Store, Verdict
 from support.contracts.making import (
     NOW,
@@ -24,6 +24,7 @@ from support.contracts.making import (
     new_run,
     project,
 )
+from support.memory_store.rules import never_starts, waits_for_wrong_time
 
 PARK_AFTER = 2
 

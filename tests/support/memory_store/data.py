@@ -13,12 +13,13 @@ from everbell.domain.job import Definition, Job, JobVersion
 from everbell.domain.ledger.decision import Release, ReplacementRun, SlotDecision, UndecidedSlots
 from everbell.domain.records import Credential, EarlierAction, Hold, Node, Project, Secret
 from everbell.domain.run import ACTIVE, FINAL, TRANSITIONS, Attempt, Run, RunKey
-from everbell.domain.runs.run_rules import may_plan, may_start, never_starts
+from everbell.domain.runs.run_rules import may_plan, may_start
 from everbell.domain.runs.waiting import BlockedLane, Lingering
 from everbell.ports.cluster import ShardAssignment
 from everbell.ports.health import PendingReport
 from everbell.ports.store import NewRun, OutputChunk
 from everbell.stores.rows import possible_id
+from support.memory_store.rules import never_starts
 
 T = TypeVar("T")
 

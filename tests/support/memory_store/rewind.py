@@ -12,11 +12,11 @@ from everbell.domain.ledger.rewind import (
     Rewind,
     decided_too_early,
     lease_is_ahead,
-    waits_for_wrong_time,
 )
 from everbell.domain.records import LIVING
 from everbell.domain.run import RunKey
 from support.memory_store.data import Data
+from support.memory_store.rules import waits_for_wrong_time
 
 
 class MemoryRewind:

@@ -16,7 +16,6 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.job import US, Job, JobVersion, Record, compile_schedule
 from everbell.domain.records import Node
 from everbell.domain.run import UNDECIDED_MAX, Run
-from everbell.domain.runs.keys import is_later, is_replacement
 
 AHEAD_US = US
 """A correct clock never decides a slot this long (microseconds) before its time."""
@@ -73,24 +72,6 @@ def decided_too_early(run: Run, now_us: int) -> bool:
     if run.state == "queued":
         return run.attempt == 1
     return run.state in {"missed", "skipped"} and run.skip_note is None
-
-
-def waits_for_wrong_time(run: Run, ended_us: int, now_us: int) -> bool:
-    """Return whether a run waits for a wrong time that it got while a clock was ahead.
-
-    This applies to runs that were requested then, and to retries if the slot is in the future or an
-    earlier attempt seems to end in the future (``ended_us``, the latest end). A manual run that
-    replaces a slot, or was requested for a time, keeps that time. Claimed runs count too: their
-    node may die, or return them to the queue.
-
-    Only the store of the tests calls this. The real stores repeat it in SQL, and the contract tests
-    compare them.
-    """
-    key, after_us = run.key, now_us + AHEAD_US
-    if run.state not in {"queued", "claimed"} or run.due_us <= after_us:
-        return False
-    requested = bool(key.trigger_id) and not is_replacement(key) and not is_later(key)
-    return requested or (run.attempt > 1 and max(key.slot_us, ended_us) > after_us)
 
 
 def lease_is_ahead(node: Node, now_us: int) -> bool:

@@ -58,16 +58,6 @@ def ignores_stop(run: Run) -> bool:
     return run.attempt > 1 or (run.trigger == "manual" and not is_later(run.key))
 
 
-def never_starts(run: Run, job: Job) -> bool:
-    """Return whether a run would wait forever because its job is disabled: it ends as skipped.
-
-    Only the store of the tests calls this. The real stores repeat it in SQL, and the contract tests
-    compare them.
-    """
-    planned = run.attempt == 1 and run.trigger != "manual"
-    return planned and run.state == "queued" and not job.enabled
-
-
 def after_end(failures: int, parked: str, end: Failures, park_after: int) -> tuple[int, str]:
     """Return a job's failures in a row, and why it is parked, after the end of one of its runs.
 

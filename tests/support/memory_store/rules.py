@@ -1,0 +1,29 @@
+"""Rules that the real stores have only in SQL. The contract tests compare the SQL with them."""
+
+from __future__ import annotations
+
+from everbell.domain.job import Job
+from everbell.domain.ledger.rewind import AHEAD_US
+from everbell.domain.run import Run
+from everbell.domain.runs.keys import is_later, is_replacement
+
+
+def never_starts(run: Run, job: Job) -> bool:
+    """Return whether a run would wait forever because its job is disabled: it ends as skipped."""
+    planned = run.attempt == 1 and run.trigger != "manual"
+    return planned and run.state == "queued" and not job.enabled
+
+
+def waits_for_wrong_time(run: Run, ended_us: int, now_us: int) -> bool:
+    """Return whether a run waits for a wrong time that it got while a clock was ahead.
+
+    This applies to runs that were requested then, and to retries if the slot is in the future or an
+    earlier attempt seems to end in the future (``ended_us``, the latest end). A manual run that
+    replaces a slot, or was requested for a time, keeps that time. Claimed runs count too: their
+    node may die, or return them to the queue.
+    """
+    key, after_us = run.key, now_us + AHEAD_US
+    if run.state not in {"queued", "claimed"} or run.due_us <= after_us:
+        return False
+    requested = bool(key.trigger_id) and not is_replacement(key) and not is_later(key)
+    return requested or (run.attempt > 1 and max(key.slot_us, ended_us) > after_us)
