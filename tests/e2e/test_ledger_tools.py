@@ -67,6 +67,7 @@ def test_verify_a_killed_node_its_backup_and_a_forged_copy(
 
 def test_slots_decided_manually_on_a_running_node(new_node: Callable[..., NodeProcess]) -> None:
     node = new_node()
+    node.cli("credential", "grant", "1", "admin")  # to read the audit log
     node.start()
     fields = {"action": {"kind": "command", "argv": ["true"]}, "overlap": "queue"}
     job = node.make("/api/v1/jobs", {"name": "tick", "schedule": "@every 3s", **fields})
@@ -84,13 +85,12 @@ def test_slots_decided_manually_on_a_running_node(new_node: Callable[..., NodePr
     until(lambda: node.call("GET", "/api/v1/holds")[1]["data"] == [], 20, "the end of the hold")
     assert datetime.now(UTC) >= end
     until(lambda: node.runs("&trigger=catch_up&state=succeeded"), 10, "one slot is caught up")
-    audit = node.call("GET", "/api/v1/audit")[1]
+    status, audit = node.call("GET", "/api/v1/audit")
+    assert status == 200, audit
+    hold_ends = [entry for entry in audit["data"] if entry["what"] == "hold.end.once"]
+    assert [entry["who"] for entry in hold_ends] == ["everbell"]
     code, answer, said = everbell(node, "verify")
     assert (code, answer["data"]["unexplained"]) == (0, 0), said
-    if "data" in audit:
-        assert [one["who"] for one in audit["data"] if one["what"] == "hold.end.once"] == [
-            "everbell"
-        ]
 
 
 def skip(node: NodeProcess, path: str) -> Any:

@@ -44,12 +44,16 @@ def test_every_list_with_pages_has_a_cursor():
 
 
 @pytest.mark.parametrize("path", LISTS)
-async def test_deleting_each_item_skips_none(world, path):
+async def test_pages_repeat_no_item_and_deleting_each_item_skips_none(world, path):
     route, body, place = LISTS[path]
     for name in "dbeacf":
         named = {} if "{}" in route else {"name": name}
         assert (await world.local.request(*route.format(name).split(), body | named)).status < 300
-    whole, seen = (await world.local.get(path)).data, []
+    whole = (await world.local.get(path)).data
+    # A deleted item can't appear again, so only a pass that deletes nothing shows a repetition.
+    assert [item async for item in items(world, path)] == whole
+
+    seen = []
     async for item in items(world, f"{path}&offset=1"):
         seen.append(item)
         assert (await world.local.delete(place.format(**item))).status == 204

@@ -83,6 +83,21 @@ async def test_a_restarted_old_process_wins_only_while_its_version_lives(program
         assert (await stored(new, "added")).version == 1
 
 
+async def test_a_job_that_a_starting_node_has_just_stored_is_not_retired(program):
+    long_lease = {"node.lease": 300}  # a job counts as just stored for the duration of a lease
+    old = program(settings=long_lease)
+    restarted = program(settings=long_lease)
+    new = program()
+    new.add(where, every.hour, name="added")
+    async with old.running():
+        # This leaves the job without a node that declares it, as before a node's first heartbeat.
+        async with new.running():
+            assert (await stored(new, "added")).enabled
+        async with restarted.running():
+            assert restarted.report.retired == ()
+            assert (await stored(restarted, "added")).enabled
+
+
 async def test_a_worker_with_an_older_everbell_may_declare_anything(program):
     first, second = program(), program(settings={"node.lease": 2})
     first.add(where, every.hour, name="removed")

@@ -8,7 +8,7 @@ import pytest
 
 from everbell.core.health import health
 from everbell.core.health.health import Examiner
-from everbell.domain.job import US, Definition, Needs, NotifyAction, Then
+from everbell.domain.job import US, Definition, Needs, NotifyAction, OnFailure, Then
 from everbell.domain.run_input import RunInput
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import iso
@@ -69,6 +69,41 @@ def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retri
         small.cluster.lives[0].engine.retention.wake()  # it would wait for an hour
         await passes(1)
         assert await small.store.settled_work(10) == {}
+
+    story(tell)
+
+
+def test_the_work_of_a_parked_job_is_retried_only_if_stopped_jobs_are_included():
+    async def tell(small):
+        job = await small.job("remind", on_failure=OnFailure(park_after=1))
+        small.script["remind", "work"] = [(0, FAILED), (0, DONE)]
+        await runs.trigger(small.services, job, given=RunInput(data=1))
+        await small.ended(job)
+        [job] = await small.store.get_jobs([job.id])
+        assert job.enabled
+        assert job.parked
+
+        handled = await failed_work.retry(small.services, LOCAL, ALL, Cursor(small.clock.now_us()))
+        assert (handled.amount, handled.left_out) == (0, {"stopped": 1})
+        assert await retry_all(small, include=["stopped"]) == 1
+        assert [run.state for run in await small.ended(job, 2)] == ["failed", "succeeded"]
+
+    story(tell)
+
+
+def test_work_that_fails_again_during_a_pass_waits_for_the_next_pass():
+    async def tell(small):
+        job = await small.job("remind")
+        small.script["remind", "work"] = [(1, FAILED)]
+        await runs.trigger(small.services, job, given=RunInput(data=1))
+        await small.ended(job)
+        cursor = Cursor(small.clock.now_us())
+        assert (await failed_work.retry(small.services, LOCAL, ALL, cursor)).amount == 1
+        await small.ended(job, 2)
+
+        # A client repeats its request with the same cursor, for example after a lost response.
+        assert (await failed_work.retry(small.services, LOCAL, ALL, cursor)).amount == 0
+        assert await retry_all(small) == 1
 
     story(tell)
 
