@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from msgspec.structs import replace
 
 from everbell.domain.errors import LimitError, UserError
@@ -16,9 +18,24 @@ from everbell.usecases.projects import projects
 
 DAY_US = 86_400 * US
 DEFAULT_US = 7 * DAY_US
+"""The length of the period if the filter has no first time."""
 MAX_S = 25.0
+"""The time limit for adding up the runs of both periods."""
 JOBS_AT_ONCE = 100
+"""How many jobs one query reads."""
 _NARROW = "choose a shorter period, or one project"
+
+
+class _Rank(NamedTuple):
+    """The sort key of a row: the highest figure first, rows without one last, then by name.
+
+    The figure is the number that the report is ordered by, such as the CPU time (``ORDERS``).
+    """
+
+    lacks_figure: bool
+    negated_figure: float
+    folded_name: str
+    job_id: int
 
 
 async def compare(
@@ -29,19 +46,24 @@ async def compare(
     Raises ForbiddenError, UserError, and LimitError above MAX_JOBS or after MAX_S.
     """
     actor.require("read")
-    now_us, until_s = services.clock.now_us(), services.clock.monotonic() + MAX_S
+    now_us = services.clock.now_us()
+    until_s = services.clock.monotonic() + MAX_S
     end_us = now_us if where.to_us is None else min(where.to_us, now_us)
     start_us = end_us - DEFAULT_US if where.from_us is None else where.from_us
     if not 0 <= start_us < end_us:
         raise UserError("the period must begin in the past, after 1970 and before it ends")
-    before_us = max(2 * start_us - end_us, 0)
-    sums, earlier = [
-        await _sums(services, actor, replace(where, from_us=first_us, to_us=next_us - 1), until_s)
-        for first_us, next_us in ((start_us, end_us), (before_us, start_us))
-    ]
-    _check_count(len(job_ids := sorted({*sums, *earlier})))
-    kept_us = now_us - int(services.settings.engine.history_days * DAY_US)
-    ranked = []
+    # The period before has the same length, and ends where this one starts.
+    length_us = end_us - start_us
+    before_us = max(start_us - length_us, 0)
+    in_period = replace(where, from_us=start_us, to_us=end_us - 1)
+    in_period_before = replace(where, from_us=before_us, to_us=start_us - 1)
+    sums = await _sums(services, actor, in_period, until_s)
+    sums_before = await _sums(services, actor, in_period_before, until_s)
+    job_ids = sorted({*sums, *sums_before})
+    _check_count(len(job_ids))
+
+    history_start_us = now_us - int(services.settings.engine.history_days * DAY_US)
+    rows: dict[_Rank, ReportRowOut] = {}
     project_names: dict[int, str] = {}
     for first in range(0, len(job_ids), JOBS_AT_ONCE):
         jobs = await services.store.get_jobs(job_ids[first : first + JOBS_AT_ONCE])
@@ -49,30 +71,39 @@ async def compare(
         for project in (await projects.by_ids(services, unnamed)).values():
             project_names[project.id] = project.name
         for job in jobs:
-            period, before = sums.get(job.id, RunSums()), earlier.get(job.id, RunSums())
-            known_us, figure = max(kept_us, job.created_us), ORDERS[order](period, before)
-            row = ReportRowOut(
+            period = sums.get(job.id, RunSums())
+            before = sums_before.get(job.id, RunSums())
+            figure = ORDERS[order](period, before)
+            rank = _Rank(
+                lacks_figure=figure is None,
+                negated_figure=-(figure or 0),
+                folded_name=job.name.casefold(),
+                job_id=job.id,
+            )
+            # A period is partial if it starts before the history does, or before the job existed.
+            known_since_us = max(history_start_us, job.created_us)
+            rows[rank] = ReportRowOut(
                 id=job.id,
                 name=job.name,
                 project_id=job.project_id,
                 project=project_names.get(job.project_id, ""),
-                period=_figures(period, is_partial=start_us < known_us),
-                before=_figures(before, is_partial=before_us < known_us),
+                period=_figures(period, is_partial=start_us < known_since_us),
+                before=_figures(before, is_partial=before_us < known_since_us),
                 slower_percent=slower_percent(period, before),
             )
-            ranked.append((figure is None, -(figure or 0), job.name.casefold(), job.id, row))
     return ReportOut(
         start=iso(start_us),
         end=iso(end_us),
         before_start=iso(before_us),
-        total=len(ranked),
-        jobs=tuple(entry[-1] for entry in sorted(ranked)[:limit]),
+        total=len(rows),
+        jobs=tuple(rows[rank] for rank in sorted(rows)[:limit]),
     )
 
 
 async def _sums(
     services: Services, actor: Actor, where: RunFilter, until_s: float
 ) -> dict[int, RunSums]:
+    """Add up the runs by job id. Raises LimitError after the monotonic time ``until_s``."""
     sums: dict[int, RunSums] = {}
 
     async def read(part: RunFilter) -> int:
