@@ -15,7 +15,7 @@ from everbell.usecases.context import Actor, Services
 
 UNCOUNTED = "more jobs may match than page.total says; the pages in the order of ids have all"
 FINISHED_COUNTED = 2000
-"""Whether a job has finished takes a look at its runs, so a count stops after this many."""
+"""Deciding whether a job has finished needs a query of its runs, so the count stops here."""
 
 
 def counted(where: JobFilter, page: Page) -> Page:
@@ -25,7 +25,14 @@ def counted(where: JobFilter, page: Page) -> Page:
 
 
 class JobPage(NamedTuple):
-    """Jobs, and the ``total`` from the page's ``after`` on. The next page follows the last key."""
+    """One page of a list of jobs.
+
+    ``total`` counts the matching jobs from the page's ``after`` on. ``is_count_cut`` says that the
+    count stopped early, so more jobs may match.
+
+    ``keys`` are the sort keys of the jobs, and the next page starts after the last key. If the page
+    ends where the search for failing jobs stopped, the only key is that position.
+    """
 
     jobs: list[Job]
     total: int
@@ -33,28 +40,55 @@ class JobPage(NamedTuple):
     is_count_cut: bool
 
 
+class _Examined(NamedTuple):
+    """The result of checking one batch of suspects, which are jobs that may have a problem.
+
+    ``stopped_at_id`` is the id of the batch's last job if more suspects may follow, otherwise 0.
+    """
+
+    failing_ids: tuple[int, ...]
+    stopped_at_id: int
+
+
 async def read(services: Services, actor: Actor, where: JobFilter, page: Page) -> JobPage:
     """Return a page of the actor's jobs. Raises ForbiddenError."""
     actor.require("read")
     where = replace(where, project_ids=actor.project_ids or where.project_ids)
-    by_id, examined_until = where.order == "id", 0
+    is_by_id = where.order == "id"
+    stopped_at_id = 0
     if where.failing:
-        examiner = Examiner(services.store, services.clock.now_us())
-        suspects, examined_until = await examiner.suspects(where.project_ids)
-        after = page.after_id if by_id else 0
-        if 0 < examined_until <= after:
-            suspects, examined_until = await examiner.suspects(where.project_ids, after)
-        needy = [job.id for job in suspects if job.id > after and await examiner.problems(job)]
-        where = replace(where, also_failing=tuple(needy))
+        examined = await _examine_suspects(services, where, page.after_id if is_by_id else 0)
+        where = replace(where, also_failing=examined.failing_ids)
+        stopped_at_id = examined.stopped_at_id
+    has_unexamined_jobs = stopped_at_id != 0
+
     # One job more, because the count is a separate query, and may be outdated.
     wanted = replace(counted(where, page), limit=page.limit + 1, max_bytes=PAGE_BYTES)
     jobs, total = await services.store.list_jobs(where, wanted)
-    total = max(total, page.offset + len(jobs)) if jobs else total
+    if jobs:
+        total = max(total, page.offset + len(jobs))
     jobs = jobs[: page.limit]
     keys = [sort_key(job, where.order) for job in jobs]
-    if examined_until and by_id and not page.offset:
-        # The page ends with the examined jobs, and the next page examines more.
-        if len(jobs) >= total or (jobs and jobs[-1].id > examined_until):
-            jobs, keys = [job for job in jobs if job.id <= examined_until], [(examined_until,)]
+
+    if has_unexamined_jobs and is_by_id and not page.offset:
+        is_last_page = len(jobs) >= total
+        passes_examined_jobs = bool(jobs) and jobs[-1].id > stopped_at_id
+        if is_last_page or passes_examined_jobs:
+            # The page ends with the examined jobs, and the next page examines more.
+            jobs = [job for job in jobs if job.id <= stopped_at_id]
+            keys = [(stopped_at_id,)]
+        # Only a total above the page's length tells the caller that there is a next page.
         total = max(total, len(jobs) + 1)
-    return JobPage(jobs, total, keys, bool(examined_until) or total == wanted.most_counted)
+    is_count_cut = has_unexamined_jobs or total == wanted.most_counted
+    return JobPage(jobs, total, keys, is_count_cut)
+
+
+async def _examine_suspects(services: Services, where: JobFilter, after_id: int) -> _Examined:
+    """Find the suspects with an id above ``after_id`` that have a problem, in one batch."""
+    examiner = Examiner(services.store, services.clock.now_us())
+    suspects, stopped_at_id = await examiner.suspects(where.project_ids)
+    if 0 < stopped_at_id <= after_id:
+        # Earlier pages have covered the whole first batch.
+        suspects, stopped_at_id = await examiner.suspects(where.project_ids, after_id)
+    failing_ids = [job.id for job in suspects if job.id > after_id and await examiner.problems(job)]
+    return _Examined(tuple(failing_ids), stopped_at_id)
