@@ -1,4 +1,8 @@
-"""The versions of a job: who stored each, what it changed, and bringing an earlier one back."""
+"""The versions of a job: who stored each, what it changed, and bringing an earlier one back.
+
+A job's *work* is its action, check and data. The work of earlier versions is stored separately
+(``earlier_actions``), and only for the latest changes. A *whole* definition includes the work.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +27,16 @@ from everbell.usecases.rights import control
 AUDITED_US = 60 * US
 """The audit entry of a change is at most this much later than its version."""
 _ENTRIES = 500
+"""How many of a job's latest audit entries are searched for the authors of its versions."""
 _NO_VERSION = frozenset({"job.erase_actions"})
+"""Audited operations on a job that store no version."""
 
 
 class Version(NamedTuple):
-    """A version, and how it differs from the one before. ``is_switched``: in ``enabled``."""
+    """A version, and how it differs from the one before.
+
+    ``is_switched``: this version enabled or disabled the job.
+    """
 
     stored: JobVersion
     fields: tuple[FieldChange, ...]
@@ -36,8 +45,8 @@ class Version(NamedTuple):
 
 async def history(services: Services, actor: Actor, job: Job, limit: int) -> list[Version]:
     """Return a job's latest versions without actions, newest first. Raises ForbiddenError."""
-    found = await entries(services, actor, job, limit, actions=False)
-    return [Version(it.stored, it.fields, it.is_switched) for it in found]
+    latest = await entries(services, actor, job, limit, actions=False)
+    return [Version(entry.stored, entry.fields, entry.is_switched) for entry in latest]
 
 
 async def restore(
@@ -66,10 +75,13 @@ async def restore(
 class Entry(NamedTuple):
     """A version, and how it differs from the one before, which has the number ``before``.
 
-    ``by_key``: ``who`` is the name of an API key, which may equal that of a person.
-    ``is_switched``: it differs in ``enabled``. ``has_action``: its action can be restored.
-    ``is_whole``: ``fields`` covers the action, the check and the data too. ``hides_work``: it
-    doesn't, although they have changed.
+    - ``is_switched``: this version enabled or disabled the job.
+    - ``who``: the author of this version; "" = unknown.
+    - ``by_key``: ``who`` is the name of an API key, which may equal that of a person.
+    - ``has_action``: the action of this version can be restored.
+    - ``is_whole``: the work of both versions is available, so ``fields`` includes its changes.
+    - ``hides_work``: this version changed the work, but ``fields`` doesn't show how. For example,
+      the command was edited, and the actor isn't allowed to see the earlier command.
     """
 
     stored: JobVersion
@@ -94,36 +106,49 @@ async def entries(
     actor.require("read")
     if not actor.sees(job.project_id):
         raise missing("job", job.id)
-    found = await services.store.job_versions(job.id)
-    newer = sum(0 < before <= stored.version for stored in found)
-    found = found[-limit - newer - 1 :]
-    kept = await services.store.earlier_actions(job.id) if actions else []
-    whole = (
-        await earlier_actions.whole_definitions(services, actor, job, kept, found)
-        if actions
-        else {}
-    )
-    replaced = {it.version for it in kept if it.key_id}
-    authors = await _authors(services, actor, job, found) if actions else {}
-    keys = await _keys_among(services, {it.credential_id for it in authors.values()})
+    versions = await services.store.job_versions(job.id)
+    # Versions from `before` on aren't listed, but `whole_definitions` needs all the latest ones.
+    newer_count = sum(0 < before <= stored.version for stored in versions)
+    # The oldest listed version is compared with one more.
+    versions = versions[-(limit + newer_count + 1) :]
+
+    whole: dict[int, Definition] = {}
+    authors: dict[int, AuditEntry] = {}
+    last_before_new_work: set[int] = set()
+    if actions:
+        records = await services.store.earlier_actions(job.id)
+        whole = await earlier_actions.whole_definitions(services, actor, job, records, versions)
+        # A record without a key only says that the action isn't known.
+        last_before_new_work = {record.version for record in records if record.key_id}
+        authors = await _authors(services, actor, job, versions)
+    api_key_ids = await _keys_among(services, {author.credential_id for author in authors.values()})
 
     def entry(new: JobVersion, old: JobVersion) -> Entry:
-        is_whole = {old.version, new.version} <= whole.keys()
-        pair = (whole[it.version] if is_whole else outline(it.definition) for it in (old, new))
+        is_whole = old.version in whole and new.version in whole
+        if is_whole:
+            fields = field_changes(whole[old.version], whole[new.version])
+        else:
+            fields = field_changes(outline(old.definition), outline(new.definition))
+        has_new_work = old is not new and old.version in last_before_new_work
+        author = authors.get(new.version)
         return Entry(
             new,
-            field_changes(*pair),
+            fields,
             is_switched=old.enabled != new.enabled,
             before=old.version,
-            who=author.who if (author := authors.get(new.version)) else "",
-            by_key=author is not None and author.credential_id in keys,
+            who=author.who if author else "",
+            by_key=author is not None and author.credential_id in api_key_ids,
             has_action=new.version in whole,
             is_whole=is_whole,
-            hides_work=not is_whole and old is not new and old.version in replaced,
+            hides_work=has_new_work and not is_whole,
         )
 
-    pairs = list(zip(found, [*found[:1], *found], strict=False))[: len(found) - newer][-limit:]
-    return await services.offload.run(lambda: [entry(*pair) for pair in reversed(pairs)])
+    # The first version has no predecessor, so it is compared with itself.
+    predecessors = versions[:1] + versions[:-1]
+    pairs = list(zip(versions, predecessors, strict=True))
+    older_pairs = pairs[: len(versions) - newer_count]
+    listed = older_pairs[-limit:]
+    return await services.offload.run(lambda: [entry(new, old) for new, old in reversed(listed)])
 
 
 async def _authors(
@@ -132,23 +157,26 @@ async def _authors(
     """Return who stored the versions, as far as the audit log still says."""
     where = AuditFilter(kind="job", target=str(job.id))
     listed = await services.store.list_audit(actor.project_ids, _ENTRIES, None, where)
-    left, found = [it for it in reversed(listed) if it.what not in _NO_VERSION], {}
-    for it in reversed(versions):
-        while left and left[-1].at_us >= it.since_us + AUDITED_US:
-            left.pop()
-        if left and left[-1].at_us >= it.since_us:
-            found[it.version] = left.pop()
-    return found
+    # Oldest first. Each version, from the newest back, takes the latest entry that fits its time.
+    unmatched = [entry for entry in reversed(listed) if entry.what not in _NO_VERSION]
+    authors = {}
+    for stored in reversed(versions):
+        while unmatched and unmatched[-1].at_us >= stored.since_us + AUDITED_US:
+            unmatched.pop()
+        if unmatched and unmatched[-1].at_us >= stored.since_us:
+            authors[stored.version] = unmatched.pop()
+    return authors
 
 
 async def _keys_among(services: Services, credential_ids: set[int]) -> set[int]:
     """Return the ids of API keys. Unlike sessions and people, they are never deleted."""
-    found = set()
-    for one in credential_ids - {0}:
+    key_ids = set()
+    for credential_id in credential_ids - {0}:
         with contextlib.suppress(NotFoundError):
-            if (await services.store.get_credential(one)).kind == "key":
-                found.add(one)
-    return found
+            credential = await services.store.get_credential(credential_id)
+            if credential.kind == "key":
+                key_ids.add(credential_id)
+    return key_ids
 
 
 async def restorable(
@@ -158,15 +186,16 @@ async def restorable(
     actor.require("write")
     if not actor.sees(job.project_id):
         raise missing("job", job.id)
-    found = [it for it in await services.store.job_versions(job.id) if it.version >= version]
-    if not found or found[0].version != version:
+    versions = await services.store.job_versions(job.id)
+    from_version = [stored for stored in versions if stored.version >= version]
+    if not from_version or from_version[0].version != version:
         hint = f"its versions are 1 to {job.version}"
         raise NotFoundError(f"job {job.name!r:.80} has no version {version}", hint=hint)
     if not with_action:
-        return found[0].definition
+        return from_version[0].definition
     await control.require(services.store, actor, [job])
-    kept = await services.store.earlier_actions(job.id)
-    whole = await earlier_actions.whole_definitions(services, actor, job, kept, found)
+    records = await services.store.earlier_actions(job.id)
+    whole = await earlier_actions.whole_definitions(services, actor, job, records, from_version)
     if version not in whole:
         raise ConflictError(
             f"the action of version {version} isn't known, or needs more rights than you have",
@@ -188,12 +217,16 @@ async def without_change(services: Services, actor: Actor, job: Job, version: in
     """
     await restorable(services, actor, job, version, with_action=False)
     versions = await services.store.job_versions(job.id)
-    found = [it for it in versions if it.version <= version][-2:]
-    kept = await services.store.earlier_actions(job.id)
-    whole = await earlier_actions.whole_definitions(services, actor, job, kept, versions)
-    is_whole = all(it.version in whole for it in found)
-    pair = [whole[it.version] if is_whole else outline(it.definition) for it in found]
-    return restored(job.definition, undone(job.definition, pair[0], pair[-1]), with_action=True)
+    # The version and its predecessor, or only the version if it is the first.
+    compared = [stored for stored in versions if stored.version <= version][-2:]
+    records = await services.store.earlier_actions(job.id)
+    whole = await earlier_actions.whole_definitions(services, actor, job, records, versions)
+    if all(stored.version in whole for stored in compared):
+        definitions = [whole[stored.version] for stored in compared]
+    else:
+        definitions = [outline(stored.definition) for stored in compared]
+    reverted = undone(job.definition, definitions[0], definitions[-1])
+    return restored(job.definition, reverted, with_action=True)
 
 
 async def undo(
