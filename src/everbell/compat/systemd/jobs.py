@@ -19,6 +19,7 @@ from everbell.domain.machines.machines import AT_BOOT
 MAX_CALENDARS = 50
 LATE_S = 300
 """How late a timer without ``Persistent=`` may run: enough for a restart of the node."""
+_MAX_INTERVAL_S = 1e10
 _FROM_TIMER = {
     "schedule",
     "timezone",
@@ -29,6 +30,7 @@ _FROM_TIMER = {
     "misfire",
     "enabled",
 }
+"""The fields of a job that a new import always takes from the timer and its service."""
 
 
 class Imported(NamedTuple):
@@ -46,7 +48,8 @@ class Imported(NamedTuple):
 def import_timer(name: str, manager: Manager, zone: str) -> Imported:
     """Return one job for a timer, or several if one schedule can't hold it. Raises NotImported."""
     units = manager.units
-    timer, stem = units.load(name), name.removesuffix(".timer")
+    timer = units.load(name)
+    stem = name.removesuffix(".timer")
     target = manager.expand(timer.last("Unit"), name) or f"{stem}.service"
     if not target.endswith(".service"):
         raise NotImported(f"it starts {target}, which is not a service")
@@ -54,15 +57,18 @@ def import_timer(name: str, manager: Manager, zone: str) -> Imported:
     service = Service(unit, manager)
     # systemd never repeats a run after a crash.
     body: dict[str, Any] = {"action": service.action(), "delivery": "at_most_once"}
-    tests = [manager.tests("Condition", it) for it in (timer, unit)]
-    if all(any("=|" in it for it in own) for own in tests):
+    timer_conditions = manager.tests("Condition", timer)
+    service_conditions = manager.tests("Condition", unit)
+    # One check tests both lists, so two groups of alternatives would merge into one.
+    if _has_alternatives(timer_conditions) and _has_alternatives(service_conditions):
         raise NotImported("both the timer and its service have conditions with `|`")
-    if tests[0]:
+    if timer_conditions:
         service.warnings.append("the timer's conditions are tested before each run, not only once")
-    if any(tests):
-        body["check"] = conditions.check_of([*tests[0], *tests[1]], PATH)
-    descriptions = [manager.expand(it.last("Description"), it.name) for it in (unit, timer)]
-    body |= {"description": descriptions[0] or descriptions[1]}
+    if timer_conditions or service_conditions:
+        body["check"] = conditions.check_of([*timer_conditions, *service_conditions], PATH)
+    service_description = manager.expand(unit.last("Description"), unit.name)
+    timer_description = manager.expand(timer.last("Description"), timer.name)
+    body["description"] = service_description or timer_description
     if timeout_s := service.timeout_s():
         body["timeout"] = timeout_s
     if service.codes and body["action"]["kind"] == "command":
@@ -72,26 +78,32 @@ def import_timer(name: str, manager: Manager, zone: str) -> Imported:
     if len(schedules) > 1:
         warnings.append(f"it needs {len(schedules)} jobs, which can run at the same time")
     # `@` separates a job from its machine.
-    names = [stem.replace("@", "-") + (f"-{n + 1}" if n else "") for n in range(len(schedules))]
-    bodies = [
-        {"name": own, **copy.deepcopy(body), **when}
-        for own, when in zip(names, schedules, strict=True)
-    ]
+    base_name = stem.replace("@", "-")
+    bodies = []
+    for number, schedule in enumerate(schedules, start=1):
+        job_name = base_name if number == 1 else f"{base_name}-{number}"
+        bodies.append({"name": job_name, **copy.deepcopy(body), **schedule})
     differences = dict.fromkeys([*warnings, *left_out(timer), *left_out(unit)])
     return Imported(bodies, list(differences), target)
 
 
+def _has_alternatives(unit_conditions: list[str]) -> bool:
+    """Return whether a unit has conditions with ``|``, of which only one has to be true."""
+    return any("=|" in condition for condition in unit_conditions)
+
+
 def with_additions(body: dict[str, Any], job: dict[str, Any]) -> dict[str, Any]:
     """Return a timer's body with the other fields of its stored job, which has no defaults."""
-    kept = {name: value for name, value in job.items() if name not in _FROM_TIMER}
-    if (check := kept.pop("check", None)) and not conditions.tested_by(check):
-        body = body | {"check": check}  # a person's own
+    additions = {name: value for name, value in job.items() if name not in _FROM_TIMER}
+    check = additions.pop("check", None)
+    if check and not conditions.tested_by(check):
+        body = body | {"check": check}  # a person wrote this check, not an earlier import
     if "expect" in body:
-        body = body | {"expect": kept.get("expect", {}) | body["expect"]}
-    tags = [it for it in job.get("tags", ()) if it != AT_BOOT]
+        body = body | {"expect": additions.get("expect", {}) | body["expect"]}
+    tags = [tag for tag in job.get("tags", ()) if tag != AT_BOOT]
     # Lists of weekdays come from the timer, and dates from people.
-    dates = [it for it in job.get("exclude", ()) if not is_weekdays(it)]
-    return (kept | body) | {
+    dates = [exclusion for exclusion in job.get("exclude", ()) if not is_weekdays(exclusion)]
+    return (additions | body) | {
         "tags": [*body.get("tags", ()), *tags],
         "exclude": [*body.get("exclude", ()), *dates],
         "delivery": job.get("delivery", "at_least_once"),
@@ -100,41 +112,69 @@ def with_additions(body: dict[str, Any], job: dict[str, Any]) -> dict[str, Any]:
 
 def _schedules(timer: Unit, zone: str, warnings: list[str]) -> list[dict[str, Any]]:
     """Return the fields that say when each job runs."""
+    schedules = _calendar_schedules(timer, zone, warnings)
+    schedules += _interval_schedules(timer, zone, warnings)
+    boot_keys = [key for key in ("OnBootSec", "OnStartupSec", "OnActiveSec") if timer.all(key)]
+    if boot_keys:
+        if not schedules:
+            schedules.append({"schedule": None, "timezone": zone})
+        schedules[0]["tags"] = [AT_BOOT]
+        warnings.append(f"{boot_keys[0]}= becomes a run at each boot, without the delay")
+    if not schedules:
+        unknown = ", ".join(f"{key}=" for key in timer.unread() if key.startswith("On"))
+        more = f"; not understood: {unknown}" if unknown else ""
+        raise NotImported(f"it has no OnCalendar= or other time{more}")
+    _add_jitter(timer, schedules, warnings)
+    return schedules
+
+
+def _calendar_schedules(timer: Unit, zone: str, warnings: list[str]) -> list[dict[str, Any]]:
+    """Return the schedules for the timer's ``OnCalendar=`` settings."""
     calendars = timer.all("OnCalendar")
     if len(calendars) > MAX_CALENDARS:
         raise NotImported(f"it has more than {MAX_CALENDARS} OnCalendar= settings, the limit")
     is_persistent = syntax.is_true(timer.last("Persistent"))
-    found: list[dict[str, Any]] = []
-    for it in translate(calendars, zone):
-        found.append({"schedule": it.schedule, "timezone": it.timezone, "exclude": it.exclude})
-        if it.exclude:
-            warnings.append(f"its weekdays are kept by the exclusion {' '.join(it.exclude)}")
-        found[-1] |= {"dst": {"gap": "skip"}} | (
-            {} if is_persistent else {"misfire": {"window": LATE_S}}
-        )
-    spans = {key: timer.all(key) for key in ("OnUnitActiveSec", "OnUnitInactiveSec")}
-    intervals = [span for given in spans.values() for span in map(syntax.seconds, given) if span]
-    if intervals:  # each run restarts all of them, so only the shortest one ever ends
-        found.append(
-            {"schedule": every(timedelta(seconds=min(*intervals, 1e10))), "timezone": zone}
-        )
-        if spans["OnUnitInactiveSec"]:
-            warnings.append("OnUnitInactiveSec= now counts from the start of a run, not its end")
-    starts = [key for key in ("OnBootSec", "OnStartupSec", "OnActiveSec") if timer.all(key)]
-    if starts:
-        found = found or [{"schedule": None, "timezone": zone}]
-        found[0]["tags"] = [AT_BOOT]
-        warnings.append(f"{starts[0]}= becomes a run at each boot, without the delay")
-    if not found:
-        unknown = ", ".join(f"{key}=" for key in timer.unread() if key.startswith("On"))
-        more = f"; not understood: {unknown}" if unknown else ""
-        raise NotImported(f"it has no OnCalendar= or other time{more}")
-    if jitter_s := syntax.seconds(timer.last("RandomizedDelaySec") or "0"):
-        if jitter_s > DAY_S:
-            warnings.append("RandomizedDelaySec= is shortened to one day")
-        for one in found:
-            if one.get("exclude"):
-                warnings.append("RandomizedDelaySec= is left out: it could change the weekday")
-            else:
-                one["jitter"] = min(jitter_s, DAY_S)
-    return found
+    schedules = []
+    for calendar in translate(calendars, zone):
+        fields: dict[str, Any] = {
+            "schedule": calendar.schedule,
+            "timezone": calendar.timezone,
+            "exclude": calendar.exclude,
+            "dst": {"gap": "skip"},
+        }
+        if not is_persistent:
+            fields["misfire"] = {"window": LATE_S}
+        if calendar.exclude:
+            warnings.append(f"its weekdays are kept by the exclusion {' '.join(calendar.exclude)}")
+        schedules.append(fields)
+    return schedules
+
+
+def _interval_schedules(timer: Unit, zone: str, warnings: list[str]) -> list[dict[str, Any]]:
+    """Return one schedule for all the intervals of a timer, or none if it has no interval."""
+    after_start = timer.all("OnUnitActiveSec")
+    after_end = timer.all("OnUnitInactiveSec")
+    spans_s = [syntax.seconds(span) for span in (*after_start, *after_end)]
+    intervals_s = [span_s for span_s in spans_s if span_s]
+    if not intervals_s:
+        return []
+    # Each run restarts all intervals, so only the shortest one ever ends.
+    shortest_s = min(*intervals_s, _MAX_INTERVAL_S)
+    schedule = every(timedelta(seconds=shortest_s))
+    if after_end:
+        warnings.append("OnUnitInactiveSec= now counts from the start of a run, not its end")
+    return [{"schedule": schedule, "timezone": zone}]
+
+
+def _add_jitter(timer: Unit, schedules: list[dict[str, Any]], warnings: list[str]) -> None:
+    """Add the timer's ``RandomizedDelaySec=`` to the schedules."""
+    jitter_s = syntax.seconds(timer.last("RandomizedDelaySec") or "0")
+    if not jitter_s:
+        return
+    if jitter_s > DAY_S:
+        warnings.append("RandomizedDelaySec= is shortened to one day")
+    for fields in schedules:
+        if fields.get("exclude"):
+            warnings.append("RandomizedDelaySec= is left out: it could change the weekday")
+        else:
+            fields["jitter"] = min(jitter_s, DAY_S)
