@@ -45,8 +45,17 @@ class _Active(NamedTuple):
     end_us: int
 
 
+class _Queued(NamedTuple):
+    slot_us: int
+    trigger: Trigger
+
+
 class OutageSimulation:
-    """Simulates one job during outages; use one object per job. ``complete`` False = cut off."""
+    """Simulates one job during outages. Use one object per job.
+
+    Every run lasts ``takes_us``. The clock jumps from one step to the next: a step is a time at
+    which the planner is called. ``complete`` is False if the simulation stopped at ``STEPS_MAX``.
+    """
 
     def __init__(
         self, definition: Definition, schedule: Schedule, limits: PlannerOptions, takes_us: int
@@ -55,49 +64,52 @@ class OutageSimulation:
         self._schedule = schedule
         self._limits = limits
         self._takes_us = takes_us
-        most = None if definition.overlap == "allow" else max(definition.max_running, 1)
-        self._max_active = most
+        self._max_active = None if definition.overlap == "allow" else max(definition.max_running, 1)
+        # The next slot that the planner has to decide; None = the schedule has ended.
         self._cursor: int | None = None
         self._active: list[_Active] = []
-        self._queue: list[tuple[int, Trigger]] = []
-        self._wait_us: int | None = None
+        self._queue: list[_Queued] = []
+        # Set if the next slot can't be decided ahead of time: when to call the planner again.
+        self._postponed_until_us: int | None = None
         self.outcomes: list[SimulatedSlot] = []
         self.complete = True
 
     def run(self, outages: Sequence[Outage]) -> list[SimulatedSlot]:
         """Return the outcomes from the last slot before the first outage to the first one after."""
-        first, end = outages[0].from_us, outages[-1].to_us
-        before = self._schedule.previous_us(first)
-        begin = first - 1 if before is None else before
-        self._cursor = self._schedule.next_us(begin - 1)
-        now = begin - self._limits.look_ahead_us
-        settled = self._schedule.next_us(end)
+        first_outage_us = outages[0].from_us
+        slot_before_us = self._schedule.previous_us(first_outage_us)
+        begin_us = first_outage_us - 1 if slot_before_us is None else slot_before_us
+        self._cursor = self._schedule.next_us(begin_us - 1)
+        now_us = begin_us - self._limits.look_ahead_us
+        slot_after_us = self._schedule.next_us(outages[-1].to_us)
         for _ in range(STEPS_MAX):
-            step = self._next_step(now)
-            if step is None or (step > now and self._is_over(step, settled)):
+            step_us = self._next_step(now_us)
+            if step_us is None or (step_us > now_us and self._is_over(step_us, slot_after_us)):
                 return self._in_order()
-            now = self._next_uptime(max(step, now), outages)
-            self._finish(now)
-            self._start_queued(now)
-            self._decide(now, outages)
+            now_us = self._next_uptime(max(step_us, now_us), outages)
+            self._finish(now_us)
+            self._start_queued(now_us)
+            self._decide(now_us, outages)
         self.complete = False
         return self._in_order()
 
     def _in_order(self) -> list[SimulatedSlot]:
         return sorted(self.outcomes, key=lambda fate: (fate.slot_us, fate.at_us or 0))
 
-    def _is_over(self, step_us: int, settled_us: int | None) -> bool:
-        """Return whether the outages have no more effect."""
-        if self._queue or settled_us is None:
+    def _is_over(self, step_us: int, slot_after_us: int | None) -> bool:
+        """Return whether the queue is empty and the first slot after the outages has passed."""
+        if self._queue or slot_after_us is None:
             return False
-        return step_us > settled_us and (self._cursor is None or self._cursor > settled_us)
+        return step_us > slot_after_us and (self._cursor is None or self._cursor > slot_after_us)
 
     def _next_step(self, now_us: int) -> int | None:
-        steps = [one.end_us for one in self._active if one.end_us > now_us]
-        if not self._queue and self._wait_us is None:
-            steps.clear()
-        if self._wait_us is not None:
-            steps.append(max(self._wait_us, now_us))
+        """Return the next time at which something can happen; None = nothing is left to do."""
+        steps = []
+        # The end of a run matters only if a queued run or a postponed slot waits for it.
+        if self._queue or self._postponed_until_us is not None:
+            steps = [run.end_us for run in self._active if run.end_us > now_us]
+        if self._postponed_until_us is not None:
+            steps.append(max(self._postponed_until_us, now_us))
         elif self._cursor is not None:
             steps.append(self._cursor - self._limits.look_ahead_us)
         if self._queue and not steps:
@@ -115,29 +127,30 @@ class OutageSimulation:
         return now_us
 
     def _interrupt(self, outage: Outage) -> None:
-        for one in list(self._active):
-            started = one.end_us - self._takes_us
-            if not (started < outage.from_us < one.end_us):
+        """Lose or repeat the runs that were active when an outage began."""
+        for run in list(self._active):
+            started_us = run.end_us - self._takes_us
+            if not (started_us < outage.from_us < run.end_us):
                 continue
-            self._active.remove(one)
+            self._active.remove(run)
             if self._definition.delivery == "at_most_once":
                 self.outcomes.append(
-                    SimulatedSlot(slot_us=one.slot_us, what="lost", reason="node_died")
+                    SimulatedSlot(slot_us=run.slot_us, what="lost", reason="node_died")
                 )
                 continue
-            again = outage.to_us
-            self._active.append(_Active(one.slot_us, again + self._takes_us))
+            again_us = outage.to_us
+            self._active.append(_Active(run.slot_us, again_us + self._takes_us))
             self.outcomes.append(
-                SimulatedSlot(slot_us=one.slot_us, what="again", at_us=again, reason="node_died")
+                SimulatedSlot(slot_us=run.slot_us, what="again", at_us=again_us, reason="node_died")
             )
 
     def _finish(self, now_us: int) -> None:
-        self._active = [one for one in self._active if one.end_us > now_us]
+        self._active = [run for run in self._active if run.end_us > now_us]
 
     def _start_queued(self, now_us: int) -> None:
         while self._queue and (self._max_active is None or len(self._active) < self._max_active):
-            slot, trigger = self._queue.pop(0)
-            self._start(slot, trigger, now_us)
+            queued = self._queue.pop(0)
+            self._start(queued.slot_us, queued.trigger, now_us)
 
     def _start(self, slot_us: int, trigger: Trigger, at_us: int) -> None:
         late = at_us - slot_us > self._limits.grace_us
@@ -148,14 +161,16 @@ class OutageSimulation:
         self.outcomes.append(SimulatedSlot(slot_us=slot_us, what=what, at_us=at_us))
 
     def _decide(self, now_us: int, outages: Sequence[Outage]) -> None:
-        self._wait_us = None
+        """Call the planner if the next slot is near enough, and apply its decision."""
+        self._postponed_until_us = None
         cursor = self._cursor
-        # A node doesn't claim slots after its last moment.
-        room = [one.from_us - now_us - 1 for one in outages if one.from_us > now_us]
-        ahead = max(min([self._limits.look_ahead_us, *room]), 0)
-        if cursor is None or cursor > now_us + ahead:
-            if cursor is not None and cursor <= now_us + self._limits.look_ahead_us:
-                self._wait_us = cursor
+        if cursor is None:
+            return
+        look_ahead_us = self._look_ahead_us(now_us, outages)
+        if cursor > now_us + look_ahead_us:
+            if cursor <= now_us + self._limits.look_ahead_us:
+                # Only the coming outage keeps the node from claiming this slot now.
+                self._postponed_until_us = cursor
             return
         due = DueJob(
             id=0,
@@ -165,19 +180,29 @@ class OutageSimulation:
             active=len(self._active),
             queued=len(self._queue),
         )
-        limits = replace(self._limits, look_ahead_us=ahead)
-        made = plan(due, replace(self._definition, needs=None), self._schedule, now_us, limits)
-        self._wait_us = made.wait_until_us
-        if made.decision is not None:
-            self._apply_decision(made.decision, now_us)
-        if made.replace:
+        limits = replace(self._limits, look_ahead_us=look_ahead_us)
+        definition = replace(self._definition, needs=None)
+        planned = plan(due, definition, self._schedule, now_us, limits)
+        self._postponed_until_us = planned.wait_until_us
+        if planned.decision is not None:
+            self._apply_decision(planned.decision, now_us)
+        if planned.replace:
             self._replace()
         self._start_queued(now_us)
+
+    def _look_ahead_us(self, now_us: int, outages: Sequence[Outage]) -> int:
+        """Return how far ahead a node claims slots: never beyond its last moment of uptime."""
+        look_ahead_us = self._limits.look_ahead_us
+        for outage in outages:
+            if outage.from_us > now_us:
+                uptime_left_us = outage.from_us - now_us - 1
+                look_ahead_us = min(look_ahead_us, uptime_left_us)
+        return max(look_ahead_us, 0)
 
     def _apply_decision(self, decision: Decision, now_us: int) -> None:
         for mark in decision.marks:
             if mark.state == "queued":
-                self._queue.append((mark.slot_us, mark.trigger))
+                self._queue.append(_Queued(mark.slot_us, mark.trigger))
                 continue
             self.outcomes.append(
                 SimulatedSlot(
@@ -194,10 +219,10 @@ class OutageSimulation:
 
     def _replace(self) -> None:
         """Apply the overlap policy ``replace``: only the newest waiting run continues."""
-        gone = [one.slot_us for one in self._active]
-        gone += [slot for slot, _ in self._queue[:-1]]
+        cancelled = [run.slot_us for run in self._active]
+        cancelled += [queued.slot_us for queued in self._queue[:-1]]
         self._active.clear()
         del self._queue[:-1]
         self.outcomes += [
-            SimulatedSlot(slot_us=slot, what="cancelled", reason="replaced") for slot in gone
+            SimulatedSlot(slot_us=slot, what="cancelled", reason="replaced") for slot in cancelled
         ]
