@@ -45,11 +45,15 @@ async def run(
     timeout_s: float,
     given: tuple[asyncio.Event, OutputSink],
 ) -> Outcome:
-    """Call the function in a new interpreter with the node's environment and module path."""
+    """Call the function in a new interpreter with the node's environment and module path.
+
+    ``given`` holds the event that cancels the run, and the sink for its output. The child reads its
+    request from standard input, and writes its result or exception to a report file.
+    """
     cancel, sink = given
     with run_directory() as directory:
-        report = directory / "report"
-        order = {
+        report_path = directory / "report"
+        request = {
             "function": python_call.function.name.partition("#")[0],
             "args": python_call.args,
             "kwargs": python_call.kwargs,
@@ -59,7 +63,7 @@ async def run(
             "setup": python_call.program.child_setup,
             "hooks": hooks.names_of(python_call.program.hooks),
             "path": sys.path,
-            "report": str(report),
+            "report": str(report_path),
             "result_bytes": settings.python.result_bytes,
         }
         spawn = Spawn(
@@ -68,7 +72,7 @@ async def run(
             env={**os.environ, **python_call.program.child_environment, "PYTHONUNBUFFERED": "1"},
             cwd=None,
             user=None,
-            stdin=msgspec.json.encode(order),
+            stdin=msgspec.json.encode(request),
             leftovers=python_call.leftovers,
         )
         outcome = await runner.run(
@@ -79,13 +83,18 @@ async def run(
             holds=python_call.holds,
             kill=python_call.kill,
         )
-        return _merge(outcome, report, sink, 2 * settings.python.result_bytes + 262_144)
+        max_report_bytes = 2 * settings.python.result_bytes + 262_144
+        return _merge(outcome, report_path, sink, max_report_bytes)
 
 
-def _merge(outcome: Outcome, path: Path, sink: OutputSink, limit: int) -> Outcome:
+def _merge(outcome: Outcome, path: Path, sink: OutputSink, max_bytes: int) -> Outcome:
+    """Add the child's report to the outcome of its process, and write its result to the sink.
+
+    A report that is missing, invalid or longer than ``max_bytes`` is ignored.
+    """
     try:
         with path.open("rb") as file:
-            report = msgspec.json.decode(file.read(limit), type=Report)
+            report = msgspec.json.decode(file.read(max_bytes), type=Report)
     except (OSError, msgspec.DecodeError):
         return outcome
     if outcome.state == "failed" and report.error:
