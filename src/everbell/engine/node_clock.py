@@ -78,6 +78,7 @@ class NodeClock:
         self.is_compared = False
         self._bad_beats = BAD_BEATS - 1
         self._slow_beats = 0
+        # When the database's clock was seen to jump away from the node's; None = it wasn't.
         self._database_off_since_s: float | None = None
 
     def now_us(self) -> int:
@@ -95,11 +96,9 @@ class NodeClock:
     def certain_us(self) -> int:
         """Return the earliest time (us) that it can be, whatever happened to the clocks."""
         now_us = self.now_us()
-        return (
-            now_us
-            if self._earliest is None
-            else min(now_us, self._earliest.after(self.monotonic()))
-        )
+        if self._earliest is None:
+            return now_us
+        return min(now_us, self._earliest.after(self.monotonic()))
 
     def confirmed_us(self) -> int:
         """Return ``certain_us`` for nodes that start later; 0 = no time is confirmed."""
@@ -141,8 +140,9 @@ class NodeClock:
         if abs(off_s) <= self._tolerance_s:
             if self._differs_since_s is not None:
                 log.warning("clock: the machine's clock agrees with the node's again")
-                # Commands on this machine may have planned jobs by the wrong time.
-                self.times_set_back += self._differs_by_s > 0
+                if self._differs_by_s > 0:
+                    # Commands on this machine may have planned jobs by the wrong time.
+                    self.times_set_back += 1
                 self._differs_since_s = None
             self._current = _Instant(wall_us, at_s)
             if not self._confirmed and (at_s >= self._confirm_at_s or self.is_synchronized()):
@@ -150,8 +150,10 @@ class NodeClock:
             return
         since_s = self._differs_since_s
         if since_s is None or abs(off_s - self._differs_by_s) > self._tolerance_s:
-            is_new, since_s = since_s is None, at_s
-            self._differs_since_s, self._differs_by_s = at_s, off_s
+            is_new = since_s is None
+            since_s = at_s
+            self._differs_since_s = at_s
+            self._differs_by_s = off_s
             if is_new:
                 log.warning("clock: %s", self.difference())
         patience_s = CONFIRM_S if self._confirmed else UNCONFIRMED_S
@@ -162,11 +164,13 @@ class NodeClock:
 
     def _accept(self, wall_us: int, *, confirmed: bool) -> None:
         """Follow the machine's clock from now on."""
-        before, at_s = self._current, self.monotonic()
+        before = self._current
+        at_s = self.monotonic()
         self._current = _Instant(wall_us, at_s)
         self._differs_since_s = None
         step_s = (wall_us - before.after(at_s)) / US
-        self.times_set_back += step_s < 0
+        if step_s < 0:
+            self.times_set_back += 1
         self._earliest = self._earliest or before
         self._confirm_at_s = at_s + CONFIRM_S
         if confirmed:
@@ -178,7 +182,8 @@ class NodeClock:
 
     def confirm(self) -> None:
         """Trust the node's time: another clock agrees, or it ran for long enough."""
-        self._confirmed, self._earliest = True, None
+        self._confirmed = True
+        self._earliest = None
 
     def difference(self) -> str:
         """Return how the machine's clock differs from the node's time; "" = no difference."""
@@ -221,38 +226,68 @@ class NodeClock:
             self.offset_s = None if store_us is None else 0.0
             self.is_compared = True
             return
-        off_s = (store_us - self._current.after((begun_s + at_s) / 2)) / US
+
+        # The database read its clock during the request. Assume that it did so in the middle.
         lasted_s = at_s - begun_s
-        may_be_right = abs(off_s) - lasted_s / 2 <= self._max_offset_s
+        node_us = self._current.after((begun_s + at_s) / 2)
+        offset_s = (store_us - node_us) / US
+        may_be_right = self._is_within_limit(offset_s, lasted_s)
+
         self._slow_beats = self._slow_beats + 1 if lasted_s > SLOW_S else 0
         if may_be_right and 0 < self._slow_beats < SLOW_BEATS:
-            return
-        machine_off_s = off_s - (0.0 if self._differs_since_s is None else self._differs_by_s)
-        if not may_be_right and abs(machine_off_s) - lasted_s / 2 <= self._max_offset_s:
+            return  # too rough to confirm the clock, so wait for a faster request
+
+        if not may_be_right and self._is_within_limit(self._machine_offset_s(offset_s), lasted_s):
             # The machine's clock was set, and is right now.
             self._accept(self._clock.now_us(), confirmed=True)
-            off_s, may_be_right = 0.0, True
-        was_right = self.is_compared and not self.problem
-        jumped = self.offset_s is not None and abs(off_s - self.offset_s) > self._tolerance_s
-        self.offset_s, self.is_compared = off_s, True
+            offset_s = 0.0
+            may_be_right = True
+
         if may_be_right:
-            self.confirm()
-            self._database_off_since_s = None
-            self._bad_beats = 0
-            if self.problem:
-                log.warning("clock: right again")
-            self.problem = ""
-            return
-        if was_right and jumped and self._database_off_since_s is None:
+            self._on_agreement(offset_s)
+        else:
+            self._on_disagreement(offset_s, at_s)
+
+    def _is_within_limit(self, offset_s: float, lasted_s: float) -> bool:
+        """Return whether an offset may be allowed. It is exact to half the request's duration."""
+        return abs(offset_s) - lasted_s / 2 <= self._max_offset_s
+
+    def _machine_offset_s(self, offset_s: float) -> float:
+        """Convert the database's offset from the node's clock to that from the machine's clock."""
+        if self._differs_since_s is None:
+            return offset_s
+        return offset_s - self._differs_by_s
+
+    def _on_agreement(self, offset_s: float) -> None:
+        """Confirm the node's time, because the database's clock agrees with it."""
+        self.offset_s = offset_s
+        self.is_compared = True
+        self.confirm()
+        self._database_off_since_s = None
+        self._bad_beats = 0
+        if self.problem:
+            log.warning("clock: right again")
+        self.problem = ""
+
+    def _on_disagreement(self, offset_s: float, at_s: float) -> None:
+        """Set ``problem`` once ``BAD_BEATS`` heartbeats in a row have found the clock wrong.
+
+        If it was the database's clock that jumped, heartbeats don't count for ``CONFIRM_S``.
+        """
+        was_right = self.agrees_with_database()
+        has_jumped = self.offset_s is not None and abs(offset_s - self.offset_s) > self._tolerance_s
+        self.offset_s = offset_s
+        self.is_compared = True
+        if was_right and has_jumped and self._database_off_since_s is None:
             # The node's clock didn't jump, so the database's clock was set.
             self._database_off_since_s = at_s
-            log.warning("clock: the database's clock was set by %s", _text(off_s))
+            log.warning("clock: the database's clock was set by %s", _text(offset_s))
         if at_s - (self._database_off_since_s or -CONFIRM_S) < CONFIRM_S:
             return
         self._bad_beats += 1
         if self._bad_beats >= BAD_BEATS:
             problem = (
-                f"off by {-off_s:+.2f} s from the database's clock; set the clock (NTP),"
+                f"off by {-offset_s:+.2f} s from the database's clock; set the clock (NTP),"
                 f" or raise node.max_clock_offset ({self._max_offset_s:g})"
             )
             if not self.problem:
