@@ -1,4 +1,11 @@
-"""The lanes in which runs wait, and work that continues outside the ledger."""
+"""The lanes in which runs wait, and work that continues outside the ledger.
+
+- A *lane* is the runs of one project that call the same thing, such as all callbacks to one
+  destination. These runs wait together.
+- A lane is *blocked* on a node while that node can't start its runs, for example at a rate limit.
+- *Lingering work* continues on a node although its attempt has ended or its job was deleted. An
+  example is a thread that can't be killed.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +18,7 @@ from everbell.domain.runs.waiting import BlockedLane, Lingering
 
 
 class WaitingStore(Protocol):
-    """Part of the store.
+    """The part of the store that records lanes, why runs wait, and lingering work.
 
     - Blocked lanes and lingering work belong to a node. They are neither listed nor counted once
       that node is dead or has left, and ``prune_nodes`` deletes them.
