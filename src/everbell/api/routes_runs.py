@@ -12,6 +12,7 @@ from starlette.responses import Response, StreamingResponse
 from everbell.api.call import LIMIT, NAMED, PROJECT, Call, Endpoint, Param, answer, some_of
 from everbell.api.routes_jobs import project_ids
 from everbell.api.stream import follow, plain
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import NotFoundError, UserError
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey, State, Trigger
@@ -268,7 +269,7 @@ async def _job(call: Call, run: Run) -> Job | None:
 def _future(call: Call) -> bool | None:
     """Return the parameter. An older command line would take a future run as the latest one."""
     wanted = call.flag("future")
-    return False if wanted is None and call.format < future_runs.FORMAT else wanted
+    return False if wanted is None and call.format < Since.FUTURE_RUNS else wanted
 
 
 async def _filter(call: Call) -> RunFilter | None:

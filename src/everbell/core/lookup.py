@@ -6,14 +6,12 @@ from collections.abc import AsyncIterator, Iterable
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import Job
 from everbell.domain.records import name_scope
 from everbell.domain.remembered import Topic
 from everbell.ports.store import PAGE_BYTES, DefinitionStore, JobFilter, Page, Store
-
-KEEPS_ACTIONS = 2
-"""The first format whose nodes keep the earlier actions of jobs."""
 
 
 async def find_job(
@@ -57,7 +55,11 @@ async def nodes_without_history_until_us(store: Store, *, keep: bool = False) ->
     """
     name = "nodes_without_history_until"
     known = int(await store.meta(name) or 0)
-    old = (it for it in await store.list_nodes() if it.format < KEEPS_ACTIONS and not it.is_agent)
+    old = (
+        it
+        for it in await store.list_nodes()
+        if it.format < Since.EARLIER_ACTIONS and not it.is_agent
+    )
     until_us = max([known, *(it.lease_until_us for it in old)])
     if keep and until_us > known:
         await store.meta(name, str(until_us), overwrite=True)

@@ -8,17 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from everbell.domain.cluster.formats import only_newer_serve
+from everbell.domain.cluster.formats import Since, only_newer_serve
 from everbell.domain.errors import NotFoundError
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.keys import work_in_key
 from everbell.domain.runs.work import deciding_run, replacement_in_note, retried_in_note
 from everbell.ports.store import Store
 
-LINKS_RUNS = 4
-"""The first format whose nodes link retries, list failures and send the id of the work."""
-KNOWS_NEVER_RAN = 5
-"""The first format whose nodes leave slots that never ran out of a bulk retry."""
 UNLINKED_MAX = 1000
 """How many runs of earlier releases are read at once."""
 
@@ -89,7 +85,7 @@ async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
 
 async def may_list_slots(store: Store, now_us: int) -> bool:
     """Return whether slots that never ran may be listed: no node would send them unasked."""
-    return only_newer_serve(await store.current_nodes(), now_us, KNOWS_NEVER_RAN)
+    return only_newer_serve(await store.current_nodes(), now_us, Since.NEVER_RAN)
 
 
 async def _stored(store: Store, key: RunKey) -> Run | None:

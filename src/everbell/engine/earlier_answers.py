@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from everbell.core.secrets.answers import reseal_batch
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.secrets.answers import PLAIN
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
 
-FORMAT = 4
-"""The first format whose nodes read encrypted answers."""
 BATCH_PAUSE_S, POLL_S = 0.1, 10.0
 AGAIN_S = 86_400.0
 """An old backup may be restored into a cluster whose nodes keep running."""
@@ -29,7 +27,9 @@ class EarlierAnswers(Service):
 
     async def step(self) -> float:
         """Encrypt one batch."""
-        if older_nodes(await self._store.current_nodes(), self.clock.now_us(), FORMAT):
+        if older_nodes(
+            await self._store.current_nodes(), self.clock.now_us(), Since.ENCRYPTED_ANSWERS
+        ):
             return POLL_S
         count = await reseal_batch(self._store, self._keys, self._entropy, PLAIN)
         return BATCH_PAUSE_S if count else AGAIN_S

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from everbell.compat.earlier.jobs import BEFORE_1_0_KEY, with_earlier_leftovers
 from everbell.core.lookup import all_jobs
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.job import Job
 from everbell.engine.service import IDLE_S, Service
 from everbell.ports.clock import Clock
@@ -49,4 +49,5 @@ class EarlierJobs(Service):
         return POLL_S
 
     async def _is_upgrading(self) -> bool:
-        return bool(older_nodes(await self._store.current_nodes(), self.clock.now_us(), 1))
+        nodes = await self._store.current_nodes()
+        return bool(older_nodes(nodes, self.clock.now_us(), Since.PROCESS_RULES))

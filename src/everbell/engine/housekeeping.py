@@ -8,9 +8,10 @@ import math
 from collections.abc import Callable, Sequence
 
 from everbell.core.lookup import nodes_without_history_until_us
-from everbell.core.runs import LINKS_RUNS, link_earlier_runs
+from everbell.core.runs import link_earlier_runs
 from everbell.domain.agents.agents import is_session_id
 from everbell.domain.attempts.settle import Defaults, has_only_waited, recover
+from everbell.domain.cluster.formats import Since
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job
@@ -319,7 +320,9 @@ class Retention(Service):
         store = self._store
         if self._last_work is None:
             nodes = await store.list_nodes()  # also those that stopped within the last day
-            older = [node for node in nodes if node.format < LINKS_RUNS and not node.is_agent]
+            older = [
+                node for node in nodes if node.format < Since.LINKED_RUNS and not node.is_agent
+            ]
             self._has_unlinked_runs = any(node.state in LIVING for node in older)
             if older:
                 await link_earlier_runs(store)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from everbell.core.pipelines.needed import read_needs
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.planner import QUEUE_MAX
@@ -33,8 +33,6 @@ POLL_GAP_S = 1.0
 """Minimum time between two polls."""
 IDLE_PERIODS = 5
 """While no run waits and nothing happens on this node, it polls this many times less often."""
-REPLACED_FORMAT = 2
-"""The first format whose nodes let a later slot count for a missed one."""
 
 _Versions = dict[RunKey, int]
 """Waiting runs, each with the version of its job."""
@@ -160,6 +158,6 @@ class WaitingRuns(Service):
                 self._poll_at_s = min(self._poll_at_s, self.clock.monotonic() + self.period_s)
         # An older node that claimed one of these would let it give up at once.
         nodes = await self._store.current_nodes() if replaced else []
-        ready += [] if older_nodes(nodes, self.clock.now_us(), REPLACED_FORMAT) else replaced
+        ready += [] if older_nodes(nodes, self.clock.now_us(), Since.REPLACED_NEEDS) else replaced
         if ready and await self._store.advance(ready, self.clock.now_us()):
             self._on_advanced()

@@ -13,7 +13,7 @@ from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.health.health import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import AlertEvent, reports
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreConflict
 from everbell.domain.job import Job, compile_schedule
@@ -80,7 +80,7 @@ class Quarantine(Service):
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Keep searching beside older nodes: they quarantine a job without asking the others."""
-        if older_nodes(nodes, self.clock.now_us(), 1):
+        if older_nodes(nodes, self.clock.now_us(), Since.SHARED_QUARANTINE):
             self._searches_left = SEARCHES
 
     async def step(self) -> float:

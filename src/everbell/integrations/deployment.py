@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import NotFoundError, StoreError, UserError
 from everbell.domain.job import US, Job
 from everbell.domain.machines.machines import PROGRAM_LABEL, matches
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-ANNOUNCES_PROGRAM = 4
-"""The first format whose nodes say which program they run."""
 STARTING_US = 60 * US
 """How long after its start time a node may first appear in the database."""
 TOGETHER = 8
@@ -196,7 +195,7 @@ class Deployment:
         for node in sorted(nodes, key=lambda node: (node.started_us, node.id)):
             if node.is_agent:
                 continue
-            if node.format < ANNOUNCES_PROGRAM and "worker" in node.roles:
+            if node.format < Since.ANNOUNCED_PROGRAM and "worker" in node.roles:
                 peers.append((node, UNKNOWN))
             for label in node.labels:
                 if label.startswith(prefix):

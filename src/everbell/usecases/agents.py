@@ -22,6 +22,7 @@ from everbell.domain.agents.agents import (
     latest_sessions,
     unsupported_kind,
 )
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import (
     AuthenticationError,
     ConflictError,
@@ -77,13 +78,15 @@ async def add(
     if project is not None:
         project_id = (await projects.find(services, actor, project)).id
         # An older node would show the credential to the project, and copy other projects' jobs.
-        await require_format(services, actor, "an agent of one project", 1)
+        await require_format(services, actor, "an agent of one project", Since.PROJECT_AGENTS)
     if container_jobs is not None:
         for_labels = (await projects.find(services, actor, container_jobs)).id
         if project_id not in {None, for_labels}:
             message, hint = "is not the project of the agent", "give the same one"
             raise ValidationError.of(FieldProblem("/container_jobs", message, hint=hint))
-        await require_format(services, actor, "an agent with jobs from labels", 2)
+        await require_format(
+            services, actor, "an agent with jobs from labels", Since.JOBS_FROM_LABELS
+        )
         labels = (*labels, f"{CONTAINER_JOBS_LABEL}={for_labels}")
     store, now_us = services.store, services.clock.now_us()
     existing = await _credentials(store)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Literal, NamedTuple
 
 from everbell.core.runs import may_list_slots
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import (
     FieldProblem,
     ForbiddenError,
@@ -64,7 +65,7 @@ async def add(
         raise ValidationError.of(FieldProblem("/until", message))
     target_id = await _target(services, actor, scope, target, project)
     if pause_retries:
-        await require_format(services, actor, "a hold that pauses retries", 1)
+        await require_format(services, actor, "a hold that pauses retries", Since.PAUSED_RETRIES)
     hold = Hold(
         id=0,
         scope=scope,

@@ -6,6 +6,7 @@ import hashlib
 import math
 from typing import Literal, cast
 
+from everbell.domain.cluster.formats import Since
 from everbell.domain.job import (
     US,
     Action,
@@ -129,10 +130,6 @@ def settle(
     )
 
 
-STORES_STARTS_FORMAT = 5
-"""From this format on, a node stores the start of every run that has had a crash."""
-
-
 def stores_its_start(run: Run, definition: Definition) -> bool:
     """Return whether the start of a run is stored before its action begins.
 
@@ -148,7 +145,7 @@ def has_only_waited(run: Run, definition: Definition, node_format: int) -> bool:
     # A check begins before the start is stored, and may be what has crashed the node.
     if run.state != "claimed" or wants_check(definition, run):
         return False
-    if node_format < STORES_STARTS_FORMAT:
+    if node_format < Since.STORED_STARTS:
         return definition.delivery == "at_most_once"
     return stores_its_start(run, definition)
 

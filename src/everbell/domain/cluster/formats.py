@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -96,6 +96,63 @@ FIRST_AGENT_FORMAT = 1
 IN_EVERY_ANSWER = 1
 """The API shows the fields up to this format even at their defaults, as that release did."""
 
+
+class Since:
+    """What nodes can do, each with the first format that can. ``VERSIONS`` names their releases.
+
+    The fields and choices of jobs are in the tables above instead.
+    """
+
+    PROCESS_RULES: Final = 1
+    """They end the processes of a job as 1.0 does, so their new jobs aren't earlier jobs."""
+    PROJECT_AGENTS: Final = 1
+    """They know that an agent can belong to one project, and copy no other jobs for it."""
+    PAUSED_RETRIES: Final = 1
+    """They obey a hold that pauses retries."""
+    SHARED_QUARANTINE: Final = 1
+    """They ask the other nodes before they quarantine a job."""
+
+    EARLIER_ACTIONS: Final = 2
+    """They keep the earlier actions of jobs."""
+    FUTURE_RUNS: Final = 2
+    """They let a run at a later time wait while its job is disabled, and check its rights."""
+    JOBS_FROM_LABELS: Final = 2
+    """They accept the jobs that an agent reads from the labels of containers."""
+    REPLACED_NEEDS: Final = 2
+    """They let a later slot of a needed job count for a missed one."""
+    THEN_RIGHTS: Final = 2
+    """They read ``then_rights``."""
+
+    PINS: Final = 3
+    """They read a job with pins."""
+
+    ANNOUNCED_PROGRAM: Final = 4
+    """They say which program they run."""
+    CURSORS: Final = 4
+    """They accept the cursors of ``api/paging.py``."""
+    ENCRYPTED_ANSWERS: Final = 4
+    """They read the encrypted answers to repeated requests."""
+    LINGERING_WORK: Final = 4
+    """They remove the record of their lingering work when that work ends."""
+    LINKED_RUNS: Final = 4
+    """They link retries, list failures, and send the id of the work."""
+    NEW_SIGNING_SECRET: Final = 4
+    """They sign callbacks with a project's new secret."""
+    RUNNER_ROLE: Final = 4
+    """They can list people if one of them has the role ``runner``."""
+    SHARD_USES: Final = 4
+    """They report how much CPU and memory their shards use."""
+
+    APPENDED_ARGUMENTS: Final = 5
+    """They append a run's arguments to a shell line."""
+    EXCLUDED_TAGS: Final = 5
+    """They read ``!TAG`` in an alert as an exclusion."""
+    NEVER_RAN: Final = 5
+    """They leave slots that never ran out of a bulk retry."""
+    STORED_STARTS: Final = 5
+    """They store the start of every run that has had a crash."""
+
+
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))
 """Two releases have format 0, and only the second knows these."""
 _FORMAT_1_HEADERS = ("content-type", "host", "user-agent")
@@ -165,7 +222,7 @@ def new_parts(definition: Definition, known: int = 0) -> Iterator[str]:
         yield from _texts_of_format_1(definition)
     if known < 2:
         yield from _texts_of_format_2(definition)
-    if known < 5 and isinstance(definition.action, job.NotifyAction):
+    if known < Since.EXCLUDED_TAGS and isinstance(definition.action, job.NotifyAction):
         excluded = sorted(split_tags(definition.action.tags).excluded)
         yield from (f"the exclusion `!{tag:.80}`" for tag in excluded)
     yield from _new_fields(definition, fields_of(Definition), "", known)

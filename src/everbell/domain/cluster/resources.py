@@ -18,8 +18,6 @@ class Uses(NamedTuple):
 
 
 NO_USES = Uses()
-USES_FORMAT = 4
-"""Nodes from this format on report what their shards use."""
 NOTICEABLE = (0.02 * 3600, 16.0 * 3600)
 """A resource counts above 2 % of a core, or 16 MiB, for each node. Below, noise would move jobs."""
 UNEVEN = 1.2

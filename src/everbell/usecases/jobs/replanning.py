@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
 from everbell.domain.alerts.alerts import is_alert
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.job import Definition, HttpAction, Job
 from everbell.domain.jobs.carry_over import (
     DAY_US,
@@ -30,8 +30,6 @@ from everbell.domain.times import time_text
 from everbell.ports.store import JobFilter, Page, RunFilter
 from everbell.usecases.context import Services
 
-READS_PINS = 3
-"""The first format whose nodes can read a job with pins."""
 _ROWS = 5000
 _BACK_DAYS_MAX = 400
 """Pins of the past only keep `backfill` and `needs` from seeing slots that never were."""
@@ -112,7 +110,7 @@ def _url_of(job: Job) -> str | None:
 async def _replanned(
     services: Services, old: Job, new: Job, now_us: int, *, ranges: bool
 ) -> Carried:
-    older = older_nodes(await services.store.current_nodes(), now_us, READS_PINS)
+    older = older_nodes(await services.store.current_nodes(), now_us, Since.PINS)
 
     async def one(old: Job, new: Job) -> Carried:
         can_pin = not await _needs_job(services, older, old)

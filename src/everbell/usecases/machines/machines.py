@@ -15,7 +15,7 @@ import msgspec
 
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import node_runs
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import (
     ConflictError,
@@ -81,7 +81,7 @@ async def update_copies(
     is_settled = versions == settled
     nodes = await _nodes_for(services.store, bound, is_settled=is_settled) if templates else []
     # An older node makes copies for all agents, and would enable those that this one disables.
-    is_exact = not older_nodes(nodes, services.clock.now_us(), 1)
+    is_exact = not older_nodes(nodes, services.clock.now_us(), Since.PROJECT_AGENTS)
     latest = _machines(nodes)
     for template in templates.values():
         machines = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.job import US
 from everbell.domain.secrets.secrets import webhook_secret_text
@@ -13,9 +14,6 @@ from everbell.usecases.audit import audited_store
 from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.projects import projects
-
-FORMAT = 4
-"""The first format whose nodes sign with a new secret."""
 
 
 async def get(services: Services, actor: Actor, key: int | str) -> SigningSecretOut:
@@ -44,7 +42,7 @@ async def rotate(
     """
     before = await get(services, actor, key)
     project = await projects.find(services, actor, before.uuid)
-    await require_format(services, actor, "a new signing secret", FORMAT)
+    await require_format(services, actor, "a new signing secret", Since.NEW_SIGNING_SECRET)
     salt = 1 + int.from_bytes(services.entropy.token_bytes(SALT_BYTES))
     until_us = services.clock.now_us() + int(grace_s * US) if grace_s else 0
     store = audited_store(

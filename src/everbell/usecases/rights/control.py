@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from everbell.core.lookup import all_jobs
 from everbell.core.rights import Chains, Edit
-from everbell.domain.cluster.formats import older_nodes
+from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.errors import ConflictError, ForbiddenError
 from everbell.domain.job import Definition, Job, Rights
 from everbell.domain.jobs.job_rules import UUID
@@ -38,8 +38,6 @@ from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights.users import User, limited_users
 
-RECORDS_RIGHTS = 2
-"""The format whose nodes can read ``then_rights``."""
 _RUNS_PAGE = 1000
 
 
@@ -251,13 +249,13 @@ class _Change:
         if not rights or (old is not None and old.then_rights):
             return replace(new, then_rights=rights)
         nodes = await services.store.list_nodes()
-        if not older_nodes(nodes, services.clock.now_us(), RECORDS_RIGHTS):
+        if not older_nodes(nodes, services.clock.now_us(), Since.THEN_RIGHTS):
             return replace(new, then_rights=rights)
         # An older node can't read the record. Without it, every follower must be checked now.
         missing = [name for name in rights if followers.get(name) is None]
         if missing and actor.rights < Rights.ANY_USER:
             what = f"job {new.name!r:.80}: a follower that doesn't exist ({missing[0]!r:.80})"
-            await require_format(services, actor, what, RECORDS_RIGHTS)
+            await require_format(services, actor, what, Since.THEN_RIGHTS)
         return new
 
     async def raised(self, causes: Sequence[Edit], edits: Sequence[Edit]) -> list[_Raised]:

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import (
     AuthenticationError,
     ConflictError,
@@ -81,7 +82,7 @@ async def _scopes(services: Services, role: str, project_id: int | None) -> tupl
     if role not in ROLES:
         raise ValidationError.of(FieldProblem("/role", f"is not one of {', '.join(ROLES)}"))
     if role == "runner":  # older nodes can't list people if one has a role that they don't know
-        await require_format(services, LOCAL, "the role `runner`", 4)
+        await require_format(services, LOCAL, "the role `runner`", Since.RUNNER_ROLE)
     if "exec" in ROLES[role] and project_id is not None:
         await credentials.require_separate_users(services)
     return ROLES[role]

@@ -16,7 +16,8 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from everbell.core.rights import Chains
-from everbell.core.runs import LINKS_RUNS, link_earlier_runs, may_list_slots, work_key
+from everbell.core.runs import link_earlier_runs, may_list_slots, work_key
+from everbell.domain.cluster.formats import Since
 from everbell.domain.database.stored import fitting, is_readable
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
@@ -154,7 +155,7 @@ async def retry(
     """
     actor.require("run")
     store, where = services.store, await _filter(services, actor, selection)
-    await require_format(services, actor, "retrying all failed work", LINKS_RUNS)
+    await require_format(services, actor, "retrying all failed work", Since.LINKED_RUNS)
     if cursor.after is None:
         await link_earlier_runs(store)
     page, following = await _page(store, where, cursor, PAGE, PAGE_BYTES)

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import FieldProblem, LimitError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job, Rights
 from everbell.domain.jobs.kinds import kind_of
@@ -27,8 +28,6 @@ AT_HINT = "examples: 2h, 18:00, tomorrow 09:00, 2030-01-31T09:00"
 
 AHEAD_MAX_US = 3653 * 86_400 * US
 """Ten years."""
-FORMAT = 2
-"""The first format whose nodes let such a run wait while its job is disabled, and check rights."""
 
 
 def read_time(job: Job, text: str, now_us: int) -> int:
@@ -68,7 +67,7 @@ async def run_at(
     for key in keys.values() if plan is not None and plan.replayed else ():
         with suppress(NotFoundError):
             return await services.store.get_run(key)
-    await require_format(services, actor, "a run at a later time", FORMAT)
+    await require_format(services, actor, "a run at a later time", Since.FUTURE_RUNS)
     most = services.settings.api.max_future_runs
     where = RunFilter(project_ids=(job.project_id,), future=True, now_us=now_us)
     if at_us > now_us and await services.store.count_future_runs(where) >= most:

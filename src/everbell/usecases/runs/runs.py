@@ -11,6 +11,7 @@ import msgspec
 from everbell.core.pipelines.needed import needs_of
 from everbell.core.runs import Work, read_work, read_works, work_key
 from everbell.domain.alerts.alerts import is_alert
+from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import ConflictError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job
 from everbell.domain.pipelines.needs import NEEDS, must_wait
@@ -41,9 +42,6 @@ from everbell.usecases.rights import control
 from everbell.usecases.runs import lingering
 
 QUEUED_MESSAGES_READ = 5000
-
-APPENDS_ARGUMENTS = 5
-"""The first format whose nodes append a run's arguments to a shell line."""
 
 
 async def trigger(
@@ -89,7 +87,9 @@ async def trigger(
 async def _check_arguments(services: Services, actor: Actor, job: Job, given: RunInput) -> None:
     """Warn of an unread argument. Raises ConflictError if an older node would drop all of them."""
     if delivery_of(job.definition, given).is_rewritten:
-        await require_format(services, actor, "arguments for a shell line", APPENDS_ARGUMENTS)
+        await require_format(
+            services, actor, "arguments for a shell line", Since.APPENDED_ARGUMENTS
+        )
     for warning in input_warnings(job.definition, given):
         services.warn(warning)
 
