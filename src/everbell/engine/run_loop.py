@@ -1,12 +1,15 @@
 """The life of a run on a node, from its slot to its stored result. Read it from top to bottom.
 
-1. Due: read the jobs whose next slot comes soon.
+1. Due: read the jobs whose next slot comes soon. ``due_jobs.py`` does that, also in a burst.
 2. Plan: the domain's rules decide what happens to each slot.
 3. Claim: store the decisions. The slots that this node has won are its runs. It also claims queued
    runs (manual, chained, or taken over).
 4. Wait until the run is due. One timer serves all runs.
 5. Execute: once ``Admission`` has room for it, and while the lease is valid.
 6. Finish: store the result. A retry goes back to step 4.
+
+Each *pass* of the loop does steps 1 to 3, in the way that the loop's ``Mode`` asks for. Timers and
+tasks do the other steps.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from enum import Enum, auto
 from functools import partial
 
 from msgspec.structs import replace
@@ -23,7 +27,7 @@ from everbell.config.schema import Settings
 from everbell.core.defaults import job_defaults
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import StoreUnknownOutcome
-from everbell.domain.job import US, Job
+from everbell.domain.job import US, Job, Record
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.marks import LATE_US
 from everbell.domain.ledger.pauses import BLOCKED_S, pause_s
@@ -39,6 +43,7 @@ from everbell.engine.catalog import Catalog, Entry
 from everbell.engine.claims import Claims
 from everbell.engine.decided_jobs import DecidedJobs
 from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
+from everbell.engine.due_jobs import DueJobReader
 from everbell.engine.earlier_jobs import EarlierJobs
 from everbell.engine.finisher import Finisher
 from everbell.engine.inflight import Attempt, InFlight
@@ -50,7 +55,7 @@ from everbell.engine.needs import WaitingRuns
 from everbell.engine.pacing import Pacer
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.quarantine import Quarantine
-from everbell.engine.queued_runs import NEVER_US, QueuedRuns
+from everbell.engine.queued_runs import QueuedRuns
 from everbell.engine.service import Service, until_available
 from everbell.engine.successors import Successors
 from everbell.ports.clock import Clock
@@ -61,10 +66,30 @@ log = logging.getLogger(__name__)
 
 SLOTS_PER_PASS = 20_000
 """How many slots to decide before other services get their turn; an outage leaves many."""
-FAIR_SHARE_DIVISOR = 10
-"""A project with more than a tenth of the due jobs must not delay the others."""
 ONLY_BOUND = Share(shards=(), behind_us=1 << 60)
 """A share without shards. Only the jobs that are bound to machines are in every share."""
+
+
+class Mode(Enum):
+    """What the next pass of the loop has to do."""
+
+    STARTING = auto()
+    """A worker has just started. It first decides the slots that passed while no node ran."""
+    WORKING = auto()
+    """Work is due, or will be before the next poll."""
+    IDLE = auto()
+    """Nothing is due before the next poll, so one query is enough to check that."""
+
+
+class Progress(Record, frozen=True, kw_only=True):
+    """What a pass has achieved with the due slots."""
+
+    has_stored: bool = False
+    blocked_until_us: int | None = None
+    """When the first slot that couldn't be decided yet can be decided; None = there is none."""
+
+
+NO_PROGRESS = Progress()
 
 
 class RunLoop(Service):
@@ -87,7 +112,7 @@ class RunLoop(Service):
         labels: tuple[str, ...] = (),
     ) -> None:
         super().__init__(clock)
-        engine, store = settings.engine, dependencies.store
+        store = dependencies.store
         self._store = store
         self._new_sink = dependencies.new_sink
         self._observer = dependencies.observer
@@ -107,8 +132,16 @@ class RunLoop(Service):
         self._labels = labels if self.is_worker else None
         self.decided = DecidedJobs(settings.node.roles, labels, self.wake)
         self._planning = planner_options(settings, clock.now_us())
-        self._batch_size = engine.batch_size
-        self._poll_s = engine.poll
+        self._batch_size = settings.engine.batch_size
+        self._poll_s = settings.engine.poll
+        self._due_jobs = DueJobReader(
+            clock,
+            store,
+            catalog=self.catalog,
+            loads=self.loads,
+            finisher=self.finisher,
+            look_ahead_us=self._planning.look_ahead_us,
+        )
         self.admission = new_admission(
             settings,
             is_contested=lambda: self.catalog.has_several_projects,
@@ -132,9 +165,14 @@ class RunLoop(Service):
             inflight=self.inflight,
             events=events,
         )
-        parts = (clock, store, self.inflight, self.finisher)
         self.claims = Claims(
-            *parts, events=events, catalog=self.catalog, on_returned=notifier.notify
+            clock,
+            store,
+            self.inflight,
+            self.finisher,
+            events=events,
+            catalog=self.catalog,
+            on_returned=notifier.notify,
         )
         self.lingering = LingeringWork(clock, dependencies, self.inflight, self.claims, events)
         self._share: Share | None = None
@@ -144,14 +182,13 @@ class RunLoop(Service):
         """Held while this loop decides slots or claims runs, until the database has answered."""
         self._nothing_runs = asyncio.Event()
         self._nothing_runs.set()
-        # After a start, slots that passed while no node was running come first.
-        self._is_starting = True
-        self._is_idle = False
+        self._mode = Mode.STARTING if self.is_worker else Mode.WORKING
         self._has_overdue = False
+        """Whether due work was left after the last pass. A run that ends may make room for it."""
         self._plan_singly: set[int] = set()
-        self._others_at_s = 0.0
-        self._read_until_us = self._begun_us = 0
-        self._burst_slot_us = NEVER_US
+        """Jobs whose slots can't be stored as one range, because some of them have runs."""
+        self._begun_us = 0
+        """When the current pass began."""
 
     @property
     def node_id(self) -> str:
@@ -182,55 +219,79 @@ class RunLoop(Service):
             raise
 
     async def _pass(self) -> float:
+        """Do the kind of pass that the node's state and roles ask for; return the next pause."""
         self._begun_us = self.clock.now_us()
-        may_claim, node_id = self._may_claim(), self.node_id
+        may_claim = self._may_claim()
+        node_id = self.node_id
         if not (may_claim or (self.is_worker and self._events.may_claim_alerts())):
             return self._poll_s
         if self.claims.is_search_due():
             await self.claims.find_lost()
         if not may_claim:
-            self._events.on_active()  # the reporter stores which load is too high
-            async with self.deciding:
-                self._accept(node_id, await self._queued.take_alerts(node_id, self.clock.now_us()))
-            return self._poll_s
-        if self._is_idle and not self._queued.is_requested:
-            # Nothing was due for a while: one query shows whether that is still true.
-            wait_s = await self._pause(None, progress=False)
-            if self._is_idle:
-                return wait_s
+            return await self._overloaded_pass(node_id)
+        if self._mode is Mode.IDLE and not self._queued.is_requested:
+            seconds = await self._pause(NO_PROGRESS)  # which also chooses the mode again
+            if self._mode is Mode.IDLE:
+                return seconds
         if not self.is_worker:
-            self._queued.is_requested = False
-            progress, wait_us = await self._decide(node_id, self._batch_size)
-            return await self._pause(wait_us, progress=progress)
-        if self._is_starting:
-            # Claim queued runs later: slots that passed earlier didn't overlap with a run that is
-            # taken over only now.
-            progress, _ = await self._decide(node_id, self._queued.space())
-            labels = self.decided.labels
-            next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
-            overdue = next_us is not None and next_us <= self.clock.now_us()
-            self._is_starting = progress and overdue
-            self._queued.is_requested = True
-            return 0.0
+            return await self._scheduler_pass(node_id)
+        if self._mode is Mode.STARTING:
+            return await self._starting_pass(node_id)
+        return await self._worker_pass(node_id)
+
+    async def _overloaded_pass(self, node_id: str) -> float:
+        """Claim only alerts, so that an overloaded node can still report its problem."""
+        self._events.on_active()  # the reporter stores which load is too high
+        async with self.deciding:
+            alerts = await self._queued.take_alerts(node_id, self.clock.now_us())
+            self._accept(node_id, alerts)
+        return self._poll_s
+
+    async def _scheduler_pass(self, node_id: str) -> float:
+        """Queue the due slots for other nodes, because this node isn't a worker."""
+        self._queued.is_requested = False
+        progress = await self._decide(node_id, self._batch_size)
+        return await self._pause(progress)
+
+    async def _starting_pass(self, node_id: str) -> float:
+        """Decide overdue slots, and leave the mode ``STARTING`` when that is done.
+
+        Queued runs are claimed only afterwards: slots that passed earlier didn't overlap with a
+        run that is taken over only now.
+        """
+        progress = await self._decide(node_id, self._queued.space())
+        labels = self.decided.labels
+        next_us = await self._store.next_due_us(self._share, queued=False, labels=labels)
+        has_overdue_slots = next_us is not None and next_us <= self.clock.now_us()
+        if not (progress.has_stored and has_overdue_slots):
+            self._mode = Mode.WORKING
+        self._queued.is_requested = True
+        return 0.0
+
+    async def _worker_pass(self, node_id: str) -> float:
+        """Claim queued runs, and then due slots. This is the usual pass."""
         async with self.deciding:
             offers = self._notifier.receives_offers
             taken = await self._queued.take(node_id, self.clock.now_us(), receives_offers=offers)
             if not self._accept(node_id, taken):
                 return 0.0
-        progress, wait_us = await self._decide(node_id, self._queued.space())
-        return 0.0 if self._queued.has_more else await self._pause(wait_us, progress=progress)
+        progress = await self._decide(node_id, self._queued.space())
+        if self._queued.has_more:
+            return 0.0
+        return await self._pause(progress)
 
-    async def _decide(self, node_id: str, free: int) -> tuple[bool, int | None]:
-        """Do steps 1 to 3 for the slots of due jobs; claim at most ``free`` of them.
+    def _claims_ahead(self) -> bool:
+        """Return whether slots are decided before they are due, to wait here for their time."""
+        return self.is_worker and self._mode is not Mode.STARTING
 
-        Return whether anything was stored, and when (us) a blocked slot can be decided.
-        """
+    async def _decide(self, node_id: str, free: int) -> Progress:
+        """Do steps 1 to 3 for the slots of due jobs; claim at most ``free`` of them."""
         if not self.is_scheduler:
-            return False, None
+            return NO_PROGRESS
         async with self.deciding:
-            due = await self._due_jobs()
+            due = await self._read_due_jobs()
             if not due:
-                return False, None
+                return NO_PROGRESS
             await self.catalog.load([(job.id, job.version) for job in due])
             due = await self.needs.without_waiting(due)
             due = await with_late_runs(self._store, self.catalog, due, self.clock.now_us())
@@ -242,45 +303,23 @@ class RunLoop(Service):
         for job, made in plans:
             if made.replace:
                 await self.claims.cancel_older_runs(job.id, self._batch_size)
-        return has_stored, min(waits, default=None)
+        return Progress(has_stored=has_stored, blocked_until_us=min(waits, default=None))
 
     # 1. Due ----------------------------------------------------------------------------------
 
-    async def _due_jobs(self) -> list[DueJob]:
+    async def _read_due_jobs(self) -> list[DueJob]:
         """Return jobs whose next slot comes soon, those of this node's share first."""
-        until_us = self.clock.now_us() + (0 if self._is_starting else self._planning.look_ahead_us)
-        size, share = self._batch_size + len(self.catalog.unusable), self._decided_share()
-        read = partial(self._store.due, until_us, size, labels=self.decided.labels)
-        # In a burst, help others only after this share, or all nodes would plan the same jobs.
-        own = share and share.own_from(self._burst_slot_us, until_us)
-        self.finisher.on_read()
-        due = await read(own)
-        if not due and own != share:
-            due = await read(share)
-        self._burst_slot_us = due[-1].next_slot_us if len(due) >= size else NEVER_US
-        self._read_until_us = until_us if due else 0
-        if self.finisher.outdated(due):  # a run that has ended must not skip the next slot
-            await self.finisher.flush()
-            self.finisher.on_read()
-            due = await read(share)
-        now_s, is_full = self.clock.monotonic(), len(due) >= size
-        if not is_full or now_s < self._others_at_s:
-            return due
-        # Very many due jobs fill the batch: other projects, frequent jobs and later slots go first.
-        self._others_at_s = now_s + self._planning.look_ahead_us / US / 2
-        counts = Counter(job.project_id for job in due)
-        many = [it for it, count in counts.items() if count * FAIR_SHARE_DIVISOR > len(due)]
-        others = await read(share, without=many) if self.catalog.has_several_projects else []
-        if frequent := self.loads.more_frequent(due[-1].id, size):
-            others += await read(share, among=frequent)
-        if self._burst_slot_us < (now_us := self.clock.now_us()):
-            others += await read(share, after_us=max(self._burst_slot_us, now_us - 2 * US))
-        return list({job.id: job for job in (*others, *due)}.values())
+        until_us = self.clock.now_us()
+        if self._claims_ahead():
+            until_us += self._planning.look_ahead_us
+        share = self._decided_share()
+        return await self._due_jobs.read(until_us, self._batch_size, share, self.decided.labels)
 
     # 2. Plan ---------------------------------------------------------------------------------
 
     def _plan_jobs(self, due: list[DueJob], free: int) -> list[tuple[DueJob, Plan]]:
-        now_us, outdated = self.clock.now_us(), self.finisher.outdated(due)
+        now_us = self.clock.now_us()
+        outdated = self.finisher.outdated(due)
         self.claims.planned_us = now_us
         plans: list[tuple[DueJob, Plan]] = []
         slots = SLOTS_PER_PASS
@@ -309,7 +348,7 @@ class RunLoop(Service):
             return Plan(None)
         try:
             options = self._planning
-            if self._is_starting:
+            if not self._claims_ahead():
                 options = replace(options, look_ahead_us=0)
             if (wait := self._why_not_here(entry, is_full=is_full)) is not None:
                 options = replace(options, waits=wait)
@@ -358,8 +397,13 @@ class RunLoop(Service):
         self.loads.decided(stored)
         self.needs.on_decided(stored)
         self._accept(node_id, claimed)
-        marks = ((decision.job_id, mark) for decision in stored for mark in decision.marks)
-        if queued := [RunKey(it.slot_us, job_id) for job_id, it in marks if it.state == "queued"]:
+        queued = [
+            RunKey(mark.slot_us, decision.job_id)
+            for decision in stored
+            for mark in decision.marks
+            if mark.state == "queued"
+        ]
+        if queued:
             self._events.on_queued()
             if self.is_worker:
                 self.poll_now()  # no other node offers what was queued here
@@ -504,7 +548,8 @@ class RunLoop(Service):
             await self.lingering.keep(attempt, job)
         if attempt.redaction is not None:
             outcome = attempt.redaction.outcome(outcome)
-        now_us, run = self.clock.now_us(), attempt.run
+        now_us = self.clock.now_us()
+        run = attempt.run
         settlement = self.attempts.settle(attempt, outcome, job, now_us)
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
@@ -551,24 +596,35 @@ class RunLoop(Service):
 
     async def next_due_us(self, until_us: int) -> int | None:
         """Return when this node's next slot, or next queued run up to a time, is due; or None."""
-        share, labels = self._decided_share(), self.decided.labels
         return await self._store.next_due_us(
-            share, queued=self.is_worker, labels=labels, queued_until_us=until_us
+            self._decided_share(),
+            queued=self.is_worker,
+            labels=self.decided.labels,
+            queued_until_us=until_us,
         )
 
-    async def _pause(self, wait_us: int | None, *, progress: bool) -> float:
-        """Return the seconds until more can be decided; blocked slots can be at ``wait_us``."""
-        now_us, ahead_us = self.clock.now_us(), self._planning.look_ahead_us
+    async def _pause(self, progress: Progress) -> float:
+        """Return the seconds until more can be decided, and choose the mode of the next pass."""
+        now_us = self.clock.now_us()
+        ahead_us = self._planning.look_ahead_us
         next_poll_us = now_us + ahead_us + int(self._poll_s * US)
         next_us = await self.next_due_us(next_poll_us)
         self._has_overdue = next_us is not None and next_us <= now_us
-        self._is_idle = next_us is None or next_us > next_poll_us
+        is_idle = next_us is None or next_us > next_poll_us
+        self._mode = Mode.IDLE if is_idle else Mode.WORKING
         if next_us is None:
             return self._poll_s
         if next_us > self._begun_us:
             self._queued.expected_us = next_us
-        times = {"ahead_us": ahead_us, "begun_us": self._begun_us, "read_us": self._read_until_us}
-        seconds = pause_s(now_us, next_us, **times, wait_us=wait_us, progress=progress)
+        seconds = pause_s(
+            now_us,
+            next_us,
+            ahead_us=ahead_us,
+            begun_us=self._begun_us,
+            read_us=self._due_jobs.read_until_us,
+            wait_us=progress.blocked_until_us,
+            progress=progress.has_stored,
+        )
         return min(seconds, self._poll_s)
 
     # Shutdown -----------------------------------------------------------------------------------
