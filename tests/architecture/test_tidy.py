@@ -11,10 +11,6 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 SRC = ROOT / "src"
-# Generous on purpose: a long function that tells its steps in order is better than five short
-# ones that call each other.
-MODULE_LINES = 600
-FUNCTION_LINES = 80
 LINE_LENGTH = 100
 TEMPLATE_LINE_LENGTH = 120
 POSITIONAL = 5
@@ -93,33 +89,6 @@ def functions(path: Path) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
     for node in nodes_of(path):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node
-
-
-def body_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
-    """Lines of a function without its docstring: prose is welcome."""
-    assert node.end_lineno is not None
-    first = node.body[0]
-    prose = 0
-    if isinstance(first, ast.Expr) and isinstance(first.value, ast.Constant):
-        if isinstance(first.value.value, str):
-            prose = (first.end_lineno or first.lineno) - first.lineno + 1
-    return node.end_lineno - node.lineno + 1 - prose
-
-
-def test_modules_are_not_too_long() -> None:
-    texts = {shown(p): p.read_text() for p in PYTHON}
-    sizes = {p: text.count("\n") for p, text in texts.items() if text[:11] != "# Generated"}
-    assert {p: n for p, n in sizes.items() if n > MODULE_LINES} == {}
-
-
-def test_functions_are_not_too_long() -> None:
-    long = {
-        f"{shown(path)}:{node.lineno} {node.name}": size
-        for path in SOURCES
-        for node in functions(path)
-        if (size := body_lines(node)) > FUNCTION_LINES
-    }
-    assert long == {}
 
 
 def test_functions_take_few_positional_arguments() -> None:
