@@ -25,7 +25,9 @@ async def watch_labels(
     clock: Clock, read: ReadList, deliver: Callable[[ContainerList], Awaitable[None]]
 ) -> None:
     """Deliver the list when it changes, until cancelled."""
-    last, last_s, failure = None, -math.inf, ""
+    last = None
+    last_s = -math.inf
+    failure = ""
     while True:
         listed = await read()
         if listed != last or clock.monotonic() - last_s >= REPEAT_S:

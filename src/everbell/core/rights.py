@@ -33,7 +33,8 @@ class Chains:
     """
 
     def __init__(self, store: DefinitionStore, project_id: int, edits: Iterable[Edit] = ()) -> None:
-        self._store, self._project_id = store, project_id
+        self._store = store
+        self._project_id = project_id
         self._found: dict[str, Definition | None] = {}
         self._edited: dict[int, Definition | None] = {}
         self._lookups = 0

@@ -51,7 +51,8 @@ async def read_works(store: Store, runs: Sequence[Run]) -> dict[RunKey, Work]:
     """Return the work of each run, by the key of that run."""
     if not runs:
         return {}
-    keys, known = await work_keys(store, runs), {run.key: run for run in runs}
+    keys = await work_keys(store, runs)
+    known = {run.key: run for run in runs}
     works: dict[RunKey, dict[RunKey, Run]] = {work: {} for work in keys.values()}
     for work, run in await store.stand_ins(list(works)):
         works[work][run.key] = run

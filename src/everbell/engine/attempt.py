@@ -85,7 +85,8 @@ class AttemptRunner:
         if kind_of(job.definition.action).runs_elsewhere:
             self._inflight.release(attempt)
         # 1. Prepare it: needs, secrets and input.
-        run, has_secrets = attempt.run, self._catalog.has_secrets(job)
+        run = attempt.run
+        has_secrets = self._catalog.has_secrets(job)
         if reads_database(run, job, has_secrets=has_secrets):
             prepare = until_available(self._clock, run, self._preparation.prepare)
             prepared = await prepare(run, job, project, has_secrets=has_secrets)

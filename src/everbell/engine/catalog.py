@@ -43,7 +43,8 @@ class Entry(Record, frozen=True):
 
     def needs_claim(self, retry: Run) -> bool:
         """Return whether the claim of a waiting retry keeps other runs from starting."""
-        definition, schedule = self.job.definition, self.schedule
+        definition = self.job.definition
+        schedule = self.schedule
         if definition.limits or definition.overlap == "allow":
             return bool(definition.limits)
         if schedule is None or retry.key.trigger_id:
@@ -158,7 +159,8 @@ class Catalog:
 
     def known(self, job_id: int, version: int, project_id: int) -> tuple[Job, Project] | None:
         """Return a job of this version and its project, if both are cached."""
-        entry, project = self._entries.get(job_id), self._projects.get(project_id)
+        entry = self._entries.get(job_id)
+        project = self._projects.get(project_id)
         if entry is None or project is None or entry.job.version != version:
             return None
         return entry.job, project
@@ -214,7 +216,8 @@ class Catalog:
 
 
 def _entry(job: Job, uses_thread: Callable[[Action], bool]) -> Entry:
-    schedule, problem = None, job.quarantined
+    schedule = None
+    problem = job.quarantined
     if not problem:
         try:
             schedule = compile_schedule(job.definition, job.uuid, job.created_us)

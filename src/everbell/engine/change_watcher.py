@@ -59,7 +59,8 @@ class ChangeWatcher(Service):
 
     def distrust(self) -> None:
         """Distrust the claims until the next poll: the database refused the start of a run."""
-        self._polled_s, self._is_distrusted = -math.inf, True
+        self._polled_s = -math.inf
+        self._is_distrusted = True
         self.verify_soon()
 
     def on_claimed(self) -> None:
@@ -72,7 +73,8 @@ class ChangeWatcher(Service):
         """Poll once; return the seconds until the next poll."""
         polled = Moment(self.clock.now_us(), int(self.clock.monotonic() * US))
         counter = await self._store.change_counter()
-        claims, inflight = self._run_loop.claims, self._run_loop.inflight
+        claims = self._run_loop.claims
+        inflight = self._run_loop.inflight
         has_changed = self.counter is not None and counter != self.counter
         if has_changed:
             self._run_loop.lingering.wake()

@@ -75,7 +75,8 @@ class Claims:
 
     async def verify(self) -> None:
         """Drop claims that are gone, return claims of stopped jobs, and cancel runs."""
-        store, inflight = self._store, self._inflight
+        store = self._store
+        inflight = self._inflight
         await self.return_given_up()
         waiting = self._unstarted()
         if waiting:
@@ -189,7 +190,8 @@ class Claims:
         The claim keeps the run's place under ``max_running`` and shared limits. Lingering work has
         that place itself, so then the retry has to wait for one in the queue.
         """
-        inflight, entry = self._inflight, self._catalog.latest(retry.key.job_id)
+        inflight = self._inflight
+        entry = self._catalog.latest(retry.key.job_id)
         is_cancelled = retry.cancel_requested or before.cancel_requested
         is_crowded = inflight.waiting_retries >= RETRIES_KEPT
         returns = lingers or (is_crowded and entry is not None and not entry.needs_claim(retry))
@@ -242,7 +244,8 @@ class Claims:
 
         Retries are kept, and wait here for as long as intended.
         """
-        inflight, latest_us = self._inflight, now_us + AHEAD_US
+        inflight = self._inflight
+        latest_us = now_us + AHEAD_US
         early = [run for run in self._unstarted() if run.due_us > latest_us]
         inflight.drop([run.key for run in early if run.attempt == 1], "returning")
         early = [run for run in inflight.select("waiting") if run.due_us > latest_us]

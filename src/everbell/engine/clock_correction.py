@@ -84,7 +84,8 @@ class ClockCorrection(Service):
                 "clock: it was ahead; planning slots of %d jobs again that were decided too early",
                 self._corrected_jobs,
             )
-        self._corrected_steps, self._corrected_jobs = times_set_back, 0
+        self._corrected_steps = times_set_back
+        self._corrected_jobs = 0
         self._run_loop.poll_now()
         return self._pause_s
 
@@ -95,7 +96,8 @@ class ClockCorrection(Service):
         each other dead.
         """
         nodes = await self._store.current_nodes()
-        now_us, now_s = self.clock.now_us(), self.clock.monotonic()
+        now_us = self.clock.now_us()
+        now_s = self.clock.monotonic()
         ends_s: dict[int, float] = {}
         for node in nodes:
             if node.state in LIVING and lease_is_ahead(node, now_us):

@@ -9,7 +9,8 @@ from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
 
-BATCH_PAUSE_S, POLL_S = 0.1, 10.0
+BATCH_PAUSE_S = 0.1
+POLL_S = 10.0
 AGAIN_S = 86_400.0
 """An old backup may be restored into a cluster whose nodes keep running."""
 

@@ -219,7 +219,8 @@ class Finisher(Service):
             log.info("discarded results of runs whose jobs were deleted: %s", _format_ids(deleted))
 
     def _release_waiters(self) -> None:
-        ends, chunks = self._stored_ends, self._stored_chunks
+        ends = self._stored_ends
+        chunks = self._stored_chunks
         while self._waiters and self._waiters[0][0][0] <= ends and self._waiters[0][0][1] <= chunks:
             _, waiter = self._waiters.popleft()
             if not waiter.done():

@@ -227,7 +227,8 @@ class Heartbeat(Service):
         So no lease expires during the first lease of this node. Then time counts from the oldest
         heartbeat, until all live nodes must have seen this node and renewed by its time.
         """
-        watched_s, now_us = self.clock.monotonic() - self._joined_s, self.clock.now_us()
+        watched_s = self.clock.monotonic() - self._joined_s
+        now_us = self.clock.now_us()
         if watched_s < self._settings.lease:
             return 0
         if watched_s < self._watch_s and self._oldest_beat_us is not None:
@@ -246,7 +247,8 @@ class Heartbeat(Service):
             await extend_after_outage(self._store, self._settings, now_us)
         if self.is_finishing and not (self.last_sent and self.last_sent.is_finishing):
             await note_finishing(self._store, self.node_id, now_us)
-        rss, cpu = self._load.rss_bytes(), self._load.cpu_percent()
+        rss = self._load.rss_bytes()
+        cpu = self._load.cpu_percent()
         self._check_load(rss, cpu)
         begun_s = self._sent_s = self.clock.monotonic()
         extra_s = REST_S if self._is_resting else 0.0
@@ -320,7 +322,8 @@ class Heartbeat(Service):
         problem = f"redis: {self._transports.problem}" if self._transports.problem else ""
         reason = self.drained or ("" if self._is_stopping else self.throttled or problem)
         total, free = self._load.memory_bytes()
-        offset_s, certain_us = self.clock.offset_s, self.clock.confirmed_us()
+        offset_s = self.clock.offset_s
+        certain_us = self.clock.confirmed_us()
         machine_cpu = self._smoothed(cpu)
         return Node(
             id=self.node_id,

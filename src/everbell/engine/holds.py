@@ -49,7 +49,8 @@ class HoldEnds(Service):
         """Release expired holds; return the seconds until the next one expires, or ``period_s``."""
         if not self.clock.agrees_with_database():
             return self.period_s
-        counter, now_s = self._changes(), self.clock.monotonic()
+        counter = self._changes()
+        now_s = self.clock.monotonic()
         if counter is not None and counter == self._idle_at and now_s < self._read_at_s:
             return self.period_s
         ends = [hold for hold in await self._store.list_holds() if hold.until_us is not None]

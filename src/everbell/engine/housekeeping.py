@@ -102,7 +102,8 @@ class Recovery(Service):
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Poll for dead nodes often only while there are others that can die."""
-        was_alone, me = self._is_alone, self._heartbeat.node_id
+        was_alone = self._is_alone
+        me = self._heartbeat.node_id
         self._is_alone = all(it.id == me or it.is_agent or it.state not in LIVING for it in nodes)
         if was_alone and not self._is_alone:
             self.wake()
@@ -136,7 +137,8 @@ class Recovery(Service):
         orphans = await self._store.orphans(lease_check_time_us, most)
         if not self._heartbeat.lease_checks_reliable():
             return pause_s  # after a pause, the others may run by an earlier time than the query's
-        now_us, forgotten = self.clock.now_us(), self._forgotten[:]
+        now_us = self.clock.now_us()
+        forgotten = self._forgotten[:]
         orphans = list({run.key: run for run in (*forgotten, *orphans)}.values())
         ids = sorted({run.key.job_id for run in orphans})
         jobs = {job.id: job for job in await self._store.get_jobs(ids)} if ids else {}

@@ -70,7 +70,8 @@ class _Resource:
         drift = sum(amounts.get(shard, 0.0) - self.reported.get(shard, 0.0) for shard in shards)
         slight = MIN_TOTAL_CHANGE * total if abs(drift) < MIN_SUM_CHANGE * total else 0.0
         for shard in shards:
-            now, before = round(amounts.get(shard, 0.0), 3), self.reported.get(shard, 0.0)
+            now = round(amounts.get(shard, 0.0), 3)
+            before = self.reported.get(shard, 0.0)
             if abs(now - before) > max(MIN_SHARD_CHANGE * max(now, before), slight):
                 yield shard
 
@@ -200,7 +201,8 @@ class Loads:
             resource.reported |= {shard: round(amounts.get(shard, 0.0), 3) for shard in weights}
 
     def _weigh(self, job_id: int, job: _Job) -> None:
-        new, shard = weight(job.period, job.mean), shard_of(job_id)
+        new = weight(job.period, job.mean)
+        shard = shard_of(job_id)
         self._resources[0].sums[shard] += new - job.weight
         job.weight = new
         if job.used:

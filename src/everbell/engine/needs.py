@@ -99,7 +99,8 @@ class WaitingRuns(Service):
 
     async def step(self) -> float:
         """Check one batch of runs; return the seconds until there is more to do."""
-        ended, self._ended = self._ended, {}
+        ended = self._ended
+        self._ended = {}
         for job_id, slot_us in ended.items():
             for blocked in (self._blocked_before, self._blocked):
                 runs = blocked.get(job_id, {})
@@ -133,7 +134,8 @@ class WaitingRuns(Service):
             self._poll_at_s = self._polled_s
             raise
         if is_first:
-            self._blocked_before, self._blocked = self._blocked, {}
+            self._blocked_before = self._blocked
+            self._blocked = {}
         if page or not is_first:
             self._poll_at_s = min(self._poll_at_s, self._polled_s + self.period_s)
         self._last = page[-1] if len(page) == PAGE else None

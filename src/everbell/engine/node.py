@@ -64,7 +64,8 @@ class NodeEngine:
         self.failure = ""
         self._is_running = False
         self._cluster_warnings: dict[str, str] = {}
-        store, transports = dependencies.store, dependencies.transports
+        store = dependencies.store
+        transports = dependencies.transports
         self.labels = identity.labels
         beat_s = settings.node.heartbeat
         self.clock = clock = NodeClock(dependencies.clock, settings.node.max_clock_offset)
@@ -137,11 +138,13 @@ class NodeEngine:
             wakeups.listen(self._on_notified)
 
     def _new_rest(self) -> Rest:
-        loop, given = self.run_loop, self.dependencies
+        loop = self.run_loop
+        given = self.dependencies
         polling: list[Service] = [self.watcher, self.placement, self.recovery, self.reconciler]
         polling += [self.clock_correction, self.holds, loop.needs]
         # Times that the user has chosen also apply at rest.
-        node, defaults = self.settings.node, Settings()
+        node = self.settings.node
+        defaults = Settings()
         if self.settings.engine.poll == defaults.engine.poll:
             polling.append(loop)
         if (node.heartbeat, node.lease) == (defaults.node.heartbeat, defaults.node.lease):
@@ -226,7 +229,8 @@ class NodeEngine:
 
     async def stop(self, grace_s: float | None = None) -> None:
         """Claim nothing new, let runs end for ``grace_s``, return the rest, and leave."""
-        store, claims = self.dependencies.store, self.run_loop.claims
+        store = self.dependencies.store
+        claims = self.run_loop.claims
         # 1. Claim and start nothing more.
         self._is_running = False
         self.heartbeat.announce_stop()
@@ -418,7 +422,8 @@ class NodeEngine:
     def notices(self) -> dict[str, str]:
         """Return warnings by subject; the node works nevertheless."""
         found = dict(self._cluster_warnings)
-        clock, heartbeat = self.clock, self.heartbeat
+        clock = self.clock
+        heartbeat = self.heartbeat
         if problem := clock.problem or clock.difference() or clock.unconfirmed():
             found["clock"] = problem
         elif heartbeat.drained:

@@ -110,7 +110,8 @@ class NodeClock:
         ``certain_us`` is the latest time that they had confirmed, ``newest_us`` the latest that
         they or commands used; 0 = none. ``changed_us``: when the database was last changed.
         """
-        now_us, at_s = self.now_us(), self.monotonic()
+        now_us = self.now_us()
+        at_s = self.monotonic()
         if not certain_us:
             if changed_us and now_us - changed_us > GAP_S * US:
                 self._earliest = _Instant(changed_us, at_s)
@@ -135,7 +136,8 @@ class NodeClock:
         2. They differ: note since when. A clock that keeps jumping is never followed.
         3. Accept the new time after the delay described above, or as soon as NTP confirms it.
         """
-        wall_us, at_s = self._clock.now_us(), self._clock.monotonic()
+        wall_us = self._clock.now_us()
+        at_s = self._clock.monotonic()
         off_s = (wall_us - self._current.after(at_s)) / US
         if abs(off_s) <= self._tolerance_s:
             if self._differs_since_s is not None:

@@ -68,7 +68,8 @@ class PeerNotifier(Service):
 
     async def step(self) -> float:
         """Send pending offers and notifications."""
-        keys, self._offers = self._offers, []
+        keys = self._offers
+        self._offers = []
         if keys and self._queue is not None:
             await self._queue.offer(keys)
             # Workers that receive no offers poll the database.

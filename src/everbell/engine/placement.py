@@ -130,7 +130,9 @@ class Placement(Service):
     async def _read(self, nodes: Sequence[Node]) -> None:
         """Read the assignment, and remember which shards belonged to nodes that have left."""
         new = await self._store.get_assignment()
-        old, self._assignment, self._epoch = self._assignment, new, new.epoch
+        old = self._assignment
+        self._assignment = new
+        self._epoch = new.epoch
         if new.epoch == old.epoch:
             return
         names = {node.id: node.name for node in nodes}
@@ -170,7 +172,8 @@ class Placement(Service):
         owners = self._assignment.owners
         if (inputs := (capacities, loads, owners, uses)) != self._even:
             owners = place(capacities, loads, owners, self._homes, uses)
-        rebalance_at, self._rebalance_at = min(self._rebalance_at, now + UNEVEN_S), math.inf
+        rebalance_at = min(self._rebalance_at, now + UNEVEN_S)
+        self._rebalance_at = math.inf
         if not owners or owners == self._assignment.owners:
             self._even = inputs
             return True
@@ -202,13 +205,15 @@ class Placement(Service):
         """
         now = self.clock.monotonic()
         steadied: list[NodeCapacity] = []
-        known, self._steady = self._steady, {}
+        known = self._steady
+        self._steady = {}
         alike = {it.capacity: known[it.id] for it in found if it.id in known}
         for it in found:
             new = alike.get(it.capacity, (it.capacity, it.capacity, now))
             used, other, since = known.get(it.id, new)
             if it.capacity != other:
-                other, since = it.capacity, now
+                other = it.capacity
+                since = now
             if not it.capacity or not used or now - since >= STEADY_S:
                 used = it.capacity
             self._steady[it.id] = (used, other, since)
@@ -234,7 +239,8 @@ class Placement(Service):
     async def _set(self, share: Share | None) -> None:
         if share == self.share:
             return
-        before, after = _shards(self.share), _shards(share)
+        before = _shards(self.share)
+        after = _shards(share)
         taken = after - before
         if taken and share is not None:
             self._loads.own(taken, await self._store.shard_loads(), await self._store.shard_uses())

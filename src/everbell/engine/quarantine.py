@@ -86,10 +86,13 @@ class Quarantine(Service):
     async def step(self) -> float:
         """Quarantine due jobs that no node can plan; from time to time, try to read jobs again."""
         if self._node_id != self._events.node_id:  # it has started, or was declared dead
-            self._node_id, self._noted, self._searches_left = self._events.node_id, {}, SEARCHES
+            self._node_id = self._events.node_id
+            self._noted = {}
+            self._searches_left = SEARCHES
         if self._due:
             self._searches_left = SEARCHES
-            left, self._due = list(self._due.values()), {}
+            left = list(self._due.values())
+            self._due = {}
             for due, entry in await self._refused_by_all(left):
                 await self._quarantine(due, entry)
         if self.clock.monotonic() >= self._retry_at_s:
@@ -128,7 +131,8 @@ class Quarantine(Service):
 
     async def _quarantine(self, due: DueJob, entry: Entry) -> None:
         """Quarantine a job, unless it has changed or moved on, and report it as parked."""
-        job, now_us = entry.job, self.clock.now_us()
+        job = entry.job
+        now_us = self.clock.now_us()
         decision = quarantine(due, entry.problem).decision
         assert decision is not None
         [answer] = await self._store.decide(self._node_id, [decision], now_us)

@@ -69,7 +69,8 @@ class QueuedRuns:
 
     async def take(self, node_id: str, now_us: int, *, receives_offers: bool) -> list[Run]:
         """Claim due runs: all if that was requested, else those whose offer seems lost."""
-        room, ready = self._room(), self._inflight.ready
+        room = self._room()
+        ready = self._inflight.ready
         for lane in self._pausing:
             room.ration(lane, 0)
         take_all = self.is_requested or self.expected_us <= now_us
@@ -82,12 +83,14 @@ class QueuedRuns:
             raise
         if self.expected_us <= now_us:
             self.expected_us = NEVER_US
-        lanes, is_whole_batch = set(map(self._catalog.lane, taken)), len(taken) == self._batch_size
+        lanes = set(map(self._catalog.lane, taken))
+        is_whole_batch = len(taken) == self._batch_size
         self.has_more = is_whole_batch or bool(self._pausing)
         if not is_whole_batch or len(self._pausing) > CLAIMS_MAX:
             self._pausing = set()
         elif self._pausing or abs(now_us - self._turn_us) >= TURN_US:
-            self._pausing, self._turn_us = self._pausing | lanes, now_us
+            self._pausing = self._pausing | lanes
+            self._turn_us = now_us
         self.is_requested |= take_all and self.has_more
         if take_all and not self.has_more and ready.crowded:
             ready.clear_crowded(room, lanes)

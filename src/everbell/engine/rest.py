@@ -116,7 +116,8 @@ class Rest(Service):
 
     async def _next_work_us(self) -> int:
         """Return when the next run is due or a hold ends; 0 = something needs polls now."""
-        store, now_us = self._store, self.clock.now_us()
+        store = self._store
+        now_us = self.clock.now_us()
         due_us = await self._run_loop.next_due_us(now_us + LONGEST_US)
         if due_us is not None and due_us - EARLY_US <= now_us:
             return 0

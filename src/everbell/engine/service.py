@@ -107,7 +107,8 @@ class Service:
 
     async def stop(self) -> None:
         """End the task and wait for its end. May be called twice."""
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         if task is None:
             return
         task.cancel()
@@ -139,14 +140,17 @@ class Service:
         raise NotImplementedError
 
     async def _run(self, on_failure: Callable[[str, BaseException], None]) -> None:
-        pause, failures = 0.05, 0
+        pause = 0.05
+        failures = 0
         while True:
             try:
                 is_last = self._must_pause
                 delay = await self.step()
                 self.is_paused = is_last and self._must_pause and delay > 0
                 delay = IDLE_S if self.is_paused else delay
-                pause, failures, self.healthy = 0.05, 0, True
+                pause = 0.05
+                failures = 0
+                self.healthy = True
                 self.outage = None
             except (StoreUnavailable, StoreConflict, StoreUnknownOutcome) as error:
                 self.healthy = False

@@ -101,7 +101,8 @@ class Successors(Service):
         self, run: Run, job: Job, settlement: Settlement, now_us: int, output_bytes: int = 0
     ) -> tuple[NewRun, ...]:
         """Return the runs to queue when ``run``, with its start, ends. Raises StoreUnavailable."""
-        store, state = self._store, settlement.state
+        store = self._store
+        state = settlement.state
         then = await followers(store, run, job, state, now_us)
         if kind_of(job.definition.action).sends_messages:
             return then
@@ -179,11 +180,14 @@ class Successors(Service):
         }
         if not missed:
             return
-        store, now_us = self._store, self.clock.now_us()
+        store = self._store
+        now_us = self.clock.now_us()
         # After an outage, thousands of jobs can have missed runs: one query finds all alerts.
-        alerts, examiner = await read_alerts(store, None, "missed"), Examiner(store, now_us)
+        alerts = await read_alerts(store, None, "missed")
+        examiner = Examiner(store, now_us)
         rare = {key for key, it in missed.items() if _is_last_for_long(it, now_us)}
-        notes, reported = [], []
+        notes = []
+        reported = []
         for job in await store.get_jobs(list(missed if alerts else rare)) if alerts or rare else ():
             marks = [mark for mark in missed[job.id].marks if mark.state == "missed"]
             if _catches_up(job, missed[job.id], now_us):
@@ -223,12 +227,14 @@ class Successors(Service):
         self, job: Job, marks: Sequence[SlotDecision], alerts: Sequence[Job]
     ) -> list[NewRun]:
         """Return the messages of the alerts that haven't reported the job since the first slot."""
-        now_us, run_id = self.clock.now_us(), RunKey(marks[-1].slot_us, job.id).id
+        now_us = self.clock.now_us()
+        run_id = RunKey(marks[-1].slot_us, job.id).id
         count = sum(mark.count for mark in marks)
         event = AlertEvent(
             on="missed", run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=count
         )
-        spells, found = await Spells.read(self._store, job, now_us), list[NewRun]()
+        spells = await Spells.read(self._store, job, now_us)
+        found = list[NewRun]()
         until_us = marks[-1].until_us or marks[-1].slot_us
         for alert in (it for it in alerts if reports(it, job)):
             if await spells.on_missed(alert, run_id, marks[0].slot_us, until_us):

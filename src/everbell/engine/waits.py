@@ -84,7 +84,8 @@ async def _move(
         versions = await store.job_versions(job.id) if is_changed else []
         earlier = {it.version: it.definition.needs for it in versions}
         for run in of_job[job.id]:
-            slot_us, next_us = run.key.slot_us, _next_slot_us(job, run.key)
+            slot_us = run.key.slot_us
+            next_us = _next_slot_us(job, run.key)
             whole_us = wait_us(needs, slot_us, next_us)
             before_us = wait_us(earlier.get(run.wait_version) or needs, slot_us, next_us)
             end_us = run.due_us + whole_us - before_us

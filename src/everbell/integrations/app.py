@@ -398,7 +398,8 @@ class Everbell:
         from everbell.telemetry.signals import catch_signals
         from everbell.telemetry.systemd import Supervisor
 
-        stop, supervisor = asyncio.Event(), Supervisor(os.environ)
+        stop = asyncio.Event()
+        supervisor = Supervisor(os.environ)
         loop = asyncio.get_running_loop()
         catch_signals(stop)
         async with contextlib.AsyncExitStack() as until_stopped, self.running():
@@ -406,7 +407,8 @@ class Everbell:
             assert node is not None
             log.info("%s is running with %d jobs", self.name, len(self.jobs))
             supervisor.notify("READY=1")
-            failed, execution = node.engine.failed, node.services.settings.execution
+            failed = node.engine.failed
+            execution = node.services.settings.execution
             watching = supervisor.watching(node.services.clock, lambda: not failed.is_set())
             until_stopped.enter_context(watching)
             tasks = [loop.create_task(event.wait()) for event in (stop, failed)]
@@ -455,7 +457,8 @@ class Everbell:
         from everbell.bootstrap.standalone import open_services
 
         loaded = self.load()
-        url, secrets = loaded.settings.database.url, await self.read_secrets(loaded)
+        url = loaded.settings.database.url
+        secrets = await self.read_secrets(loaded)
         if url == "memory:":
             message = "this process runs no node, so it can't reach a database in memory"
             raise ConflictError(message, hint="use a file, or PostgreSQL")
@@ -466,7 +469,8 @@ class Everbell:
         ) as services:
             await self._choose_zones(services, list(self.jobs))
             if not is_child_of_run():
-                stored, drafts = StoredJobs(services, self.name, self.project), self.drafts
+                stored = StoredJobs(services, self.name, self.project)
+                drafts = self.drafts
                 missing = (await stored.compare(drafts)).created
                 await stored.store({name: drafts[name] for name in missing})
             yield services

@@ -66,7 +66,8 @@ class Background:
             return
         process = servers.this_process(force=force)
         self._reset("declined")
-        self._role, self._delay_s = process.role, delay_s
+        self._role = process.role
+        self._delay_s = delay_s
         if process.role == "helper":
             self._log_no_node(logging.WARNING, process.why)
         elif process.role == "master":
@@ -121,7 +122,8 @@ class Background:
 
     def _set(self, state: State, problem: str = "") -> None:
         with self._changed:
-            self.state, self._problem = state, problem
+            self.state = state
+            self._problem = problem
             self._changed.notify_all()
 
     def stop(self, timeout_s: float) -> None:
@@ -198,7 +200,8 @@ class Background:
 
     def after_fork(self) -> None:
         """In a child, drop the parent's node, and start a node if the parent left that to it."""
-        state, delay_s = self.state, self._delay_s
+        state = self.state
+        delay_s = self._delay_s
         self._forget_parent()
         if state == "delegated" and not servers.forks_helper():
             self._delay_s = max(delay_s, POLL_S)  # a daemon forks twice

@@ -103,7 +103,8 @@ class Deployment:
         self._version = None
         self._checked_us = services.clock.now_us()
         nodes = await self._nodes(services)
-        peers, self._seen_ids = _living(nodes), {node.id for node, _ in nodes}
+        peers = _living(nodes)
+        self._seen_ids = {node.id for node, _ in nodes}
         gone, kept = await self._undeclared(services, peers, is_node=is_node)
         for job in kept:
             log.info("job %s is not in this code, but another node may declare it", job.name)
@@ -129,7 +130,8 @@ class Deployment:
                     await engine.rest.ended()
 
     async def _step(self, services: Services, node_id: str) -> None:
-        stored, now_us = self._stored(services), services.clock.now_us()
+        stored = self._stored(services)
+        now_us = services.clock.now_us()
         nodes = await self._nodes(services)
         peers = _living(nodes)
         alike = [node.id for node, version in peers if version == self.version]
@@ -146,7 +148,8 @@ class Deployment:
             self._must_retire = self._must_restore = self._must_follow = True
         if (versions, node_id) != (self._seen, self._seen_as):
             self._must_restore = self._must_follow = True
-        self._seen, self._seen_as = versions, node_id
+        self._seen = versions
+        self._seen_as = node_id
         # 2. Store the jobs. Another node may have retired some while it couldn't see this one.
         drafts = self._app.drafts
         if self._must_store and is_newest:
@@ -191,7 +194,8 @@ class Deployment:
         """Return the live nodes, and those that may have come and gone since the last step."""
         since_us = (self._checked_us or services.clock.now_us()) - STARTING_US
         nodes = await services.store.current_nodes(since_us)
-        peers, prefix = [], self._prefix
+        peers = []
+        prefix = self._prefix
         for node in sorted(nodes, key=lambda node: (node.started_us, node.id)):
             if node.is_agent:
                 continue
@@ -231,7 +235,8 @@ class Deployment:
         active = {job.name async for job in stored.all(of="") if not action_of(job).retired}
         outdated = []
         async for job in stored.all(of=None):
-            parent, is_retired = action_of(job).of, bool(action_of(job).retired)
+            parent = action_of(job).of
+            is_retired = bool(action_of(job).retired)
             if parent in drafts:
                 if is_retired or (updates and differs(job, following(drafts[parent], job))):
                     outdated.append(job)

@@ -92,7 +92,8 @@ class AppJob(Generic[P, R]):
 
         A time without a zone is in the job's. Raises ValidationError if it can't be read.
         """
-        services, job = self.app.services, await self.stored()
+        services = self.app.services
+        job = await self.stored()
         now_us = services.clock.now_us()
         if isinstance(when, timedelta):
             at_us = now_us + when // timedelta(microseconds=1)

@@ -43,7 +43,8 @@ class Process(NamedTuple):
 
 def this_process(*, force: bool) -> Process:
     """Return the role of the calling process. ``force``: the program says that it is a worker."""
-    uwsgi, eventlet = _uwsgi(), loaded_module("eventlet.patcher")
+    uwsgi = _uwsgi()
+    eventlet = loaded_module("eventlet.patcher")
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
         return Process("helper", "eventlet is not supported; use `--worker-class gevent`")
     if uwsgi is not None and not uwsgi.has_threads:

@@ -131,7 +131,8 @@ class StoredJobs:
         await refuse_bad_needs(services, project_id, changes, report.retired)
         for draft, job in changes:
             _check(services, draft, job)
-        fresh, limit = [drafts[name] for name in report.created], services.settings.api.max_batch
+        fresh = [drafts[name] for name in report.created]
+        limit = services.settings.api.max_batch
         for first in range(0, len(fresh), limit):
             batch = fresh[first : first + limit]
             for job in await jobs.create(services, self._actor, batch, checks_needs=False):

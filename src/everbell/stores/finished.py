@@ -53,9 +53,11 @@ def held_one_time_slots(dialect: Dialect) -> str:
 def _is_one_time(dialect: Dialect) -> str:
     """Return ``Definition.is_one_time`` as a condition on ``jobs``."""
     if dialect == SQLITE:
-        json, no = "iif(json_valid(d.definition), d.definition, NULL)", "0"
+        json = "iif(json_valid(d.definition), d.definition, NULL)"
+        no = "0"
     else:
-        json, no = "replace(d.definition, '\\u0000', '\\u0020')::jsonb", "'false'"
+        json = "replace(d.definition, '\\u0000', '\\u0020')::jsonb"
+        no = "'false'"
     schedule = f"coalesce({json} ->> 'override', {json} ->> 'schedule')"
     return (
         f"(SELECT ' ' || {schedule} LIKE '% @at %'"

@@ -49,7 +49,8 @@ def waiting_run(row: Any) -> WaitingRun:
 
 def move_values(move: MovedWait) -> tuple[int, int, str, int, int, int, int]:
     """Return the key of a run, its due time and version as they were read, and the new ones."""
-    run, key = move.run, move.run.key
+    run = move.run
+    key = move.run.key
     stored = (run.due_us, run.wait_version)
     return key.slot_us, key.job_id, key.trigger_id, *stored, move.due_us, move.version
 

@@ -103,7 +103,8 @@ async def messages(
     while True:
         period = await _period(store, alert, definition.action, clock.now_us())
         if not period.is_quiet and urgent_per_hour(definition.action):
-            scope, name = topic("first", alert.id, period.start_us), name_of(event).encode()
+            scope = topic("first", alert.id, period.start_us)
+            name = name_of(event).encode()
             is_first = await store.remember(scope, "", name, clock.now_us()) in {None, name}
             if is_urgent and not is_first and period.end_us > clock.now_us() + 2 * URGENT_US:
                 most = urgent_per_hour(definition.action)
@@ -152,7 +153,8 @@ async def _in_order(
 
     Every release takes the earliest event of a run for the one that was sent at once.
     """
-    scope, at = topic("first", alert.id, period.start_us), str(event.at_us).encode()
+    scope = topic("first", alert.id, period.start_us)
+    at = str(event.at_us).encode()
     first = await store.remember(scope, str(event.job_id), at, now_us)
     return event if first is None else replace(event, at_us=max(event.at_us, int(first) + 1))
 
@@ -173,7 +175,8 @@ async def _period(store: DefinitionStore, alert: Job, action: NotifyAction, now_
     """
     if quiet := quiet_at(action.quiet, alert.definition.timezone, now_us):
         return quiet
-    length_us, scope = period_us(action), topic("periods", alert.id)
+    length_us = period_us(action)
+    scope = topic("periods", alert.id)
     found = await store.recall([scope], now_us - 2 * length_us)
     start_us = await _start(store, scope, found, length_us, now_us)
     return Period(start_us, start_us + length_us, is_quiet=False)
@@ -204,7 +207,8 @@ async def _is_urgent(
     """
     if not urgent_per_hour(action) or event.on not in TURNS:
         return False
-    scope, name = topic("events", alert.id, event.job_id), name_of(event)
+    scope = topic("events", alert.id, event.job_id)
+    name = name_of(event)
     await store.remember(scope, name, b"", now_us)
     if event.on == "recovered":
         return False

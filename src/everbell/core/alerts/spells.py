@@ -82,7 +82,9 @@ class Spells:
 
     async def note(self, alert: Job, spell: Spell) -> bool:
         """Store what an alert reports; return False if another node has stored something first."""
-        scope, key, new = spell_scope(self._job.id), str(alert.id), encode_spell(spell)
+        scope = spell_scope(self._job.id)
+        key = str(alert.id)
+        new = encode_spell(spell)
         if (old := self._stored.get(key)) is None:
             return await self._store.remember(scope, key, new, self._now_us) is None
         return await self._store.revise(scope, key, self._now_us, old=old, new=new)
@@ -93,7 +95,8 @@ class Spells:
         wanted = {key for key, it in self._stored.items() if forever and decode_spell(it).is_open}
         found = await self._store.recall([scope], FOREVER_US) if self._stored else ()
         for key in sorted(wanted ^ {key for _, key, _ in found if key in self._stored}):
-            at_us, value = FOREVER_US if key in wanted else self._now_us, self._stored[key]
+            at_us = FOREVER_US if key in wanted else self._now_us
+            value = self._stored[key]
             await self._store.revise(scope, key, at_us, old=value, new=value)
 
     async def _read_facts(self) -> Facts:
@@ -104,7 +107,8 @@ class Spells:
 
     async def _results(self, alert: Job) -> tuple[list[Run], int]:
         """Return enough results for the alert's ``after``, and when the job was last resolved."""
-        facts, found = await self._read_facts(), list[Run]()
+        facts = await self._read_facts()
+        found = list[Run]()
         if after_of(alert) > RESULTS:
             found = await read_results(self._store, self._job.id, self._now_us, after_of(alert))
         results = {run.key: run for run in (*facts.results, *found)}
@@ -130,7 +134,8 @@ class Spells:
             return False
         if spell.at_us >= since_us:
             return True
-        facts, success_us = await self._read_facts(), await self._success_us()
+        facts = await self._read_facts()
+        success_us = await self._success_us()
         is_failing = knows_failure(spell, self._job, success_us, facts.record.resolved_us)
         return is_failing or knows_stall(spell, since_us, success_us, acted_us(facts))
 
@@ -159,7 +164,8 @@ class Spells:
         return await self._on_failure(alert, run, end) if end.state in FAILED else None
 
     async def _on_success(self, alert: Job, run: Run) -> tuple[AlertOn, int] | None:
-        job, spell = self._job, self.of(alert)
+        job = self._job
+        spell = self.of(alert)
         is_repeated = spell is not None and (spell.on, spell.run) == ("recovered", run.id)
         is_open = spell is not None and spell.is_open and not spell.is_lasting
         if not (is_open or is_repeated or job.failures >= after_of(alert)):
@@ -184,7 +190,8 @@ class Spells:
 
     async def _stays_stalled(self, run: Run) -> bool:
         """Return whether other work of the job is still overdue once a run has succeeded."""
-        facts, now_us = await self._read_facts(), self._now_us
+        facts = await self._read_facts()
+        now_us = self._now_us
         after = replace(
             facts,
             results=[*facts.results, replace(run, state="succeeded", finished_us=now_us)],
@@ -195,7 +202,9 @@ class Spells:
     async def _on_failure(
         self, alert: Job, run: Run, end: Settlement
     ) -> tuple[AlertOn, int] | None:
-        job, spell, after = self._job, self.of(alert), after_of(alert)
+        job = self._job
+        spell = self.of(alert)
+        after = after_of(alert)
         count = failures_in_a_row(job, *await self._results(alert)) + 1
         counted = job.failures + (end.failures == "count")
         new = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=counted >= after)

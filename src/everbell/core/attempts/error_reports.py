@@ -34,7 +34,8 @@ def substitute(type_name: str, text: str) -> Exception:
 def log_failure(run: Run, job: Job, outcome: Outcome) -> None:
     """Report that a run has failed for good. Call this in the task of its attempt."""
     why = " ".join(outcome.error[:300].split()) or outcome.state
-    line, action = ("run %s of job %r failed: %s", run.id, job.name, why), job.definition.action
+    line = ("run %s of job %r failed: %s", run.id, job.name, why)
+    action = job.definition.action
     if not isinstance(action, PythonAction):
         log.warning(*line)
         return

@@ -59,7 +59,8 @@ class Function(Record, frozen=True):
 
 def describe(name: str, call: Callable[..., Any], *, check: bool = False) -> Function:
     """Return a function with everything that is needed to call it."""
-    target, parameters = call, None
+    target = call
+    parameters = None
     if isinstance(call, partial):
         target = getattr(call.func, "function", call.func)  # a decorated job has it inside
         with contextlib.suppress(TypeError, ValueError):

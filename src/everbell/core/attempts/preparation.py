@@ -68,7 +68,8 @@ class Preparation:
 
         ``filled`` is the job's definition with its secrets, which can change a shell line.
         """
-        allowed, again = allowed_rights(run.key), "check the parameters, and request the run again"
+        allowed = allowed_rights(run.key)
+        again = "check the parameters, and request the run again"
         if allowed < Rights.ANY_USER:
             needed = await Chains(self._store, job.project_id).rights(job.definition)
             if needed > allowed:
@@ -97,7 +98,8 @@ class Preparation:
             except RefusedError as error:
                 return Prepared(definition.action, timeout_s, refusal=refused(error.message))
         # 3. Add what the run has received from a person or from the job before it.
-        received, work_id = NOTHING, ""
+        received = NOTHING
+        work_id = ""
         if run.trigger not in PLANNED:
             received = await receive(self._store, run)
             work_id = (await work_key(self._store, run)).id

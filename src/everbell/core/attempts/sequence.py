@@ -118,7 +118,8 @@ class TextSearch:
             _, line_end, data = data.partition(b"\n")
             self._skips_line = not line_end
         raw, plain = self._ends.get(stream, (b"", b""))
-        raw, plain = raw + data, _COLOUR.sub(b"", plain + data)
+        raw = raw + data
+        plain = _COLOUR.sub(b"", plain + data)
         self._ends[stream] = raw[-self._overlap :], plain[-self._overlap :]
         forms = (raw,) if raw == plain else (raw, plain)
         for text, encoded in list(self._missing.items()):
@@ -129,7 +130,8 @@ class TextSearch:
 
 class _Both:
     def __init__(self, first: OutputSink, second: OutputSink) -> None:
-        self._first, self._second = first, second
+        self._first = first
+        self._second = second
 
     def write(self, stream: str, data: bytes) -> None:
         self._first.write(stream, data)
@@ -153,7 +155,8 @@ async def _call_expecting(worker: Worker, work: AttemptRequest, expect: Expect) 
 
     Secrets are hidden before the search, so that no rule can reveal a part of one.
     """
-    kind, redaction = kind_of(work.action), worker.redaction
+    kind = kind_of(work.action)
+    redaction = worker.redaction
     texts = (*(expect.text or ()), *(expect.no_text or ()))
     # Everbell writes the status in front of a response: `OK` must not be found in `HTTP 200 OK`.
     search = TextSearch(texts, skips_line=kind.has_status)

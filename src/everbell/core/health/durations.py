@@ -40,7 +40,8 @@ class ShortRuns:
     async def is_short(self, run: Run, job: Job, now_us: int) -> bool:
         """Return whether a success that isn't stored yet is short. Raises StoreError."""
         if now_us >= self._forget_us or len(self._quick) >= QUICK_MAX:
-            self._quick, self._forget_us = set(), now_us + QUICK_US
+            self._quick = set()
+            self._forget_us = now_us + QUICK_US
         if job.id in self._quick or run.started_us is None:
             return False
         if kind_of(job.definition.action).runs_elsewhere and run.trigger not in PLANNED:

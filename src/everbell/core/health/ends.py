@@ -37,7 +37,8 @@ class _Batches(Generic[Request, Answer]):
         self._lines: dict[int, _Line[Request, Answer]] = {}
 
     async def ask(self, job_id: int, request: Request) -> Answer:
-        line, own = self._lines.setdefault(job_id, _Line()), asyncio.Future[Answer]()
+        line = self._lines.setdefault(job_id, _Line())
+        own = asyncio.Future[Answer]()
         line.waiting[own] = request
         try:
             async with line.lock:

@@ -77,7 +77,8 @@ class Comparison(NamedTuple):
 
     def facts(self, write_time: Callable[[int], str]) -> list[tuple[str, str]]:
         """Return facts with their names. None of them claims a cause."""
-        run, success = self.run, self.success
+        run = self.run
+        success = self.success
         if success is None:
             return [("last success", "none is stored")]
         about = [write_time(success.started_us or success.key.slot_us)]

@@ -119,7 +119,8 @@ async def note_resolved(store: Store, job_id: int, now_us: int) -> None:
 async def with_record(store: Store, facts: Facts, record: HealthRecord) -> Facts:
     """Return facts with the runs that a record remembers or names. The ledger's rows come first."""
     known = {run.key: run for run in (*facts.results, *facts.passed, *facts.unfinished)}
-    latest, deleted = set(known), set()
+    latest = set(known)
+    deleted = set()
     failed = failed_runs(facts.job, [*facts.results, *record.runs], record.resolved_us)
     for key in sorted({*record.noted, *(run.key for run in failed[:1])} - latest):
         deleted.add(key)
@@ -200,7 +201,8 @@ class Examiner:
 
     async def facts(self, job: Job, record: HealthRecord | None = None) -> Facts:
         """Read what the rule needs to know about a job, and its record unless that is given."""
-        store, now_us = self._store, self._now_us
+        store = self._store
+        now_us = self._now_us
         if record is None:
             record, _ = await read_record(store, job.id)
         if job.definition.on_each:
@@ -236,7 +238,8 @@ class Examiner:
         """Return the results before the latest ones, as far as a series of failures goes back."""
         if len(failed_runs(job, latest, record.resolved_us)) < RESULTS:
             return []
-        where, before = RunFilter(job_id=job.id, states=_RESULTS), latest[-1].key
+        where = RunFilter(job_id=job.id, states=_RESULTS)
+        before = latest[-1].key
         if known := failed_runs(job, record.runs, record.resolved_us):
             since = replace(where, states=("succeeded",), from_us=known[0].key.slot_us)
             if not await self._store.list_runs(since, 1, before):
@@ -340,7 +343,8 @@ class Examiner:
 
     async def _no_machine(self, job: Job) -> str:
         """Return why nothing can take the job's runs; "" = something can."""
-        nodes, now_us = await self._all_nodes(), self._now_us
+        nodes = await self._all_nodes()
+        now_us = self._now_us
         if (no_node := no_node_text(nodes, now_us, job)) or not job.definition.run_on:
             return no_node
         return no_machine_texts([job.definition], nodes, now_us, job.project_id).get(job.name, "")

@@ -79,7 +79,8 @@ async def _follower(store: Store, job: Job, then: Then) -> Job | None:
     if found := await find_job(store, job.project_id, then.job):
         return found
     for current in await store.get_jobs([job.id]):
-        before, now = job.definition.then, current.definition.then
+        before = job.definition.then
+        now = current.definition.then
         names = {it.job for it in now}
         if then.job not in names and len(now) == len(before):
             renamed = await find_job(store, job.project_id, now[before.index(then)].job)

@@ -176,7 +176,8 @@ class _Search:
 
     async def fix(self, need: Need, *, has_quit: bool) -> bool:
         """Add the commands for a slot that hasn't succeeded."""
-        run, name = need.run, quote(need.job) + self._project_option
+        run = need.run
+        name = quote(need.job) + self._project_option
         if run is not None and (has_given_up(run) or _waits(run)):
             jobs = await self._store.get_jobs([need.job_id])
             return bool(jobs) and await self.follow(jobs[0], run, has_quit=has_quit)

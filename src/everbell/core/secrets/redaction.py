@@ -142,7 +142,8 @@ class Redaction:
 
     def outcome(self, outcome: Outcome) -> Outcome:
         """Return an outcome without the values in its texts."""
-        error, reason = self.text(outcome.error), self.text(outcome.reason)
+        error = self.text(outcome.error)
+        reason = self.text(outcome.reason)
         return msgspec.structs.replace(outcome, error=error, reason=reason)
 
     def _line(self, line: bytes) -> bytes:

@@ -81,7 +81,8 @@ class AgentAttempt:
 
     def start(self, order: Order, holds: Callable[[], bool], on_end: Callable[[], None]) -> None:
         """Run the attempt in a task. ``holds``: see ``AttemptRequest``."""
-        self._result, self._holds = None, holds
+        self._result = None
+        self._holds = holds
         self.task = asyncio.get_running_loop().create_task(self._run(order))
         self.task.add_done_callback(lambda _: on_end())
 
@@ -115,7 +116,8 @@ class AgentAttempt:
     def on_stored(self, report: Report) -> None:
         """Forget the output of a report that the server has answered."""
         for sent in report.output:
-            piece, size = self._unsent.popleft(), len(sent.data)
+            piece = self._unsent.popleft()
+            size = len(sent.data)
             if rest := piece.data[size:]:
                 self._unsent.appendleft(replace(piece, offset=piece.offset + size, data=rest))
 
@@ -124,7 +126,8 @@ class AgentAttempt:
         if report.output:
             # The note takes the place of the output, unless it was refused itself.
             is_note = report.output[0].data == DROPPED
-            first, self._has_dropped = self._unsent[0], True
+            first = self._unsent[0]
+            self._has_dropped = True
             self._unsent.clear()
             if not is_note:
                 self._unsent.append(replace(first, stream="err", data=DROPPED))
@@ -139,7 +142,8 @@ class AgentAttempt:
             self._offset += len(data)
 
     async def _run(self, order: Order) -> None:
-        started_s, sink = self._clock.monotonic(), self._workplace.new_sink(order.output_bytes)
+        started_s = self._clock.monotonic()
+        sink = self._workplace.new_sink(order.output_bytes)
         redaction = Redaction(order.secrets) if order.secrets else None
         if redaction is not None:
             sink = RedactedSink(sink, redaction)

@@ -135,7 +135,8 @@ class Dispatcher:
         """Claim queued runs for the free workers of an agent; projects share them as on a node."""
         if free <= 0:
             return []
-        catalog, now_us = self._catalog, self._clock.now_us()
+        catalog = self._catalog
+        now_us = self._clock.now_us()
         waiting = await bound_runs(self._store, catalog, agent.labels, now_us)
         keys = [it.key for it in waiting if is_for(agent, it, catalog)]
         if not keys:

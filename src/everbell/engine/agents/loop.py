@@ -90,7 +90,8 @@ class AgentEngine:
     async def _sync_forever(self) -> None:
         """Sync until the agent has left."""
         while True:
-            sent_s, message = self._clock.monotonic(), self._message()
+            sent_s = self._clock.monotonic()
+            message = self._message()
             try:
                 orders = await self._link.sync(message)
             except StoreUnavailable as error:

@@ -129,7 +129,8 @@ class AgentResults:
         last = await self._store.read_output(run.key, run.attempt, -1, 1)
         end = last[-1].offset + len(last[-1].data) if last else 0
         limit = NOTE_BYTES + (self._max_bytes if self.output_limit(run.project_id) else 0)
-        chunks, now_us = [], self._clock.now_us()
+        chunks = []
+        now_us = self._clock.now_us()
         for piece in report.output:
             # A piece that is sent again may be cut differently.
             offset = max(piece.offset, end)

@@ -42,7 +42,8 @@ class AgentSessions:
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Remember the sessions among the nodes."""
-        now_us, self._sessions = self._heartbeat.clock.now_us(), {}
+        now_us = self._heartbeat.clock.now_us()
+        self._sessions = {}
         taking: list[Node] = []
         for node in nodes:
             if node.is_agent:
@@ -120,7 +121,8 @@ class AgentSessions:
         ConflictError: it is a later one, or of another instance that was first. StoreConflict,
         after which the agent tries again: it is an earlier one, and this one may be its clone.
         """
-        session, now_us = Session.of(node), node.heartbeat_us
+        session = Session.of(node)
+        now_us = node.heartbeat_us
         clone = topic("clone", session.agent_id)
         for other in (it for it in others if is_online(it, now_us)):
             theirs = Session.of(other)
@@ -145,7 +147,8 @@ class AgentSessions:
 
     async def _end_replaced(self, node: Node, others: list[Node]) -> None:
         """End the sessions that this one replaces, so that their runs no longer wait for them."""
-        session, now_us = Session.of(node), node.heartbeat_us
+        session = Session.of(node)
+        now_us = node.heartbeat_us
         for other in (it for it in others if it.state != "left"):
             theirs = Session.of(other)
             is_own = session.has_instance_of(theirs)

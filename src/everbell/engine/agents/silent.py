@@ -86,12 +86,16 @@ class SilentAgents:
         self.waiting = 0
         if not any(is_session_id(run.node) for run in orphans):
             return list(orphans), []
-        holds, nodes = await self._store.list_holds(), await self._store.list_nodes()
-        now_us, awaited = self._clock.now_us(), awaited_sessions(nodes)
+        holds = await self._store.list_holds()
+        nodes = await self._store.list_nodes()
+        now_us = self._clock.now_us()
+        awaited = awaited_sessions(nodes)
         substitutes = Substitutes(nodes, now_us, self._lease_us)
-        abandoned, takeovers = [], []
+        abandoned = []
+        takeovers = []
         for run in orphans:
-            job, session = jobs.get(run.key.job_id), awaited.get(run.node)
+            job = jobs.get(run.key.job_id)
+            session = awaited.get(run.node)
             if job is None or session is None:
                 abandoned.append(run)
                 continue

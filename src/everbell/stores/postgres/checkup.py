@@ -106,7 +106,8 @@ async def _count_primaries(target: Target, trust: ssl.SSLContext | None) -> int:
 
 
 async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
-    found, newest = await check_schema(con, where), migrations()[-1][0]
+    found = await check_schema(con, where)
+    newest = migrations()[-1][0]
     before = clock.now_us()
     at_us = int(await con.fetchval("SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint"))
     now = clock.now_us()

@@ -190,7 +190,8 @@ async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str) -> An
 
 def _system_context(url: DriverUrl) -> ssl.SSLContext:
     """Return a context that verifies the server with the system's certificates."""
-    made, given = ssl.create_default_context(), url.parameters
+    made = ssl.create_default_context()
+    given = url.parameters
     if "sslcert" in given:
         made.load_cert_chain(given["sslcert"], given.get("sslkey"), given.get("sslpassword", ""))
     if "sslcrl" in given:

@@ -85,7 +85,8 @@ class MigrationSession:
 
     async def _schema(self) -> int:
         """Return the schema version, 0 = no tables. Raises StoreCorrupt."""
-        schema, newest = await check_schema(self._con, self.where), migrations()[-1][0]
+        schema = await check_schema(self._con, self.where)
+        newest = migrations()[-1][0]
         if schema > newest:
             message = f"{self.where} has schema version {schema}, this Everbell knows {newest}"
             raise StoreCorrupt(message, hint="use the newer everbell")

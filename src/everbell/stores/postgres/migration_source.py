@@ -61,7 +61,8 @@ class PostgresMigrationSource(MigrationSession):
         """See MigrationSource."""
         value = self._con.fetchval
         async with self._translated():
-            schema, tables = await self._schema(), await self.columns()
+            schema = await self._schema()
+            tables = await self.columns()
             if not schema:
                 message = f"no Everbell database at {self.where}"
                 raise NotFoundError(message, hint="name the database.url of its nodes")
@@ -87,13 +88,15 @@ class PostgresMigrationSource(MigrationSession):
 
     async def begin(self, move: Move) -> Snapshot:
         """See MigrationSource."""
-        con, snapshot = self._con, self._snapshot
+        con = self._con
+        snapshot = self._snapshot
         async with self._translated():
             await prepare(con, self.where, create=False)
             await self._lock_unused(move.at_us)
             await self._commit(move)
             await self._lock_unused(move.at_us)
-            columns, kinds = snapshot.columns(), await self.columns()
+            columns = snapshot.columns()
+            kinds = await self.columns()
             await con.execute(_REFUSE)
             await hand_over(con, own_names())
             for table in kinds.keys() - {"meta"}:
@@ -114,7 +117,8 @@ class PostgresMigrationSource(MigrationSession):
             raise nodes_running(self.where, [name for (name,) in alive])
 
     async def _copy(self, shape: Shape, columns: Sequence[str]) -> None:
-        part, kinds = shape.part, dict(zip(shape.columns, shape.kinds, strict=True))
+        part = shape.part
+        kinds = dict(zip(shape.columns, shape.kinds, strict=True))
         named = ", ".join(
             f"array_to_string({name}, ' ')" if kinds.get(name) == "text[]" else f'"{name}"'
             for name in columns

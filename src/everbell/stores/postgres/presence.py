@@ -197,8 +197,10 @@ class Presence:
             with contextlib.suppress(asyncio.CancelledError):
                 await self._task
             self._task = None
-        self._held, self._unverified_since = "", None
-        con, self._con = self._con, None
+        self._held = ""
+        self._unverified_since = None
+        con = self._con
+        self._con = None
         if con is not None:
             con.remove_termination_listener(self._ended)
             try:
@@ -280,7 +282,9 @@ class Presence:
         con = await self._connect()
         con.add_termination_listener(self._ended)
         again = self._con is not None
-        self._con, self._held, self._listening = con, "", False
+        self._con = con
+        self._held = ""
+        self._listening = False
         self._since = self._now()
         self._free.clear()
         await con.execute(_NAME)
@@ -290,7 +294,8 @@ class Presence:
 
     async def _lock(self) -> None:
         while self._held != self._wanted:
-            wanted, held = self._wanted, self._held
+            wanted = self._wanted
+            held = self._held
             if wanted:
                 await self._con.fetchval(_HOLD, key_of(wanted))
             self._held = wanted
@@ -313,7 +318,8 @@ class Presence:
     def _ended(self, con: Any) -> None:
         if con is not self._con or self._closed:
             return
-        held, self._held = self._held, ""
+        held = self._held
+        self._held = ""
         self._listening = False
         if held:
             self._lost = held

@@ -157,7 +157,8 @@ async def get_credential(sql: Sql, key: int | str) -> Credential:
 
 async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[list[Credential], int]:
     """See DefinitionStore.list_credentials."""
-    where, values = "FROM credentials WHERE kind = $1 AND id > $2", (kind, page.after_id)
+    where = "FROM credentials WHERE kind = $1 AND id > $2"
+    values = (kind, page.after_id)
     query = f"SELECT {rows.CREDENTIAL} {where} ORDER BY id LIMIT $3 OFFSET $4"
     found = await sql.rows(query, *values, page.limit, page.offset)
     total = await sql.value(f"SELECT count(*) {where}", *values)

@@ -12,7 +12,8 @@ from urllib.parse import unquote_plus, urlencode
 
 from everbell.domain.errors import ConfigError
 
-CONNECT_S, CONNECT_MAX_S = 5, 60
+CONNECT_S = 5
+CONNECT_MAX_S = 60
 _IGNORED = frozenset({
     # Everbell chooses these itself.
     "application_name", "client_encoding", "fallback_application_name", "keepalives",
@@ -66,7 +67,8 @@ class DriverUrl(NamedTuple):
         if "," in os.environ.get("PGPORT", ""):
             return [self]  # the driver pairs those ports with the whole list
         if addresses:
-            before, after = f"{scheme}://{login}{at}", f"{slash}{database}"
+            before = f"{scheme}://{login}{at}"
+            after = f"{slash}{database}"
             return [self._replace(base=before + each + after) for each in addresses.split(",")]
         hosts = self.parameters.get("host", "").split(",")
         ports = self.parameters.get("port", "").split(",")

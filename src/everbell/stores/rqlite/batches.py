@@ -177,7 +177,8 @@ async def decide(
         values["listed"] = failures_json(listed)
     [answer] = await store(client, texts, values, _ANSWER)
     [(token, refusals, lost)] = answer.rows()
-    refused, not_won = _refused(refusals), set(msgspec.json.decode(lost, type=list[int]))
+    refused = _refused(refusals)
+    not_won = set(msgspec.json.decode(lost, type=list[int]))
     answers: list[Decided] = []
     number = token
     for place, it in enumerate(decisions):
@@ -334,10 +335,13 @@ def independent(finishes: Sequence[Finish]) -> Iterator[list[Finish]]:
     counts: dict[int, bool] = {}
     keys: set[RunKey] = set()
     for it in finishes:
-        job_id, is_failure = it.run.key.job_id, it.failures == "count"
+        job_id = it.run.key.job_id
+        is_failure = it.failures == "count"
         if it.run.key in keys or (job_id in counts and (is_failure or counts[job_id])):
             yield batch
-            batch, counts, keys = [], {}, set()
+            batch = []
+            counts = {}
+            keys = set()
         batch.append(it)
         keys.add(it.run.key)
         counts[job_id] = is_failure or counts.get(job_id, False)
@@ -354,7 +358,8 @@ async def finish(client: Client, finishes: Sequence[Finish], now_us: int) -> lis
     then = []
     for place, it in enumerate(finishes):
         run = it.run
-        error, reason = ledger.clean(it.error), it.reason or run.reason
+        error = ledger.clean(it.error)
+        reason = it.reason or run.reason
         what = (it.state, it.started_us, it.finished_us, it.code, error, reason)
         more = (it.output_bytes, it.truncated, it.failures, it.park_after, it.next_due_us, run.node)
         used = (it.cpu_ms, it.memory_bytes)

@@ -321,7 +321,9 @@ class Client:
             body = msgspec.json.encode(statements)
         begun_s = self.clock.monotonic()
         until_s = begun_s + (0.0 if self._is_down else self._patience_s)
-        pause_s, may_be_done, tried = PAUSE_MIN_S, False, 0
+        pause_s = PAUSE_MIN_S
+        may_be_done = False
+        tried = 0
         while True:
             tried += 1
             node = self._node
@@ -334,7 +336,8 @@ class Client:
                 if isinstance(error, _NotRunning):
                     until_s = min(until_s, begun_s + START_S)
             except _UnknownOutcome as error:
-                problem, may_be_done = str(error), stores
+                problem = str(error)
+                may_be_done = stores
             self._leave(node)
             if self.clock.monotonic() >= until_s and tried >= len(self._nodes):
                 break
@@ -377,7 +380,8 @@ class Client:
     async def _post(self, url: str, body: bytes) -> list[Result]:
         try:
             async with self._session.post(url, data=body) as reply:
-                text, status = await reply.read(), reply.status
+                text = await reply.read()
+                status = reply.status
         except aiohttp.ClientConnectorError as error:
             raise _NotRunning(str(error)) from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:

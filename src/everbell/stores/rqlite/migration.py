@@ -141,7 +141,8 @@ class RqliteMigrationTarget(_Side):
 
     async def fill(self, move: Move, snapshot: Snapshot, progress: Progress) -> Copied:
         """See MigrationTarget."""
-        path, mark = self._directory / "target.db", replace(move, state="copied")
+        path = self._directory / "target.db"
+        mark = replace(move, state="copied")
         snapshot.save(path)
         with copies.editing(path) as db:
             db.execute(OWN + _FREEZE + "".join(f"DELETE FROM {name};" for name in _HISTORY))
@@ -158,7 +159,8 @@ class RqliteMigrationTarget(_Side):
         await self._client.upload(small.read_bytes())
         for shape in snapshot.shapes():
             if shape.part.table in _HISTORY:
-                stored, total = 0, snapshot.count(shape)
+                stored = 0
+                total = snapshot.count(shape)
                 for inserts in _requests(snapshot, shape):
                     await self._execute(inserts)
                     stored += len(inserts)
@@ -188,6 +190,7 @@ def _requests(snapshot: Snapshot, shape: Shape) -> Iterator[list[Statement]]:
             size += len(msgspec.json.encode(inserts[-1]))
             if size >= REQUEST_BYTES:
                 yield inserts
-                inserts, size = [], 0
+                inserts = []
+                size = 0
     if inserts:
         yield inserts

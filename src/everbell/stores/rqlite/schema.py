@@ -40,7 +40,8 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
     """
     [state] = await client.query([[_STATE]], level="strong")
     version, owner, foreign_keys, tables = state.rows()[0]
-    version, where = moved.schema_of(version), client.where
+    version = moved.schema_of(version)
+    where = client.where
     if not foreign_keys:
         message = f"rqlite runs without foreign keys ({where})"
         raise ConfigError(message, hint="start every rqlited with -fk")

@@ -133,7 +133,8 @@ class Server:
         With ``-bootstrap-expect``, nodes form a cluster only together. So a node that lost its
         disk joins the others, instead of forming a second, empty cluster.
         """
-        it, directory = self._settings, self._directory
+        it = self._settings
+        directory = self._directory
         tls = it.tls
         files = (tls.cert, tls.key, tls.ca)
         cert, key, ca = (
@@ -186,7 +187,8 @@ class Server:
             )
 
     async def _watch(self, program: str) -> None:
-        pause_s, is_old = RESTART_MIN_S, self._version < versions.SAFE_SNAPSHOTS
+        pause_s = RESTART_MIN_S
+        is_old = self._version < versions.SAFE_SNAPSHOTS
         while self._process is not None:
             started_s = self._clock.monotonic()
             await watch_disk(self._process, self._directory, self._clock, full_snapshots=is_old)
@@ -253,7 +255,8 @@ class Server:
         if self._watcher is not None:
             self._watcher.cancel()
             await asyncio.wait([self._watcher])
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None and process.returncode is None:
             process.send_signal(signal.SIGTERM)
             try:

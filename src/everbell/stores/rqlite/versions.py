@@ -31,7 +31,8 @@ def election_flags(version: Version) -> tuple[str, ...]:
 
 def warning(version: Version) -> str:
     """Return the risk of a version, as words that follow the program's name; "" = none."""
-    first, last = SUPPORTED[0], SUPPORTED[-1]
+    first = SUPPORTED[0]
+    last = SUPPORTED[-1]
     if version[0] not in SUPPORTED:
         return f"is rqlite {version[0]}, but Everbell supports {first} to {last}"
     if version < SAFE_SNAPSHOTS:

@@ -47,7 +47,8 @@ def list_audit(
     where: AuditFilter = ALL_ENTRIES,
 ) -> list[AuditEntry]:
     """See AuditStore.list_audit."""
-    terms, values = ["1"], list[Any]()
+    terms = ["1"]
+    values = list[Any]()
     if project_ids is not None:
         terms.append(f"project_id IN ({rows.question_marks(len(project_ids))})")
         values.extend(project_ids)

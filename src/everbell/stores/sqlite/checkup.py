@@ -31,11 +31,13 @@ def check_up(path: Path, now_us: int) -> Checkup:
         if db.pragma("application_id") != APPLICATION_ID:
             raise StoreCorrupt(f"{path} is not an Everbell database", hint="check database.url")
         moved.refuse(db, str(path))
-        size, wal = path.stat().st_size, path.with_name(path.name + "-wal")
+        size = path.stat().st_size
+        wal = path.with_name(path.name + "-wal")
         integrity = ""
         if size <= CHECKED_BYTES:
             integrity = str(db.execute("PRAGMA quick_check(1)").get)
-        version, newest = db.pragma("user_version"), migrations()[-1][0]
+        version = db.pragma("user_version")
+        newest = migrations()[-1][0]
         if version != newest:  # its tables are from another version
             return _file_checkup((size, wal), (version, newest), integrity)
         checkup = examine(db.cursor(), now_us)

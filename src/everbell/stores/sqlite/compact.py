@@ -67,6 +67,7 @@ def compact(path: Path, report: Callable[[int], None]) -> None:
             with db:
                 db.executemany("UPDATE definitions SET definition = ?2 WHERE job_id = ?1", shorter)
                 db.executemany(_CURRENT_VERSION, [(job_id, CURRENT) for job_id, _ in shorter])
-            done, last_id = done + len(found), found[-1][0]
+            done = done + len(found)
+            last_id = found[-1][0]
             report(done)
         db.execute("VACUUM")

@@ -337,7 +337,9 @@ def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
     current = {run.key: run for run in map(rows.run, active)}
     count = 0
     for it in verdicts:
-        run, reason, found = it.run, it.reason, current.pop(it.run.key, None)
+        run = it.run
+        reason = it.reason
+        found = current.pop(it.run.key, None)
         guard = (run.attempt, run.token, run.state)
         if found is None or (found.attempt, found.token, found.state) != guard:
             continue

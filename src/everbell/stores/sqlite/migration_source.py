@@ -77,7 +77,8 @@ def _schema(sql: apsw.Cursor, path: str) -> int:
     if sql.execute("PRAGMA application_id").get != APPLICATION_ID:
         message = f"{path} is not an Everbell database"
         raise StoreCorrupt(message, hint="use the database.url of its node")
-    newest, version = migrations()[-1][0], moved.schema_of(sql.execute("PRAGMA user_version").get)
+    newest = migrations()[-1][0]
+    version = moved.schema_of(sql.execute("PRAGMA user_version").get)
     if version > newest:
         message = f"{path} has schema version {version}, this Everbell knows {newest}"
         raise StoreCorrupt(message, hint="use the newer everbell that wrote it")
@@ -99,7 +100,8 @@ class SqliteMigrationSource:
 
     async def begin(self, move: Move) -> SqliteSnapshot:
         """See MigrationSource. A suspended node uses the file, too."""
-        db, path = self._db, str(self._path)
+        db = self._db
+        path = str(self._path)
         with translated(path):
             self._lock()
             moved.refuse(db, path)
@@ -108,7 +110,8 @@ class SqliteMigrationSource:
         return SqliteSnapshot(db, path)
 
     def _lock(self) -> None:
-        db, path = self._db, str(self._path)
+        db = self._db
+        path = str(self._path)
         db.set_busy_timeout(500)
         _schema(db.cursor(), path)
         try:

@@ -30,7 +30,8 @@ class SqliteMigrationTarget:
 
     async def state(self, now_us: int) -> TargetState:
         """See MigrationTarget."""
-        path, newest = self._path, migrations()[-1][0]
+        path = self._path
+        newest = migrations()[-1][0]
         if not path.parent.is_dir():
             raise NotFoundError(f"{path.parent} doesn't exist", hint="create the directory first")
         if path.is_dir():

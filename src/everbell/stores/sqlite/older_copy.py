@@ -57,6 +57,7 @@ class OlderCopy:
 
     async def close(self) -> None:
         """Delete the copy."""
-        copy, self._copy = self._copy, None
+        copy = self._copy
+        self._copy = None
         if copy is not None:
             await copy.close()

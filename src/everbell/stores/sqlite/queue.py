@@ -136,7 +136,8 @@ class RunSelector:
         often: list[int] = []
         for _ in range(0, SCAN_MAX, PAGE):
             at = (self._now_us, project_id, *after, SCAN_MAX if often else PAGE)
-            full, queue = rows.json_list(often), self._open_lanes(project_id)
+            full = rows.json_list(often)
+            queue = self._open_lanes(project_id)
             page: list[Any] = self._sql.execute(_PAGE.format(queue), (*at, full, PAGE)).fetchall()
             self._load_capacity(page)
             yield from page

@@ -92,7 +92,8 @@ def rewind(
     sql: apsw.Cursor, rewinds: Sequence[Rewind], now_us: int, silent: Sequence[int] = ()
 ) -> int:
     """See RunStore.rewind."""
-    after_us, count = now_us + AHEAD_US, 0
+    after_us = now_us + AHEAD_US
+    count = 0
     found: list[Any] = sql.execute(
         "SELECT id, version, next_slot_us FROM jobs WHERE id IN (SELECT value FROM json_each(?))",
         (rows.json_list(it.job_id for it in rewinds),),

@@ -93,7 +93,8 @@ class SqliteSnapshot:
                     size += sum(len(value) for value in row if isinstance(value, str | bytes))
                 if len(batch) >= ROWS or size >= BYTES:
                     yield batch
-                    batch, size = [], 0
+                    batch = []
+                    size = 0
         if batch:
             yield batch
 

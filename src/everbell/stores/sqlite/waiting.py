@@ -50,7 +50,8 @@ class BusyHandler:
         if self._blocked_ms:
             if self._log_at_ms > LOG_MS:
                 log.warning("%s is no longer locked by another process", self._path)
-            self._blocked_ms, self._log_at_ms = 0, LOG_MS
+            self._blocked_ms = 0
+            self._log_at_ms = LOG_MS
 
     def check(self) -> None:
         """Raise StoreUnavailable if the file was blocked when this connection last tried to write.

@@ -27,7 +27,8 @@ class WriteWatch:
 
     async def wait(self, mark: Hashable) -> None:
         """See Writes."""
-        loop, reported = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        reported = asyncio.Event()
 
         def on_report() -> None:
             self._reports.read(timeout=0)
