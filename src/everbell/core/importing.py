@@ -27,8 +27,8 @@ def binding(nodes: Sequence[Mapping[str, Any]], host: str, *, is_shared: bool) -
     ``nodes`` have their public form. ``is_shared``: several machines can use the database.
     """
     # Agents never take jobs that aren't bound, so only the agent of this machine matters.
-    nodes = [it for it in nodes if "agent" not in it["roles"] or it["host"] == host]
-    is_alone = all(ALONE in it["labels"] and it["host"] == host for it in nodes)
+    nodes = [node for node in nodes if "agent" not in node["roles"] or node["host"] == host]
+    is_alone = all(ALONE in node["labels"] and node["host"] == host for node in nodes)
     return {} if (is_alone if nodes else not is_shared) else {"run_on": f"host={host}"}
 
 

@@ -16,7 +16,7 @@ Session = TypeVar("Session", bound=_HttpSession)
 
 
 def untraced(session: Session) -> Session:
-    """Return a new session of aiohttp, whose requests the application's tools no longer see.
+    """Hide the requests of a new aiohttp session from the application's tracing, and return it.
 
     Sentry and OpenTelemetry add themselves to each session of the process, and record whole URLs.
     The URLs of callbacks, alerts and monitors contain secrets.

@@ -22,10 +22,10 @@ async def find_job(
     if by_name and (named := (await store.list_jobs(where, Page(limit=1)))[0]):
         return named[0]
     try:
-        found = await store.get_job(int(key) if key.isascii() and key.isdigit() else key)
+        job = await store.get_job(int(key) if key.isascii() and key.isdigit() else key)
     except NotFoundError:
         return None
-    return found if found.project_id == project_id else None
+    return job if job.project_id == project_id else None
 
 
 async def all_jobs(store: DefinitionStore, where: JobFilter) -> AsyncIterator[Job]:
@@ -41,10 +41,10 @@ async def all_jobs(store: DefinitionStore, where: JobFilter) -> AsyncIterator[Jo
 
 async def node_names(store: Store, ids: Iterable[str]) -> dict[str, str]:
     """Return the names of nodes by id, also of those among ``ids`` that are gone."""
-    found = {node.id: node.name for node in await store.list_nodes()}
-    if gone := {name_scope(node_id): node_id for node_id in set(ids) - {""} - found.keys()}:
-        found |= {gone[Topic(scope)]: name for scope, name, _ in await store.recall(gone)}
-    return found
+    names = {node.id: node.name for node in await store.list_nodes()}
+    if gone := {name_scope(node_id): node_id for node_id in set(ids) - {""} - names.keys()}:
+        names |= {gone[Topic(scope)]: name for scope, name, _ in await store.recall(gone)}
+    return names
 
 
 async def nodes_without_history_until_us(store: Store, *, keep: bool = False) -> int:
@@ -54,13 +54,13 @@ async def nodes_without_history_until_us(store: Store, *, keep: bool = False) ->
     deleted, call this with ``keep``.
     """
     name = "nodes_without_history_until"
-    known = int(await store.meta(name) or 0)
-    old = (
-        it
-        for it in await store.list_nodes()
-        if it.format < Since.EARLIER_ACTIONS and not it.is_agent
+    stored_us = int(await store.meta(name) or 0)
+    old_nodes = (
+        node
+        for node in await store.list_nodes()
+        if node.format < Since.EARLIER_ACTIONS and not node.is_agent
     )
-    until_us = max([known, *(it.lease_until_us for it in old)])
-    if keep and until_us > known:
+    until_us = max([stored_us, *(node.lease_until_us for node in old_nodes)])
+    if keep and until_us > stored_us:
         await store.meta(name, str(until_us), overwrite=True)
     return until_us

@@ -1,4 +1,8 @@
-"""Reads the jobs that a chain reaches, for the rule in ``domain.rights``."""
+"""Reads the jobs that a chain reaches, for the rule in ``domain.rights``.
+
+A follower is a job that ``then`` starts after another job. Each entry of ``then`` is a link, and a
+chain is a job with all jobs that its links lead to.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,8 @@ from everbell.domain.rights.rights import Followers, link_rights, rights_for
 from everbell.ports.store import DefinitionStore
 
 LOOKUPS_MAX = 10_000
-"""Maximum followers that one ``Chains`` reads. Further ones count as the most that they may be."""
+"""Maximum followers that one ``Chains`` reads. Each further follower is assumed to need the most
+rights that it may have."""
 
 
 class Edit(NamedTuple):
@@ -57,23 +62,24 @@ class Chains:
                 continue
             if name not in self._found:
                 self._found[name] = await self._find(name)
-            reached[name] = found = self._found[name]
-            if found is not None:
-                names += [it.job for it in found.then if link_rights(found, it.job)]
+            reached[name] = follower = self._found[name]
+            if follower is not None:
+                names += [link.job for link in follower.then if link_rights(follower, link.job)]
         return reached
 
     async def may_follow(self, definition: Definition, name: str, follower: Definition) -> bool:
         """Return whether the job that ``then`` names takes no more rights than its link allows."""
-        most = link_rights(definition, name)
-        return most == Rights.ANY_USER or await self.rights(follower) <= most
+        allowed = link_rights(definition, name)
+        return allowed == Rights.ANY_USER or await self.rights(follower) <= allowed
 
     async def stopped(self, definition: Definition) -> list[str]:
-        """Return the followers that don't start, because they take more than their link allows."""
+        """Return the followers that don't start: they need more rights than their link allows."""
         followers = await self.followers(definition) if definition.then_rights else {}
         return [
             name
             for name in definition.then_rights
-            if (it := followers.get(name)) and not await self.may_follow(definition, name, it)
+            if (follower := followers.get(name))
+            and not await self.may_follow(definition, name, follower)
         ]
 
     async def _find(self, name: str) -> Definition | None:

@@ -1,5 +1,9 @@
 """Finds the runs that do the same work, for the rule in ``domain.runs.work``.
 
+Work is what a slot or a request asks for. The key of its first run identifies it, and retries,
+backfills and replacements attempt the same work. A link is the stored connection from a retry to
+its work. Releases up to 1.2 stored no links, so the notes of their retries are read instead.
+
 All functions raise StoreError.
 """
 
@@ -85,7 +89,11 @@ async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
 
 
 async def may_list_slots(store: Store, now_us: int) -> bool:
-    """Return whether slots that never ran may be listed: no node would send them unasked."""
+    """Return whether slots that never ran may be listed as failed work.
+
+    They may if all nodes leave such slots out of a bulk retry. An older node would run them without
+    being asked to.
+    """
     return only_newer_serve(await store.current_nodes(), now_us, Since.NEVER_RAN)
 
 

@@ -1,4 +1,7 @@
-"""Finds out what a due run waits for now, which the ledger doesn't show."""
+"""Finds out what a due run waits for now, which the ledger doesn't show.
+
+Lingering work still runs although its run has ended, such as a thread past its timeout.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Alerts in the store: finds them, and prepares the runs that send their messages."""
+"""Alerts in the store: finds them, and prepares the runs that send their messages.
+
+An alert is a job that sends messages about the events of other jobs. It groups events into periods.
+A period has at most two messages: one for its first event, sent at once, and a summary of the other
+events at its end. A quiet period has only the summary.
+"""
 
 from __future__ import annotations
 
@@ -53,32 +58,39 @@ async def read_alerts(
 
 
 async def is_first_late(store: Store, alert: Job, job: Job, run: Run, now_us: int) -> bool:
-    """Return whether an alert is to report a run as late.
+    """Return whether an alert should report a run as late.
 
-    A job that stays late is reported once, like one that keeps failing. Holds and drains are
-    no news.
+    A job that stays late is reported once, like a job that keeps failing. A delay that a hold or a
+    drain has caused is not reported.
     """
     if not is_late(run, job, now_us) or await store.recall([reported_scope(alert, "late", run)]):
         return False
     examiner = Examiner(store, now_us)
     if not is_late(run, job, now_us, await examiner.late_since_us(job, run)):
         return False
-    for one in await _previous_turn(store, run):
-        if is_late(one, job, now_us, await examiner.late_since_us(job, one)):
+    for previous in await _previous_turn(store, run):
+        if is_late(previous, job, now_us, await examiner.late_since_us(job, previous)):
             return False
     return not await examiner.is_drained(job)
 
 
 async def _previous_turn(store: Store, run: Run) -> list[Run]:
-    """Return the planned run before a planned one, or the requested run that was in its way."""
+    """Return the run that had its turn before ``run``, as a list of at most one.
+
+    For a run that was requested for a time, that is an earlier such run which is unfinished, or
+    which ended after that time. For other runs, it is the previous planned run.
+    """
     if not is_later(run.key):
         return await runs_before(store, run, 1)
     where = RunFilter(job_id=run.key.job_id, triggers=("manual",), future=None)
     return [
-        it
-        for it in await store.list_runs(where, RESULTS, run.key)
-        if is_later(it.key)
-        and (it.state in UNFINISHED or (it.started_us and (it.finished_us or 0) > run.key.slot_us))
+        other
+        for other in await store.list_runs(where, RESULTS, run.key)
+        if is_later(other.key)
+        and (
+            other.state in UNFINISHED
+            or (other.started_us and (other.finished_us or 0) > run.key.slot_us)
+        )
     ][:1]
 
 
@@ -107,8 +119,8 @@ async def messages(
             name = name_of(event).encode()
             is_first = await store.remember(scope, "", name, clock.now_us()) in {None, name}
             if is_urgent and not is_first and period.end_us > clock.now_us() + 2 * URGENT_US:
-                most = urgent_per_hour(definition.action)
-                period = await _urgent_period(store, alert, most, clock.now_us()) or period
+                max_per_hour = urgent_per_hour(definition.action)
+                period = await _urgent_period(store, alert, max_per_hour, clock.now_us()) or period
         scope = scope_of(RunKey(period.start_us, alert.id))
         event = await _in_order(store, alert, period, event, clock.now_us())
         await store.remember(scope, name_of(event), encode_event(event), clock.now_us())
@@ -149,36 +161,40 @@ async def messages(
 async def _in_order(
     store: DefinitionStore, alert: Job, period: Period, event: AlertEvent, now_us: int
 ) -> AlertEvent:
-    """Return an event with a time after its job's first one in the period, which may be sent.
+    """Return the event with a time after that of its job's first event in the period.
 
-    Every release takes the earliest event of a run for the one that was sent at once.
+    The first event may have been sent already. Every release assumes that the earliest event of a
+    run is the one that was sent at once.
     """
     scope = topic("first", alert.id, period.start_us)
-    at = str(event.at_us).encode()
-    first = await store.remember(scope, str(event.job_id), at, now_us)
-    return event if first is None else replace(event, at_us=max(event.at_us, int(first) + 1))
+    encoded_us = str(event.at_us).encode()
+    first_us = await store.remember(scope, str(event.job_id), encoded_us, now_us)
+    return event if first_us is None else replace(event, at_us=max(event.at_us, int(first_us) + 1))
 
 
 async def close_period(store: DefinitionStore, scope: Topic, now_us: int) -> list[AlertEvent]:
     """Return the events of a period that has ended. The first call decides which ones count."""
     names = msgpack.encode([name for _, name, _ in await store.recall([scope])])
-    first = await store.remember(topic("closed", scope), "", names, now_us)
-    counted = set(msgpack.decode(first or names))
-    return [decode_event(it) for _, name, it in await store.recall([scope]) if name in counted]
+    earlier_names = await store.remember(topic("closed", scope), "", names, now_us)
+    counted = set(msgpack.decode(earlier_names or names))
+    return [
+        decode_event(encoded) for _, name, encoded in await store.recall([scope]) if name in counted
+    ]
 
 
 async def _period(store: DefinitionStore, alert: Job, action: NotifyAction, now_us: int) -> Period:
-    """Return the quiet hours, or the period that began with the first event since the last one.
+    """Return the period that an event at ``now_us`` belongs to.
 
-    Time is divided into parts as long as a period, and one period can begin in each. So all nodes
-    find the same one.
+    During the alert's quiet hours, these are the period. Otherwise, a period begins with the first
+    event after the end of the previous period. Time is divided into parts as long as a period, and
+    only one period can begin in each part. So all nodes find the same period.
     """
     if quiet := quiet_at(action.quiet, alert.definition.timezone, now_us):
         return quiet
     length_us = period_us(action)
     scope = topic("periods", alert.id)
-    found = await store.recall([scope], now_us - 2 * length_us)
-    start_us = await _start(store, scope, found, length_us, now_us)
+    stored_starts = await store.recall([scope], now_us - 2 * length_us)
+    start_us = await _start(store, scope, stored_starts, length_us, now_us)
     return Period(start_us, start_us + length_us, is_quiet=False)
 
 
@@ -218,13 +234,19 @@ async def _is_urgent(
 async def _urgent_period(
     store: DefinitionStore, alert: Job, most: int, now_us: int
 ) -> Period | None:
-    """Return a short period with only a summary; None = there were ``most`` in the last hour."""
+    """Return a short period that has only a summary.
+
+    Return None if ``most`` such periods began in the last hour, and all of them have ended.
+    """
     scope = topic("urgent periods", alert.id)
-    found = await store.recall([scope], now_us - HOUR_US)
-    if len(found) >= most and max(int(value) for _, _, value in found) + URGENT_US <= now_us:
+    stored_starts = await store.recall([scope], now_us - HOUR_US)
+    if (
+        len(stored_starts) >= most
+        and max(int(value) for _, _, value in stored_starts) + URGENT_US <= now_us
+    ):
         return None
     # One microsecond later, because the start names a period, and a long one may begin now too.
-    start_us = await _start(store, scope, found, URGENT_US, now_us) + 1
+    start_us = await _start(store, scope, stored_starts, URGENT_US, now_us) + 1
     return Period(start_us, start_us + URGENT_US, is_quiet=True)
 
 

@@ -1,4 +1,8 @@
-"""Keeps the spells of a job in the store, so that all nodes together report each of them once."""
+"""Keeps the spells of a job in the store, so that all nodes together report each of them once.
+
+A spell is what one alert has reported about a job since the job last worked. It is open until the
+job recovers. ``domain.alerts.spells`` has the record and its rules.
+"""
 
 from __future__ import annotations
 
@@ -67,8 +71,8 @@ class Spells:
         ends: Ends | None = None,
     ) -> Spells:
         """Read the spells of a job. Without ``facts``, these are read if they are needed."""
-        found = await store.recall([spell_scope(job.id)])
-        stored = {key: value for _, key, value in found}
+        entries = await store.recall([spell_scope(job.id)])
+        stored = {key: value for _, key, value in entries}
         return cls(store, job, stored, now_us, facts, ends=ends or Ends(store))
 
     def of(self, alert: Job) -> Spell | None:
@@ -90,12 +94,16 @@ class Spells:
         return await self._store.revise(scope, key, self._now_us, old=old, new=new)
 
     async def keep(self, *, forever: bool) -> None:
-        """Protect the open spells from retention, or end that."""
+        """Protect the open spells from retention; without ``forever``, end that protection."""
         scope = spell_scope(self._job.id)
-        wanted = {key for key, it in self._stored.items() if forever and decode_spell(it).is_open}
-        found = await self._store.recall([scope], FOREVER_US) if self._stored else ()
-        for key in sorted(wanted ^ {key for _, key, _ in found if key in self._stored}):
-            at_us = FOREVER_US if key in wanted else self._now_us
+        to_protect = {
+            key
+            for key, encoded in self._stored.items()
+            if forever and decode_spell(encoded).is_open
+        }
+        protected = await self._store.recall([scope], FOREVER_US) if self._stored else ()
+        for key in sorted(to_protect ^ {key for _, key, _ in protected if key in self._stored}):
+            at_us = FOREVER_US if key in to_protect else self._now_us
             value = self._stored[key]
             await self._store.revise(scope, key, at_us, old=value, new=value)
 
@@ -108,10 +116,12 @@ class Spells:
     async def _results(self, alert: Job) -> tuple[list[Run], int]:
         """Return enough results for the alert's ``after``, and when the job was last resolved."""
         facts = await self._read_facts()
-        found = list[Run]()
+        more_results = list[Run]()
         if after_of(alert) > RESULTS:
-            found = await read_results(self._store, self._job.id, self._now_us, after_of(alert))
-        results = {run.key: run for run in (*facts.results, *found)}
+            more_results = await read_results(
+                self._store, self._job.id, self._now_us, after_of(alert)
+            )
+        results = {run.key: run for run in (*facts.results, *more_results)}
         return list(results.values()), facts.record.resolved_us
 
     async def _success_us(self) -> int:
@@ -140,7 +150,10 @@ class Spells:
         return is_failing or knows_stall(spell, since_us, success_us, acted_us(facts))
 
     async def on_missed(self, alert: Job, run_id: str, since_us: int, until_us: int) -> bool:
-        """Return whether the missed slots of a period are news; ``run_id`` is their last row."""
+        """Return whether an alert should report the slots that were missed in a span of time.
+
+        ``run_id`` is the last row of these slots in the ledger.
+        """
         spell = self.of(alert)
         if spell is not None and not spell.is_open and until_us < spell.at_us:
             return False  # the job has recovered since
@@ -150,14 +163,14 @@ class Spells:
             True,
         ):
             return True  # the decision wasn't stored, so its messages may not be
-        new = Spell(on="missed", run=run_id, at_us=self._now_us, is_recorded=True)
-        return not await self.knows_stall(alert, since_us) and await self.note(alert, new)
+        new_spell = Spell(on="missed", run=run_id, at_us=self._now_us, is_recorded=True)
+        return not await self.knows_stall(alert, since_us) and await self.note(alert, new_spell)
 
     async def on_end(self, alert: Job, run: Run, end: Settlement) -> tuple[AlertOn, int] | None:
-        """Return the event that the end of a run is for an alert, with the failures in a row.
+        """Return the event to report for the end of a run, and the number of failures in a row.
 
-        The end isn't stored yet. If that fails, and the run ends in the same way again, the answer
-        is the same.
+        Return None if the alert has nothing to report. The end isn't stored yet. If storing it
+        fails, and the run ends in the same way again, the answer is the same.
         """
         if end.state == "succeeded":
             return await self._on_success(alert, run)
@@ -192,12 +205,12 @@ class Spells:
         """Return whether other work of the job is still overdue once a run has succeeded."""
         facts = await self._read_facts()
         now_us = self._now_us
-        after = replace(
+        facts_after = replace(
             facts,
             results=[*facts.results, replace(run, state="succeeded", finished_us=now_us)],
-            unfinished=[it for it in facts.unfinished if it.key != run.key],
+            unfinished=[other for other in facts.unfinished if other.key != run.key],
         )
-        return any(it.is_stall for it in problems(after, now_us))
+        return any(problem.is_stall for problem in problems(facts_after, now_us))
 
     async def _on_failure(
         self, alert: Job, run: Run, end: Settlement
@@ -205,21 +218,26 @@ class Spells:
         job = self._job
         spell = self.of(alert)
         after = after_of(alert)
-        count = failures_in_a_row(job, *await self._results(alert)) + 1
+        in_a_row = failures_in_a_row(job, *await self._results(alert)) + 1
         counted = job.failures + (end.failures == "count")
-        new = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=counted >= after)
+        new_spell = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=counted >= after)
         if job.parked and spell is not None and spell.on == "parked" and spell.run != run.id:
             return None  # it can't get worse
         if 0 < end.park_after <= counted and has_event(alert, "parked"):
-            await self.note(alert, replace(new, on="parked"))
+            await self.note(alert, replace(new_spell, on="parked"))
             return "parked", counted
         has_given_up = end.state == "failed" and end.failures == "keep"  # reported at once
-        if (count < after and not has_given_up) or not has_event(alert, "failure"):
+        if (in_a_row < after and not has_given_up) or not has_event(alert, "failure"):
             return None
         is_repeated = spell is not None and (spell.on, spell.run) == ("failure", run.id)
         is_known = not is_repeated and await self.knows_failure(alert)
         # Nodes of release 1.0 look for this.
         await self._store.remember(reported_scope(alert, "failure", run), "", b"", self._now_us)
-        if is_known and spell is not None and spell.is_open and spell.is_counted == new.is_counted:
+        if (
+            is_known
+            and spell is not None
+            and spell.is_open
+            and spell.is_counted == new_spell.is_counted
+        ):
             return None
-        return ("failure", count) if await self.note(alert, new) and not is_known else None
+        return ("failure", in_a_row) if await self.note(alert, new_spell) and not is_known else None

@@ -1,4 +1,8 @@
-"""Logs failed runs. That of a Python job is an error, and goes to the application's Sentry."""
+"""Logs failed runs.
+
+The failure of a Python job is logged as an error, and also goes to the application's Sentry. Other
+failures are logged as warnings.
+"""
 
 from __future__ import annotations
 

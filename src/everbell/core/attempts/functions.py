@@ -79,7 +79,11 @@ def describe(name: str, call: Callable[..., Any], *, check: bool = False) -> Fun
 
 
 def _decides_about_loop(wrapper: Callable[..., Any]) -> bool:
-    """Return whether a wrapper is async, or runs its own loop. Others pass a coroutine on."""
+    """Return whether a wrapper is async, or runs its own event loop.
+
+    Such a wrapper decides whether the decorated function counts as async. Other wrappers only pass
+    on the coroutine of the function inside them.
+    """
     names = set(getattr(getattr(wrapper, "__code__", None), "co_names", ()))
     has_loop = "run" in names and not names.isdisjoint(("asyncio", "anyio", "uvloop"))
     has_loop |= not names.isdisjoint(("run_until_complete", "async_to_sync"))
@@ -136,7 +140,11 @@ def _context_name(call: Callable[..., Any]) -> str:
 
 
 class Target(NamedTuple):
-    """``find(name)`` raises if this process lacks it. It may block, for example with an import."""
+    """The code that an action names in its arguments.
+
+    ``find(name)`` raises an error if this process lacks that code. The call may block, for example
+    during an import.
+    """
 
     find: Callable[[str], object]
     name: str
@@ -213,11 +221,11 @@ def stopping() -> bool:
 
 def context() -> Context:
     """Return the run that calls this code. Raises LookupError outside of a run."""
-    found = CURRENT.get()
-    if found is None:
+    read_context = CURRENT.get()
+    if read_context is None:
         message = "this code was not called by an Everbell run"
         raise LookupError(message)
-    return found()
+    return read_context()
 
 
 CHILD_MODULE = "everbell.executors.python_child"

@@ -36,7 +36,7 @@ def outcome_of_error(error: Exception, work: AttemptRequest) -> Outcome:
     if isinstance(error, RefusedError | UserError):
         return refused(error.message)
     log.error("executor %s raised", work.action.__struct_config__.tag, exc_info=error)
-    # Not its repr: that of a UnicodeError has the whole text, which may be a password.
+    # Don't use repr: the repr of a UnicodeError has the whole text, which may be a password.
     return Outcome(state="failed", error=f"executor failed: {type(error).__name__}: {error}")
 
 
@@ -50,10 +50,10 @@ def settle_attempt(
     stopped: str,
     may_repeat: bool = True,
 ) -> Settlement:
-    """Decide whether a run ends or gets another attempt. ``stopped``: why it was, if it was.
+    """Decide whether a run ends or gets another attempt.
 
-    A run that a shutdown has cut off is repeated, if its job and ``may_repeat`` allow that.
-    Otherwise it has failed.
+    ``stopped`` is the reason why the run was stopped, or empty if it wasn't. A run that a shutdown
+    has cut off is repeated, if its job and ``may_repeat`` allow that. Otherwise it has failed.
     """
     if job is None:
         return Settlement(state=outcome.state, listing=listing_of(run, None, outcome.state))

@@ -15,7 +15,7 @@ _CONTROL = re.compile(rf"[\x00-\x08\x0b-\x1f{HIDDEN}]")
 
 def end_of_text(chunks: Iterable[OutputChunk], most_bytes: int) -> str:
     """Return the end of a run's output as text, without its result."""
-    data = b"".join(it.data for it in chunks if it.stream != "result")[-most_bytes:]
+    data = b"".join(chunk.data for chunk in chunks if chunk.stream != "result")[-most_bytes:]
     return data.decode("utf-8", "replace").lstrip("\ufffd")
 
 
@@ -30,9 +30,10 @@ def readable(output: str) -> str:
 
 
 def _line(written: str) -> str:
+    """Return a line as it looks after its carriage returns and backspaces."""
     data = written.encode(errors="replace")
     first, *rest = data[last_drawn(data) :].partition(b"\r")[0].decode().split("\b")
-    kept = list(first)
+    characters = list(first)
     for part in rest:
-        kept[-1:] = part
-    return _CONTROL.sub("", "".join(kept))
+        characters[-1:] = part
+    return _CONTROL.sub("", "".join(characters))

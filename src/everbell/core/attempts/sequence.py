@@ -81,9 +81,10 @@ def _with_use_of(checked: Outcome, outcome: Outcome) -> Outcome:
 
 
 async def with_lease(worker: Worker, work: AttemptRequest, sink: OutputSink) -> Outcome:
-    """Call an executor. If the lease kept it from starting, wait, and give it its whole time again.
+    """Call an executor, and call it again if it couldn't start because the lease was in doubt.
 
-    The run keeps its place meanwhile, because no other run can start either.
+    The next call waits until the lease holds, and gets the whole timeout again. The run keeps its
+    place meanwhile, because no other run can start either.
     """
     while True:
         try:
@@ -123,12 +124,14 @@ class TextSearch:
         self._ends[stream] = raw[-self._overlap :], plain[-self._overlap :]
         forms = (raw,) if raw == plain else (raw, plain)
         for text, encoded in list(self._missing.items()):
-            if any(encoded in it for it in forms):
+            if any(encoded in form for form in forms):
                 del self._missing[text]
                 self.found.add(text)
 
 
 class _Both:
+    """An ``OutputSink`` that writes to two others."""
+
     def __init__(self, first: OutputSink, second: OutputSink) -> None:
         self._first = first
         self._second = second
@@ -140,11 +143,11 @@ class _Both:
 
 def _end_by_check(check: Action, checked: Outcome, sink: OutputSink) -> Outcome | None:
     """Return the outcome of a run after its check, or None if its action follows."""
-    found = read_check(check, checked)
-    if found == "nothing":
+    verdict = read_check(check, checked)
+    if verdict == "nothing":
         reason = checked.reason or "nothing_to_do"  # a function may return its own reason
         return Outcome(state="skipped", reason=reason, code=checked.code)
-    if found == "unsure":
+    if verdict == "unsure":
         answer = checked.error or f"it returned {checked.code}"
         sink.write("err", f"the check failed, so the job runs: {answer}\n".encode())
     return None

@@ -9,7 +9,10 @@ from everbell.domain.run import PLANNED, Run
 from everbell.ports.store import RunFilter, Store
 
 QUICK_US = 300 * US
-"""For how long a job is known to have a quick run among its last ten."""
+"""How long ``ShortRuns`` remembers that a job has a quick run among its last ten.
+
+A quick run took less than ``SHORTEST_S``. While a job has one, none of its runs counts as short.
+"""
 QUICK_MAX = 10_000
 
 
@@ -23,9 +26,9 @@ async def of_successes(store: Store, run: Run) -> list[float]:
         now_us=run.started_us or run.key.slot_us,
     )
     return [
-        (one.finished_us - one.started_us) / US
-        for one in await store.list_runs(where, HISTORY)
-        if one.started_us is not None and one.finished_us is not None
+        (success.finished_us - success.started_us) / US
+        for success in await store.list_runs(where, HISTORY)
+        if success.started_us is not None and success.finished_us is not None
     ]
 
 
@@ -46,7 +49,7 @@ class ShortRuns:
             return False
         if kind_of(job.definition.action).runs_elsewhere and run.trigger not in PLANNED:
             return False  # an unexpected ping is a run that ends as soon as it begins
-        before = await of_successes(self._store, run)
-        if before and before[0] < SHORTEST_S:
+        durations_s = await of_successes(self._store, run)
+        if durations_s and durations_s[0] < SHORTEST_S:
             self._quick.add(job.id)
-        return is_short(((run.finished_us or now_us) - run.started_us) / US, before)
+        return is_short(((run.finished_us or now_us) - run.started_us) / US, durations_s)

@@ -1,7 +1,8 @@
 """Lets runs of one job that end together share what they read and write about its health.
 
-After a retry of failed work, these are hundreds. On its own, each would read all the others, and
-each write of the job's record would make the others repeat theirs.
+After a retry of failed work, hundreds of runs can end together. Without sharing, each run would
+read all the others, and each write of the job's record would make the other runs repeat their
+writes.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ Answer = TypeVar("Answer")
 
 @dataclass(slots=True)
 class _Line(Generic[Request, Answer]):
+    """The requests for one job that wait for an answer, and the lock that serializes calls."""
+
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     waiting: dict[asyncio.Future[Answer], Request] = field(default_factory=dict)
 
@@ -38,24 +41,24 @@ class _Batches(Generic[Request, Answer]):
 
     async def ask(self, job_id: int, request: Request) -> Answer:
         line = self._lines.setdefault(job_id, _Line())
-        own = asyncio.Future[Answer]()
-        line.waiting[own] = request
+        own_answer = asyncio.Future[Answer]()
+        line.waiting[own_answer] = request
         try:
             async with line.lock:
-                if not own.done():
+                if not own_answer.done():
                     batch = [future for future in line.waiting if not future.done()]
                     answer = await self._call([line.waiting[future] for future in batch])
                     for future in batch:
                         future.set_result(answer)
-            return own.result()
+            return own_answer.result()
         finally:
-            del line.waiting[own]
+            del line.waiting[own_answer]
             if not line.waiting:
                 del self._lines[job_id]
 
 
 class Ends:
-    """The access of ending runs to the health of their jobs. Methods raise StoreError."""
+    """Reads and writes the health of jobs for runs that are ending. Methods raise StoreError."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -67,7 +70,10 @@ class Ends:
         await self._notes.ask(key.job_id, key)
 
     async def facts(self, job: Job, now_us: int) -> Facts:
-        """Return a job's facts, read after this call, without the first of many failures."""
+        """Return a job's facts, which are read after this call has begun.
+
+        In a long series of failures, it doesn't search back for the first one.
+        """
         return replace(await self._reads.ask(job.id, (job, now_us)), job=job)
 
     async def _read(self, requests: list[tuple[Job, int]]) -> Facts:

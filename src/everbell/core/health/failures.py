@@ -29,10 +29,11 @@ _PROCESS = re.compile(r":\d+$")
 
 
 async def last_line(store: Store, run: Run | None) -> str:
-    """Return the cause in a failed run's output; "" = none, or its error has it.
+    """Return the line of a failed run's output that shows the cause.
 
-    If a check has skipped the run, return its last line, from either stream. Secrets were hidden
-    before the output was stored. Raises StoreError.
+    Return "" if there is no such line, or if the run's error already contains it. If a check has
+    skipped the run, return the check's last line, from either stream. Secrets were hidden before
+    the output was stored. Raises StoreError.
     """
     if run is None:
         return ""
@@ -100,12 +101,18 @@ async def compare(store: Store, run: Run | None, *, shows_machines: bool) -> Com
     if run is None or run.state not in FAILED or run.started_us is None:
         return None
     where = RunFilter(job_id=run.key.job_id, states=("succeeded",), to_us=run.key.slot_us)
-    found = await store.list_runs(where, SUCCESSES)
+    successes = await store.list_runs(where, SUCCESSES)
     end_us = run.finished_us or run.started_us
-    success = last_success(it for it in found if (it.finished_us or 0) <= end_us)
+    success = last_success(
+        candidate for candidate in successes if (candidate.finished_us or 0) <= end_us
+    )
     if success is None:
         return Comparison(run, None)
     names = await node_names(store, (success.node, run.node))
-    then, now = (_PROCESS.sub("", names.get(it.node, "")) for it in (success, run))
-    has_moved = then != now if then and now else None
-    return Comparison(run, success, (then, now) if shows_machines else ("", ""), has_moved)
+    success_machine, failure_machine = (
+        _PROCESS.sub("", names.get(compared.node, "")) for compared in (success, run)
+    )
+    has_moved = success_machine != failure_machine if success_machine and failure_machine else None
+    return Comparison(
+        run, success, (success_machine, failure_machine) if shows_machines else ("", ""), has_moved
+    )

@@ -1,4 +1,10 @@
-"""Reads what ``domain.health`` needs to know about jobs, and finds those that need attention."""
+"""Reads what ``domain.health`` needs to know about jobs, and finds those that need attention.
+
+The facts of a job are the input of that rule. A job's record is the ``HealthRecord`` that the store
+keeps until the job is healthy again. A result is a run that succeeded or failed. A passed run was
+skipped, missed or cancelled. A suspect is a job that may need attention, so a search reads its
+facts.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +46,10 @@ JUDGED = 1000
 """Maximum jobs that one search checks; each needs a few queries."""
 RESULTS = 20
 ROWS = 700
-"""How many unfinished, and how many dropped runs of a job are read: more than come due in the time
-after which the first is overdue."""
+"""How many unfinished runs of a job are read, and how many passed runs.
+
+This is more than the number of runs that can come due before the first of them is overdue.
+"""
 RETURNED = 10
 """For how many waiting runs of a job the earlier attempts are read."""
 RESUMED_US = 120 * US
@@ -93,7 +101,9 @@ async def store_record(
 
 
 async def keep_in_view(
-    store: Store, job_id: int, change: Callable[[HealthRecord], HealthRecord] = lambda it: it
+    store: Store,
+    job_id: int,
+    change: Callable[[HealthRecord], HealthRecord] = lambda record: record,
 ) -> None:
     """Make searches check a job until it is healthy, and change its record."""
     while True:
@@ -103,7 +113,7 @@ async def keep_in_view(
 
 
 async def note_end(store: Store, *keys: RunKey) -> None:
-    """Note a job's runs that are about to end, so that they count however many are newer."""
+    """Note runs of one job that are about to end, so that newer runs can't hide them."""
 
     def add(record: HealthRecord) -> HealthRecord:
         return replace(record, noted=tuple(dict.fromkeys((*record.noted, *keys)))[-NOTED:])
@@ -113,7 +123,7 @@ async def note_end(store: Store, *keys: RunKey) -> None:
 
 async def note_resolved(store: Store, job_id: int, now_us: int) -> None:
     """Note that a person has ended a job's failures, and accepted its missed runs."""
-    await keep_in_view(store, job_id, lambda it: replace(it, resolved_us=now_us, gone_us=0))
+    await keep_in_view(store, job_id, lambda record: replace(record, resolved_us=now_us, gone_us=0))
 
 
 async def with_record(store: Store, facts: Facts, record: HealthRecord) -> Facts:
@@ -181,19 +191,25 @@ class Examiner:
         ids = await self._store.suspects(
             self._now_us, before_us, JUDGED, after=after, project_ids=project_ids
         )
-        found: list[Job] = []
-        for at in range(0, len(ids), _PAGE):
-            found += await self._store.get_jobs(ids[at : at + _PAGE])
+        jobs: list[Job] = []
+        for offset in range(0, len(ids), _PAGE):
+            jobs += await self._store.get_jobs(ids[offset : offset + _PAGE])
         if not after and any(map(self._has_ended, await self._all_holds())):
             held = JobFilter(project_ids=project_ids, held=True, enabled=True)
-            more, _ = await self._store.list_jobs(held, Page(limit=JUDGED))
-            found = sorted({it.id: it for it in (*found, *more)}.values(), key=lambda it: it.id)
-        return found, ids[-1] if len(ids) == JUDGED else 0
+            held_jobs, _ = await self._store.list_jobs(held, Page(limit=JUDGED))
+            jobs = sorted(
+                {job.id: job for job in (*jobs, *held_jobs)}.values(), key=lambda job: job.id
+            )
+        return jobs, ids[-1] if len(ids) == JUDGED else 0
 
     async def search(self, project_ids: tuple[int, ...] | None) -> dict[int, Problem]:
         """Return the most pressing problem of each suspect that has one, by the id of its job."""
-        found, _ = await self.suspects(project_ids)
-        return {job.id: all_[0] for job in found if (all_ := await self.problems(job))}
+        jobs, _ = await self.suspects(project_ids)
+        return {
+            job.id: problems_of_job[0]
+            for job in jobs
+            if (problems_of_job := await self.problems(job))
+        }
 
     async def problems(self, job: Job) -> list[Problem]:
         """Return why a job needs attention, the most pressing reason first."""
@@ -240,22 +256,25 @@ class Examiner:
             return []
         where = RunFilter(job_id=job.id, states=_RESULTS)
         before = latest[-1].key
-        if known := failed_runs(job, record.runs, record.resolved_us):
-            since = replace(where, states=("succeeded",), from_us=known[0].key.slot_us)
+        if recorded_failures := failed_runs(job, record.runs, record.resolved_us):
+            since = replace(where, states=("succeeded",), from_us=recorded_failures[0].key.slot_us)
             if not await self._store.list_runs(since, 1, before):
                 return []  # the recorded series continues
-        found: list[Run] = []
-        while len(found) < self._read_back:
+        earlier: list[Run] = []
+        while len(earlier) < self._read_back:
             page = await self._store.list_runs(where, READ_BACK, before)
-            found += page
-            is_whole = last_success(page) or sum(map(is_counted, found)) > job.failures
+            earlier += page
+            is_whole = last_success(page) or sum(map(is_counted, earlier)) > job.failures
             if is_whole or len(page) < READ_BACK:
                 break
             before = page[-1].key
-        return found
+        return earlier
 
     async def _facts_of_each(self, job: Job) -> Facts:
-        """Return the facts of a job that runs on each machine. It only lacks a machine at times."""
+        """Return the facts of a job with ``on_each``, which has a copy for each machine.
+
+        The copies do the work, so the job's own problem can only be that it lacks a machine.
+        """
         copies, _ = await self._store.list_jobs(JobFilter(copy_of=job.id), Page(limit=JUDGED))
         working = [copy.id for copy in copies if copy.enabled]
         where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=self._now_us)
@@ -267,7 +286,7 @@ class Examiner:
             results = [run for run, _ in last if run and run.state == "succeeded"]
             return replace(facts, results=results)
         schedule, _ = read_schedule(replace(job.definition, run_on=""), job.uuid, job.created_us)
-        since_us = max(it.updated_us for it in (job, *copies))
+        since_us = max(member.updated_us for member in (job, *copies))
         return replace(
             facts,
             undecided_us=None if schedule is None else schedule.next_us(since_us),
@@ -276,7 +295,7 @@ class Examiner:
 
     async def is_paused(self, job: Job) -> bool:
         """Return whether a person holds the job, or drains the machines that could run it."""
-        holds = (it for it in await self._all_holds() if not self._has_ended(it))
+        holds = (hold for hold in await self._all_holds() if not self._has_ended(hold))
         return any(hold.covers(job) for hold in holds) or await self.is_drained(job)
 
     async def _threads(self, job: Job) -> list[Lingering]:
@@ -296,7 +315,7 @@ class Examiner:
     async def _undecided_us(self, job: Job) -> int | None:
         """Return since when a job's first slot without a row is due; None = it has none."""
         at_us = job.next_slot_us
-        for hold in (it for it in await self._all_holds() if self._has_ended(it)):
+        for hold in (other for other in await self._all_holds() if self._has_ended(other)):
             if at_us is not None and hold.covers(job) and at_us < (until_us := hold.until_us or 0):
                 schedule, _ = read_schedule(job.definition, job.uuid, job.created_us)
                 is_skipped = hold.then == "skip" and at_us >= hold.created_us
@@ -304,8 +323,9 @@ class Examiner:
         return at_us
 
     async def late_since_us(self, job: Job, run: Run) -> int:
-        """Return from when a run's delay counts: the end of its hold or drain, or the enabling of
-        its job. 0 = no person made it wait.
+        """Return the time from which a run's delay counts; 0 = no person made the run wait.
+
+        That time is the end of its hold or drain, or the moment when its job was enabled.
         """
         if run.started_us is None and await self.is_paused(job):
             return self._now_us
@@ -351,19 +371,22 @@ class Examiner:
 
     async def _returned_us(self, unfinished: Sequence[Run]) -> dict[RunKey, int]:
         """Return when the previous attempts of waiting runs ended: a takeover keeps ``due_us``."""
-        found = {}
-        again = [run for run in unfinished if run.attempt > 1 and run.started_us is None]
-        for run in again[-RETURNED:]:
-            ends = (it.finished_us or 0 for it in await self._store.attempts(run.key))
-            found[run.key] = max(ends, default=0)
-        return dict.fromkeys((run.key for run in again), max(found.values(), default=0)) | found
+        returned_us = {}
+        waiting_again = [run for run in unfinished if run.attempt > 1 and run.started_us is None]
+        for run in waiting_again[-RETURNED:]:
+            ends = (attempt.finished_us or 0 for attempt in await self._store.attempts(run.key))
+            returned_us[run.key] = max(ends, default=0)
+        return (
+            dict.fromkeys((run.key for run in waiting_again), max(returned_us.values(), default=0))
+            | returned_us
+        )
 
     async def _has_busy_limit(self, job: Job) -> bool:
         """Return whether a run within its usual duration uses a shared limit of this job."""
         if job.definition.limits and job.project_id not in self._busy_limits:
             busy = self._busy_limits[job.project_id] = set()
             where = RunFilter(project_ids=(job.project_id,), states=("running",))
-            runs = {it.key.job_id: it for it in await self._store.list_runs(where, ROWS)}
+            runs = {run.key.job_id: run for run in await self._store.list_runs(where, ROWS)}
             for other in await self._store.get_jobs(list(runs)):
                 limits = other.definition.limits
                 results = await read_results(self._store, other.id, self._now_us) if limits else ()
@@ -376,5 +399,5 @@ async def with_problems(store: Store, where: JobFilter, now_us: int) -> JobFilte
     """Return a filter whose ``failing`` selects every job that needs attention."""
     if not where.failing:
         return where
-    found = await Examiner(store, now_us).search(where.project_ids)
-    return replace(where, also_failing=tuple(found))
+    problem_by_job = await Examiner(store, now_us).search(where.project_ids)
+    return replace(where, also_failing=tuple(problem_by_job))

@@ -35,15 +35,15 @@ async def followers(
 
     Jobs that can't follow are logged and left out.
     """
-    found = wanted(job.definition, state)
-    if found and links(run.key) >= LINKS_MAX:
+    due_links = wanted(job.definition, state)
+    if due_links and links(run.key) >= LINKS_MAX:
         log.error(
             "run %s: chain stopped because it has reached its limit of %d runs", run.id, LINKS_MAX
         )
         return ()
-    new: list[NewRun] = []
+    new_runs: list[NewRun] = []
     chains = Chains(store, job.project_id)
-    for then in found:
+    for then in due_links:
         follower = await _follower(store, job, then)
         if follower is None:
             log.error(
@@ -60,7 +60,7 @@ async def followers(
         if not await chains.may_follow(job.definition, then.job, follower.definition):
             log.error("run %s: %s", run.id, stopped_link_text(job.name, then.job))
             continue
-        new.append(
+        new_runs.append(
             NewRun(
                 key=follower_key(run.key, then, follower.id),
                 project_id=follower.project_id,
@@ -71,30 +71,30 @@ async def followers(
                 parent=run.id,
             )
         )
-    return tuple(new)
+    return tuple(new_runs)
 
 
 async def _follower(store: Store, job: Job, then: Then) -> Job | None:
     """Return the job that ``then`` names, even if it was renamed while the run was active."""
-    if found := await find_job(store, job.project_id, then.job):
-        return found
+    if follower := await find_job(store, job.project_id, then.job):
+        return follower
     for current in await store.get_jobs([job.id]):
-        before = job.definition.then
-        now = current.definition.then
-        names = {it.job for it in now}
-        if then.job not in names and len(now) == len(before):
-            renamed = await find_job(store, job.project_id, now[before.index(then)].job)
+        links_before = job.definition.then
+        links_now = current.definition.then
+        names = {link.job for link in links_now}
+        if then.job not in names and len(links_now) == len(links_before):
+            renamed = await find_job(store, job.project_id, links_now[links_before.index(then)].job)
             versions = [] if renamed is None else await store.job_versions(renamed.id)
-            if any(it.definition.name == then.job for it in versions):
+            if any(version.definition.name == then.job for version in versions):
                 return renamed
     return None
 
 
 async def receive(store: Store, run: Run) -> Received:
     """Return the parameters of a run and the run that it follows. Raises StoreUnavailable."""
-    given = decode_input(await store.read_input(run.key))
+    run_input = decode_input(await store.read_input(run.key))
     parent = await read_parent(store, run.parent) if run.parent else None
-    return Received(given, parent)
+    return Received(run_input, parent)
 
 
 async def read_parent(store: Store, run_id: str) -> Parent:
@@ -119,7 +119,7 @@ async def read_parent(store: Store, run_id: str) -> Parent:
 async def _end_of_output(store: Store, run: Run) -> tuple[str, Any]:
     """Return the end of a run's output, and its result if all of it was read."""
     chunks = await store.read_output(run.key, run.attempt, -READ_BYTES, READ_BYTES)
-    result = b"".join(it.data for it in chunks if it.stream == "result")
+    result = b"".join(chunk.data for chunk in chunks if chunk.stream == "result")
     try:
         value = msgspec.json.decode(result) if result else None
     except msgspec.DecodeError:

@@ -1,4 +1,9 @@
-"""Reads from the ledger how far the needs of a slot are, for ``domain.pipelines.needs``."""
+"""Reads from the ledger whether the needs of a slot are met, for ``domain.pipelines.needs``.
+
+A need is the state of the slot that a run waits for, in one of the jobs that ``needs`` names. A
+job's cursor is its ``next_slot_us``, the first slot that no node has decided. A range is one row of
+the ledger that stands for several slots. A job with ``on_each`` has a copy for each machine.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +35,8 @@ DETAIL_MAX = 300
 
 
 class _Question(NamedTuple):
+    """Asks for the state of the job ``name``, for a run that needs it at ``slot_us``."""
+
     project_id: int
     name: str
     slot_us: int
@@ -44,15 +51,20 @@ async def read_needs(store: Store, runs: Sequence[tuple[Job, RunKey]]) -> list[l
     """Return what each run needs, usually with two queries for all. Raises StoreError."""
     answers = await _read(store, runs)
     # A node also claims a run to let it give up. That one isn't running: it still waits.
-    claimed = {it.run.key for needs in answers for it in needs if it.run and _may_give_up(it.run)}
+    claimed = {
+        need.run.key for needs in answers for need in needs if need.run and _may_give_up(need.run)
+    }
     if not claimed:
         return answers
-    jobs = {job.id: job for job in await store.get_jobs(sorted({it.job_id for it in claimed}))}
+    jobs = {job.id: job for job in await store.get_jobs(sorted({key.job_id for key in claimed}))}
     asked = [(jobs[key.job_id], key) for key in sorted(claimed) if key.job_id in jobs]
-    own = zip(asked, await _read(store, asked), strict=True)
-    waiting = {key for (_, key), needs in own if must_wait(needs)}
+    claimed_needs = zip(asked, await _read(store, asked), strict=True)
+    waiting = {key for (_, key), needs in claimed_needs if must_wait(needs)}
     return [
-        [replace(it, state="queued") if it.run and it.run.key in waiting else it for it in needs]
+        [
+            replace(need, state="queued") if need.run and need.run.key in waiting else need
+            for need in needs
+        ]
         for needs in answers
     ]
 
@@ -64,19 +76,26 @@ def _may_give_up(run: Run) -> bool:
 async def needing(store: Store, job: Job, limit: int) -> list[Job]:
     """Return the jobs with slots that need a job, or all copies of it. Raises StoreError."""
     names = [job.name, job.name.rpartition("@")[0]] if job.copy_of else [job.name]
-    found = [it for name in names for it in await store.needing_jobs(job.project_id, name, limit)]
-    return [other for other in found if not other.definition.on_each]
+    dependents = [
+        other for name in names for other in await store.needing_jobs(job.project_id, name, limit)
+    ]
+    return [other for other in dependents if not other.definition.on_each]
 
 
 async def _read(store: Store, runs: Sequence[tuple[Job, RunKey]]) -> list[list[Need]]:
-    wanted = [
+    questions_by_run = [
         [_Question(job.project_id, name, key.slot_us) for name in job.definition.needs.jobs]
         if job.definition.needs is not None and is_of_slot(key)
         else []
         for job, key in runs
     ]
-    answers = await _answer(store, sorted({one for of_run in wanted for one in of_run}))
-    return [[need for one in questions for need in answers[one]] for questions in wanted]
+    answers = await _answer(
+        store, sorted({question for of_run in questions_by_run for question in of_run})
+    )
+    return [
+        [need for question in questions for need in answers[question]]
+        for questions in questions_by_run
+    ]
 
 
 async def read_slots(store: Store, slots: Sequence[tuple[Job, int]]) -> list[Need]:
@@ -89,28 +108,37 @@ async def _answer(store: Store, questions: list[_Question]) -> dict[_Question, l
     if not questions:
         return {}
     # Jobs first: a cursor that is past a slot proves that the second query sees the slot's row.
-    jobs = await store.named_jobs(sorted({(it.project_id, it.name) for it in questions}))
+    jobs = await store.named_jobs(
+        sorted({(question.project_id, question.name) for question in questions})
+    )
     named = {(job.project_id, job.name): job for job in jobs}
     copies: dict[int, list[Job]] = {}
     for job in jobs:
         if job.copy_of:
             copies.setdefault(job.copy_of, []).append(job)
     pairs: list[tuple[_Question, Job]] = []
-    for one in questions:
-        if found := named.get((one.project_id, one.name)):
-            is_each = found.definition.on_each
-            pairs += [(one, it) for it in (copies.get(found.id, ()) if is_each else (found,))]
-    rows = await store.slot_runs([(job.id, one.slot_us) for one, job in pairs]) if pairs else []
-    answers: dict[_Question, list[Need]] = {one: [] for one in questions}
-    for (one, job), runs in zip(pairs, rows, strict=True):
-        original = named[one.project_id, one.name]
+    for question in questions:
+        if needed_job := named.get((question.project_id, question.name)):
+            is_each = needed_job.definition.on_each
+            pairs += [
+                (question, member)
+                for member in (copies.get(needed_job.id, ()) if is_each else (needed_job,))
+            ]
+    rows = (
+        await store.slot_runs([(job.id, question.slot_us) for question, job in pairs])
+        if pairs
+        else []
+    )
+    answers: dict[_Question, list[Need]] = {question: [] for question in questions}
+    for (question, job), runs in zip(pairs, rows, strict=True):
+        original = named[question.project_id, question.name]
         if job is original:
-            answers[one].append(await _counting(store, job, runs, one.slot_us))
-        elif need := await _of_copy(store, original, job, runs, one.slot_us):
-            answers[one].append(need)
-    for one, needs in answers.items():
+            answers[question].append(await _counting(store, job, runs, question.slot_us))
+        elif need := await _of_copy(store, original, job, runs, question.slot_us):
+            answers[question].append(need)
+    for question, needs in answers.items():
         if not needs:
-            needs.append(_absent(one.name, named.get((one.project_id, one.name))))
+            needs.append(_absent(question.name, named.get((question.project_id, question.name))))
     return answers
 
 
@@ -134,7 +162,7 @@ async def _of_copy(
             original.created_us < need.slot_us <= copy.created_us
         )
         return None if need.state == "no_run" and has_joined_later else need
-    # Its machine was removed, which doesn't do the work of a slot that has failed there.
+    # The copy's machine was removed. A slot that has failed there is still undone.
     slot_us = latest_slot(runs)
     current = replace(original.definition, run_on=copy.definition.run_on)
     latest_us = _scheduled_us(replace(copy, definition=current), at_us)
@@ -175,7 +203,7 @@ async def _need(store: Store, job: Job, runs: list[Run], at_us: int) -> Need:
 def _own_runs(runs: list[Run], slot_us: int | None) -> list[Run]:
     """Return the runs of a slot, or else the range that it is in."""
     own = [run for run in runs if run.key.slot_us == slot_us and is_of_slot(run.key)]
-    return own or [it for it in runs if slot_us is not None and (it.until_us or 0) >= slot_us]
+    return own or [run for run in runs if slot_us is not None and (run.until_us or 0) >= slot_us]
 
 
 async def _of_slot(store: Store, job: Job, runs: list[Run], slot_us: int | None) -> Need:
@@ -207,8 +235,10 @@ async def _true_slot_us(store: Store, job: Job, runs: list[Run], at_us: int) -> 
     own = _own_runs(runs, slot_us)
     if later_us <= job.created_us or (own and all(run.key.trigger_id for run in own)):
         return later_us
-    before = [it for it in await store.job_versions(job.id) if it.since_us < later_us]
-    return later_us if before and not before[-1].enabled else slot_us
+    earlier_versions = [
+        version for version in await store.job_versions(job.id) if version.since_us < later_us
+    ]
+    return later_us if earlier_versions and not earlier_versions[-1].enabled else slot_us
 
 
 def _scheduled_us(job: Job, at_us: int) -> int | None:

@@ -26,9 +26,10 @@ _BROKEN = frozenset({"failed", "missed", "cancelled", "not_run", "no_run"})
 
 
 class Repair(NamedTuple):
-    """Commands to run in order. ``obstacle``: a job that no command repairs, as its argument.
+    """The commands that repair a pipeline, in the order in which to run them.
 
-    ``causes``: the slots at which the trouble began.
+    ``obstacle`` is a job that no command repairs, written as an argument for the command line.
+    ``causes`` are the slots at which the problem began.
     """
 
     commands: tuple[str, ...] = ()
@@ -85,9 +86,10 @@ async def repair_after(store: Store, job: Job, run: Run) -> Repair:
 
 
 async def blocked_by(store: Store, job: Job) -> list[Blocked]:
-    """Return the slots of other jobs that need a slot of this one which a person must repair.
+    """Return the slots of other jobs that need a slot of this job which a person must repair.
 
-    These wait, are the latest and have given up, or come next. Raises StoreError.
+    For each other job, it checks the slots that wait, the latest slot if that has given up, and the
+    next slot. Raises StoreError.
     """
     slots: list[tuple[Job, RunKey, Run | None]] = []
     for other in await needing(store, job, SEARCHED_MAX):
@@ -95,8 +97,8 @@ async def blocked_by(store: Store, job: Job) -> list[Blocked]:
         for run in await store.list_runs(RunFilter(job_id=other.id, future=False), LATEST_RUNS):
             if is_of_slot(run.key):
                 runs.setdefault(run.key.slot_us, []).append(run)
-        for at, run in enumerate(map(deciding_run, runs.values())):
-            if _waits(run) or (at == 0 and has_given_up(run)):
+        for position, run in enumerate(map(deciding_run, runs.values())):
+            if _waits(run) or (position == 0 and has_given_up(run)):
                 slots.append((other, run.key, run))
         if other.enabled and other.next_slot_us is not None:
             slots.append((other, RunKey(other.next_slot_us, other.id), None))
@@ -114,11 +116,11 @@ async def repair_for(store: Store, job: Job, blocked: Sequence[Blocked]) -> Repa
     if not blocked:
         return Repair()
     search = await _Search.of(store, job, for_later=True)
-    for it in blocked:
-        if it.run is None:
-            await search.fix(it.need, has_quit=False)
+    for slot in blocked:
+        if slot.run is None:
+            await search.fix(slot.need, has_quit=False)
         else:
-            await search.follow(it.job, it.run, has_quit=False)
+            await search.follow(slot.job, slot.run, has_quit=False)
     return search.repair
 
 
@@ -131,10 +133,10 @@ def _retry(run: Run, *, downstream: bool) -> str:
 
 
 class _Search:
-    """Follows unmet needs to all of their causes; use one object per answer.
+    """Follows unmet needs to all of their causes. Use one object for each answer.
 
-    ``has_quit``: a run on the way has given up. Methods return whether the commands also retry the
-    runs that gave up behind their run or slot.
+    ``has_quit`` means that a run on the way to this need has given up waiting. ``follow`` and
+    ``fix`` return whether their commands also retry the downstream runs that gave up.
     """
 
     def __init__(self, store: Store, project_option: str, *, for_later: bool) -> None:
@@ -156,7 +158,9 @@ class _Search:
     @property
     def repair(self) -> Repair:
         """What was found. A retry with ``--downstream`` replaces the same one without it."""
-        commands = [it for it in self._commands if f"{it} --downstream" not in self._commands]
+        commands = [
+            command for command in self._commands if f"{command} --downstream" not in self._commands
+        ]
         return Repair(tuple(commands), self._obstacle, tuple(self._causes.values()))
 
     async def follow(self, job: Job, run: Run, *, has_quit: bool) -> bool:
@@ -166,7 +170,9 @@ class _Search:
             return self._followed.get(seen, False)
         self._followed[seen] = False
         needs = await needs_of(self._store, job, run.key)
-        fixed = [await self.fix(it, has_quit=has_quit) for it in needs if it.state != "succeeded"]
+        fixed = [
+            await self.fix(need, has_quit=has_quit) for need in needs if need.state != "succeeded"
+        ]
         is_retried = any(fixed)
         if has_given_up(run) and not is_retried and not self._obstacle:
             self._commands[_retry(run, downstream=True)] = None
@@ -189,8 +195,8 @@ class _Search:
             self._commands[_retry(run, downstream=downstream)] = None
             return downstream
         if need.state in _BROKEN and need.slot_us is not None:
-            at = iso(need.slot_us)
-            self._commands[f"everbell backfill {name} --from {at} --to {at}"] = None
+            slot_time = iso(need.slot_us)
+            self._commands[f"everbell backfill {name} --from {slot_time} --to {slot_time}"] = None
         elif need.job_id and need.state not in {"queued", "running", "skipped"}:
             self._obstacle = self._obstacle or name
         return False

@@ -1,4 +1,7 @@
-"""Encrypts stored answers that are plain, or that an earlier key has encrypted."""
+"""Encrypts stored answers that are plain, or that an earlier key has encrypted.
+
+An answer is the stored response to a request with an idempotency key. To seal it is to encrypt it.
+"""
 
 from __future__ import annotations
 

@@ -28,8 +28,9 @@ PATH_MIN = 6
 TOKENS_MAX = 16
 PART_MIN = 6
 PART_MAX = 1024
-"""If a text was cut, the beginning of a secret at its end is hidden if it is this long, or half as
-long as the secret."""
+"""A text that was cut may end with the beginning of a secret. That beginning is hidden if it has
+at least ``PART_MIN`` bytes, or more than half of the secret. Only the first ``PART_MAX`` bytes of a
+secret are compared."""
 URL_MAX = 8192
 """Longer values are not searched for in URLs."""
 LINE_MAX = 64 * 1024
@@ -41,19 +42,21 @@ _TOKEN = re.compile(r".{16,}|(?=.*[0-9]).{8,}")
 
 def _secret_parts(url: str) -> set[str]:
     """Return the parts of a URL that a target may repeat without the rest; none for other text."""
-    found = _URL.fullmatch(url) if len(url) <= URL_MAX else None
-    if found is None:
+    match = _URL.fullmatch(url) if len(url) <= URL_MAX else None
+    if match is None:
         return set()
-    scheme, place, rest = found.groups()
-    parts = {place.rpartition("@")[0].partition(":")[2]}  # the password
+    scheme, authority, rest = match.groups()
+    parts = {authority.rpartition("@")[0].partition(":")[2]}  # the password
     if scheme in {"http", "https"}:
         for text in (rest, unquote(rest), URL(f"http://host{rest}").raw_path_qs):
             parts |= {text, *text.split("?", 1)}
     elif CHAT.fullmatch(url):
-        rest = place + rest  # these have tokens in place of a host
+        rest = authority + rest  # these have tokens in place of a host
     words = re.split(r"[/?&=:@]", rest)
     parts.update([word for word in words if _TOKEN.fullmatch(word)][-TOKENS_MAX:])
-    return {one for part in parts for one in (part, unquote(part)) if len(one.strip()) >= PATH_MIN}
+    return {
+        form for part in parts for form in (part, unquote(part)) if len(form.strip()) >= PATH_MIN
+    }
 
 
 def _encoded_forms(value: str) -> set[str]:
@@ -70,7 +73,9 @@ def _encoded_forms(value: str) -> set[str]:
     # The HTTP client decodes some of the characters that were encoded for it.
     sent = URL(f"http://host/-{quote(value, safe=IN_PATH)}-?{encoded}")
     echoed = {
-        it for it in (value, sent.raw_path[2:-1], sent.raw_query_string) if len(it) >= len(value)
+        form
+        for form in (value, sent.raw_path[2:-1], sent.raw_query_string)
+        if len(form) >= len(value)
     }
     pages = {html.escape(text) for text in echoed}
     return {
@@ -95,19 +100,19 @@ class Redaction:
         texts = {value.strip() for value in values}
         texts |= {part for url in (*texts, *urls) for part in _secret_parts(url)}
         forms: set[str] = set()
-        ends: set[str] = set()
-        inner: set[str] = set()
+        outer_lines: set[str] = set()
+        inner_lines: set[str] = set()
         for value in texts:
             forms |= _encoded_forms(value)
             lines = [line.strip() for line in value.splitlines()]
             if len(lines) > 1:
-                ends |= {line for line in (lines[0], lines[-1]) if len(line) >= LINE_MIN}
-                inner |= {line for line in lines[1:-1] if len(line) >= LINE_MIN}
+                outer_lines |= {line for line in (lines[0], lines[-1]) if len(line) >= LINE_MIN}
+                inner_lines |= {line for line in lines[1:-1] if len(line) >= LINE_MIN}
             else:
                 forms.add(value)
                 self._starts.append(value.encode()[:PART_MAX])
-        ordered = sorted(inner, key=lambda line: (-len(line), line))
-        forms.update(ends, ordered[:LINES_MAX])
+        ordered = sorted(inner_lines, key=lambda line: (-len(line), line))
+        forms.update(outer_lines, ordered[:LINES_MAX])
         self._lines = {line.encode() for line in ordered[LINES_MAX:]}
         # The longest first: one secret may be part of another.
         self._forms = sorted((form.encode() for form in forms), key=len, reverse=True)
@@ -180,17 +185,17 @@ class RedactedWriter:
             return
         held = self._held.setdefault(stream, bytearray())
         line_end = max(data.rfind(b"\n"), data.rfind(b"\r")) + 1
-        whole = len(held) + line_end if line_end else 0
+        whole_bytes = len(held) + line_end if line_end else 0
         held += data
-        if whole:
-            self._sink.write(stream, self._redaction.data(bytes(held[:whole])))
-            del held[:whole]
+        if whole_bytes:
+            self._sink.write(stream, self._redaction.data(bytes(held[:whole_bytes])))
+            del held[:whole_bytes]
         if len(held) > LINE_MAX + 2 * self._redaction.longest:
             # The end may be the beginning of a value: keep it until more output arrives.
             hidden = self._redaction.data(bytes(held))
-            known = len(hidden) - self._redaction.longest
-            self._sink.write(stream, hidden[:known])
-            held[:] = hidden[known:]
+            safe_bytes = len(hidden) - self._redaction.longest
+            self._sink.write(stream, hidden[:safe_bytes])
+            held[:] = hidden[safe_bytes:]
 
     def flush(self) -> None:
         """Pass on the last lines, which have no line end."""

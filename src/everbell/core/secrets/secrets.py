@@ -53,20 +53,20 @@ class SecretReader:
         names = names_in(definition)
         if not names:
             return Filled(fill(definition, {}), (), Redaction((), _addresses(definition)))
-        found = {one.name: one for one in await self._read(project.id, names)}
-        if missing := sorted(names - set(found)):
+        secrets = {secret.name: secret for secret in await self._read(project.id, names)}
+        if missing := sorted(names - set(secrets)):
             raise RefusedError(
                 f"there is no secret {missing[0]!r} in project {project.name!r}",
                 hint=f"everbell secret set {missing[0]}",
             )
-        for _, action, given in recipients(definition):
-            for name in sorted(given):
-                if refused := refusal(found[name], action):
+        for _, action, action_names in recipients(definition):
+            for name in sorted(action_names):
+                if refused := refusal(secrets[name], action):
                     raise RefusedError(refused)
         # The first call imports the cipher, which would block the event loop for 65 ms.
-        if self._is_ready and sum(len(one.sealed) for one in found.values()) <= QUICK_BYTES:
-            return self._filled(definition, found, project)
-        filled = await asyncio.to_thread(self._filled, definition, found, project)
+        if self._is_ready and sum(len(secret.sealed) for secret in secrets.values()) <= QUICK_BYTES:
+            return self._filled(definition, secrets, project)
+        filled = await asyncio.to_thread(self._filled, definition, secrets, project)
         self._is_ready = True
         return filled
 
