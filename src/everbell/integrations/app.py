@@ -209,8 +209,8 @@ class Everbell:
             message = f"another process can't import {name}"
             problem = FieldProblem("/action/mode", message, hint=hint)
             raise ValidationError(message, hint=hint, problems=(problem,))
-        known = self.functions.find(PythonAction(function=name, app=self.name))
-        if known is not None and known.call is not function:
+        registered = self.functions.find(PythonAction(function=name, app=self.name))
+        if registered is not None and registered.call is not function:
             name += f"#{job}"
         described = describe(name, function, check=check)
         if described.is_async and mode == "thread":
@@ -245,10 +245,10 @@ class Everbell:
 
     async def prepare(self, services: Services) -> None:
         """Store the jobs of the code. Raises ConflictError if another job has one of the names."""
-        known = set(self.jobs)
+        names_before = set(self.jobs)
         await self._store(services, is_node=True)
         self.link.node = node = Attached(services, asyncio.get_running_loop())
-        for name in set(self.jobs) - known:  # another thread has added it meanwhile
+        for name in set(self.jobs) - names_before:  # another thread has added it meanwhile
             self._store_soon(name, node)
 
     async def _store(self, services: Services, *, is_node: bool) -> None:
@@ -261,18 +261,18 @@ class Everbell:
 
     async def _choose_zones(self, services: Services, names: list[str]) -> None:
         """Give ``server.timezone`` to new jobs that name no zone. Stored jobs keep theirs."""
-        wanted = services.settings.server.timezone
-        if wanted == "UTC":
+        server_zone = services.settings.server.timezone
+        if server_zone == "UTC":
             return
         names = [name for name in names if name in self._without_zone]
         stored = await StoredJobs(services, self.name, self.project).named(names)
         for name in names:
-            zone = stored[name].definition.timezone if name in stored else wanted
+            zone = stored[name].definition.timezone if name in stored else server_zone
             if (body := self._without_zone.pop(name, None)) is not None:
                 self.jobs[name].draft = self._draft(body, zone)
-            if zone != wanted and self.jobs[name].schedule:
+            if zone != server_zone and self.jobs[name].schedule:
                 text = "job %s keeps the time zone %s, although server.timezone is %s; %s"
-                log.warning(text, name, zone, wanted, "set timezone=... in its code to choose")
+                log.warning(text, name, zone, server_zone, "set timezone=... in its code to choose")
 
     def _store_soon(self, name: str, node: Attached) -> None:
         work = self._store_late(name, node.services)

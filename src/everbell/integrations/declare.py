@@ -99,14 +99,14 @@ def policies(given: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(body.get("on_failure"), int):
         body["on_failure"] = {"park_after": body["on_failure"]}
     if "then" in body:
-        body["then"] = [_follower(one) for one in _several(body["then"])]
+        body["then"] = [_follower(follower) for follower in _several(body["then"])]
     if needs := body.pop("needs", None):
         needs = dict(needs) if isinstance(needs, Mapping) else {"jobs": needs}
-        names = [getattr(one, "name", one) for one in _several(needs.get("jobs", ()))]
+        names = [getattr(needed, "name", needed) for needed in _several(needs.get("jobs", ()))]
         body["needs"] = {**needs, "jobs": names}
     if isinstance(expect := body.get("expect"), dict):
-        lists = expect.keys() & {"text", "no_text"}
-        expect |= {name: [expect[name]] for name in lists if isinstance(expect[name], str)}
+        text_fields = expect.keys() & {"text", "no_text"}
+        expect |= {name: [expect[name]] for name in text_fields if isinstance(expect[name], str)}
     for name in ("tags", "exclude", "limits"):
         if isinstance(body.get(name), str):
             body[name] = [body[name]]
@@ -143,7 +143,7 @@ def check(draft: Draft) -> None:
     The node checks the rest when it starts: whether an ``@at`` is in the past, and whether jobs
     form a cycle by ``then`` or ``needs``.
     """
-    problems = [draft.at(one) for one in own_problems(draft.definition)]
+    problems = [draft.at(problem) for problem in own_problems(draft.definition)]
     _, invalid = read_schedule(draft.definition, "", 0)
     if isinstance(invalid, ScheduleError) and not problems:
         raise invalid

@@ -2,6 +2,19 @@
 
 A start stores the jobs of its version. When the last node of some version has gone, the newest
 version stores its jobs again. A job is retired only while all nodes declare the same names.
+
+A version is the set of jobs that one process declares in its code. Each node announces its version
+in a label. The newest version is that of the live node that started last. Peers are the nodes that
+may run this program.
+
+To retire a job is to disable it because it is no longer in the code. To restore it is to undo that.
+A schedule from run time is a job that ``JOB.schedules.set`` has added to a declared job, its
+parent. The schedule follows its parent: it gets the parent's options, and is retired and restored
+with it.
+
+The ``of`` of a schedule's action is the name of its parent, and that of a declared job is empty. So
+``StoredJobs.all(of="")`` yields only the declared jobs. ``all(of=None)`` doesn't filter: it yields
+the declared jobs and all their schedules.
 """
 
 from __future__ import annotations
@@ -63,7 +76,15 @@ class Deployment:
         self._seen_as = ""
         self._seen_ids: set[str] = set()
         self._checked_us = 0
-        # What `_step` still has to do.
+        # What `_step` still has to do. A flag stays set if its step raises, so the step is retried.
+        # - `_must_store`: store all jobs of this version again. Set in the newest version when
+        #   another version has gone, because that one may have stored its own definitions.
+        # - `_must_restore`: store only the declared jobs that another node has retired. Set when
+        #   a version has come or gone, or the id of this node has changed.
+        # - `_must_retire`: retire the jobs that no node declares. Set when a version has gone, and
+        #   when `start` had to keep such jobs because another node may declare them.
+        # - `_must_follow`: make the schedules from run time match their parents. Set together with
+        #   `_must_restore`, and when retiring has finished.
         self._must_store = self._must_restore = self._must_retire = self._must_follow = False
 
     def on_added(self) -> None:
@@ -105,10 +126,10 @@ class Deployment:
         nodes = await self._nodes(services)
         peers = _living(nodes)
         self._seen_ids = {node.id for node, _ in nodes}
-        gone, kept = await self._undeclared(services, peers, is_node=is_node)
-        for job in kept:
+        gone, maybe_declared = await self._undeclared(services, peers, is_node=is_node)
+        for job in maybe_declared:
             log.info("job %s is not in this code, but another node may declare it", job.name)
-        self._seen, self._must_retire = {version for _, version in peers}, bool(kept)
+        self._seen, self._must_retire = {version for _, version in peers}, bool(maybe_declared)
         return await self._stored(services).store(self._app.drafts, gone)
 
     async def watch(self, engine: NodeEngine, services: Services) -> None:
@@ -134,8 +155,8 @@ class Deployment:
         now_us = services.clock.now_us()
         nodes = await self._nodes(services)
         peers = _living(nodes)
-        alike = [node.id for node, version in peers if version == self.version]
-        if node_id not in alike:
+        same_version_ids = [node.id for node, version in peers if version == self.version]
+        if node_id not in same_version_ids:
             return
         # 1. Note what has changed. A node may have come and gone since the last step.
         arrived = {version for node, version in nodes if node.id not in self._seen_ids}
@@ -161,12 +182,12 @@ class Deployment:
         self._must_store = self._must_restore = False
         # 3. Retire what no node declares.
         if self._must_retire and self._agree(versions - {UNKNOWN}):
-            gone, kept = await self._undeclared(services, peers, is_node=True)
+            gone, maybe_declared = await self._undeclared(services, peers, is_node=True)
             await stored.store({}, gone)
-            self._must_retire = bool(kept) and UNKNOWN not in versions
+            self._must_retire = bool(maybe_declared) and UNKNOWN not in versions
             self._must_follow |= not self._must_retire
         # 4. One node of each version lets the schedules follow their jobs.
-        if self._must_follow and alike[-1] == node_id:
+        if self._must_follow and same_version_ids[-1] == node_id:
             await self._follow_all(services, versions, is_newest=is_newest)
 
     async def _follow_all(
@@ -185,6 +206,7 @@ class Deployment:
         return StoredJobs(services, self._app.name, self._app.project)
 
     def _agree(self, versions: Iterable[Version]) -> bool:
+        """Return whether all these versions declare the same job names as this process."""
         return all(version.names == self.version.names for version in versions)
 
     async def _peers(self, services: Services) -> Peers:
@@ -211,8 +233,8 @@ class Deployment:
         self, services: Services, peers: Peers, *, is_node: bool
     ) -> tuple[list[Job], list[Job]]:
         """Return the jobs that aren't in this code: those to retire, and those to keep for now."""
-        gone: list[Job] = []
-        kept: list[Job] = []
+        to_retire: list[Job] = []
+        to_keep: list[Job] = []
         # A node stores its jobs just before it announces itself. Only a node can check later.
         recent_us = services.clock.now_us() - services.settings.node.lease * US
         drafts = self._app.drafts
@@ -226,8 +248,8 @@ class Deployment:
             ]
             is_recent = is_node and job.updated_us > recent_us
             may_be_declared = not self._agree(versions) or (versions and is_recent)
-            (kept if may_be_declared else gone).append(job)
-        return gone, kept
+            (to_keep if may_be_declared else to_retire).append(job)
+        return to_retire, to_keep
 
     async def _outdated(self, stored: StoredJobs, *, updates: bool, retires: bool) -> list[Job]:
         """Return the schedules from run time whose job was changed, restored or retired."""

@@ -99,8 +99,8 @@ class AppJob(Generic[P, R]):
             at_us = now_us + when // timedelta(microseconds=1)
         else:
             at_us = future_runs.read_time(job, str(when), now_us)
-        given = RunInput(kwargs=params)
-        run = await future_runs.run_at(services, self.app.actor, job, at_us, given=given)
+        run_input = RunInput(kwargs=params)
+        run = await future_runs.run_at(services, self.app.actor, job, at_us, given=run_input)
         declare.warn_of_changed_types(self.name, params)
         return RunHandle(self.app, run.key)
 

@@ -1,6 +1,9 @@
 """Schedules that a program adds to one of its jobs at run time, such as one for each user.
 
 Each is an ordinary job, ``JOB:KEY``, with the options of the declared job.
+
+The declared job is the job in the program's code, also called the parent. A schedule follows its
+parent: when the parent's options change in the code, ``deployment`` updates the schedule.
 """
 
 from __future__ import annotations
@@ -67,9 +70,9 @@ class Schedules:
         if not fields["schedule"] or not isinstance(fields["schedule"], str):
             hint = 'such as "0 8 * * mon", or on.monday.at("08:00")'
             raise ValidationError(f"{schedule!r:.80} is not a schedule", hint=hint)
-        own = as_plain_text(declare.as_json(kwargs))
+        own_kwargs = as_plain_text(declare.as_json(kwargs))
         declare.warn_of_changed_types(self._job, kwargs)
-        draft = _derived(self.app.drafts[self._job], own, name=self._name(key), **fields)
+        draft = _derived(self.app.drafts[self._job], own_kwargs, name=self._name(key), **fields)
         declare.check(draft)
         self._check_call(draft)
         return replace(draft, may_have_ended=False)

@@ -2,6 +2,9 @@
 
 A server imports the application in its master, in its workers, or in both. The modules on the call
 stack show which process this is.
+
+The master is the process that starts the workers, and the workers handle requests. A helper is a
+process that must run no jobs, such as a child of ``multiprocessing`` or a short Flask command.
 """
 
 from __future__ import annotations
@@ -125,10 +128,11 @@ def _uwsgi() -> Any:
 
 
 def _chain(owner: Any, name: str, after: Callable[[], None]) -> None:
-    earlier = getattr(owner, name, lambda: None)
+    """Replace the hook ``owner.name`` with one that calls the earlier hook, and then ``after``."""
+    earlier_hook = getattr(owner, name, lambda: None)
 
     def both(*args: Any) -> Any:
-        result = earlier(*args)
+        result = earlier_hook(*args)
         after()
         return result
 

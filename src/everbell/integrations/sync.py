@@ -1,4 +1,8 @@
-"""Stores the jobs of a program's code."""
+"""Stores the jobs of a program's code.
+
+A draft is a job as the code declares it. To retire a job is to disable it because it is no longer
+in the code. To restore a job is to undo that when the code declares the job again.
+"""
 
 from __future__ import annotations
 
@@ -131,10 +135,10 @@ class StoredJobs:
         await refuse_bad_needs(services, project_id, changes, report.retired)
         for draft, job in changes:
             _check(services, draft, job)
-        fresh = [drafts[name] for name in report.created]
+        new_drafts = [drafts[name] for name in report.created]
         limit = services.settings.api.max_batch
-        for first in range(0, len(fresh), limit):
-            batch = fresh[first : first + limit]
+        for first in range(0, len(new_drafts), limit):
+            batch = new_drafts[first : first + limit]
             for job in await jobs.create(services, self._actor, batch, checks_needs=False):
                 _warn_if_ended(job)
         for name in report.changed:
@@ -192,12 +196,12 @@ def differs(job: Job, draft: Draft) -> bool:
 
 
 def _wanted(job: Job, draft: Draft) -> Draft:
-    """Return the job from the code, with people's changes."""
+    """Return the job from the code, with the changes that people made to the stored job."""
     tags = [tag for tag in draft.definition.tags if tag != OUTPUT_TAG]
     tags += [OUTPUT_TAG] if OUTPUT_TAG in job.definition.tags else []
     definition = replace(draft.definition, override=job.definition.override, tags=tuple(tags))
-    is_kept = action_of(job).retired in {"", RETIRED_WHILE_DISABLED}
-    enabled = job.enabled if is_kept else draft.enabled
+    keeps_enabled = action_of(job).retired in {"", RETIRED_WHILE_DISABLED}
+    enabled = job.enabled if keeps_enabled else draft.enabled
     return replace(draft, definition=with_stored_parts(definition, job), enabled=enabled)
 
 
