@@ -1,4 +1,8 @@
-"""Builds the ``Admission`` of a node from its settings, and logs what its breakers do."""
+"""Builds the ``Admission`` of a node from its settings, and logs what its breakers do.
+
+``Admission`` decides whether a due run may start under the limits of the node. A *breaker* pauses
+the callbacks to a destination after several requests in a row have failed.
+"""
 
 from __future__ import annotations
 

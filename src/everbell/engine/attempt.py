@@ -1,4 +1,8 @@
-"""Runs one attempt: prepares it, runs the check, calls the executor, settles the outcome."""
+"""Runs one attempt: prepares it, runs the check, calls the executor, settles the outcome.
+
+A *permit* is the room under the node's limits that one step of an attempt, its check or its action,
+has taken. A *sink* captures the output of the attempt.
+"""
 
 from __future__ import annotations
 
@@ -114,7 +118,9 @@ class AttemptRunner:
         # Up to here, stopping the job stops the run. Don't wait between this and the executor.
         attempt.started_us = self._clock.now_us()
         salts = self._catalog.salts.get(project.id)
-        secret, old = signing_secrets(self._secret_key, project.uuid, salts, attempt.started_us)
+        secret, old_secret = signing_secrets(
+            self._secret_key, project.uuid, salts, attempt.started_us
+        )
         work = AttemptRequest(
             run=attempt.run,
             job_uuid=job.uuid,
@@ -128,7 +134,7 @@ class AttemptRunner:
             ends_with_account=ends_with_account(job.definition),
             owner=job.definition.owner,
             webhook_secret=secret,
-            old_webhook_secret=old,
+            old_webhook_secret=old_secret,
             secrets=prepared.secrets,
             parent=prepared.parent,
             work_id=prepared.work_id,
@@ -156,7 +162,10 @@ class AttemptRunner:
             await self._clock.sleep(0)
 
     def _admit_next_step(self, attempt: Attempt, job: Job) -> bool:
-        """Exchange the permit if the next step needs another one. False = the run has to wait."""
+        """Exchange the permit if the next step needs another one.
+
+        Return False if the limits have no room for that step, so that the run has to wait.
+        """
         local = attempt.local
         steps = self._catalog.steps(attempt.run, job, is_checked=local.is_checked)
         if steps == local.steps:
@@ -195,7 +204,10 @@ class AttemptRunner:
         return attempt.stop_reason != "fenced" and self._events.may_start()
 
     async def is_paused(self, run: Run, job: Job) -> bool:
-        """Return whether a hold makes this retry wait. Its node claimed it without that check."""
+        """Return whether a hold makes this retry wait.
+
+        The node claimed the retry without checking the holds. A first attempt returns False.
+        """
         if run.attempt == 1:
             return False
         holds = await until_available(self._clock, run, self._store.list_holds)()

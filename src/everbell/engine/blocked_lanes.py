@@ -1,4 +1,8 @@
-"""Notes which limits keep this node from starting runs, so that any process can name them."""
+"""Notes which limits keep this node from starting runs, so that any process can name them.
+
+A *lane* has the runs of one project that call the same destination or function. A lane is *blocked*
+while a limit has no room for its next run.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ LASTS_S = 2.0
 """A limit counts for this long after a check has seen it. While a backlog is worked off, the limit
 has room for a moment again and again, and it is still what the runs wait for."""
 STORED_MAX = 200
-"""Each change writes all rows of the node again."""
+"""The most blocked lanes that a node stores, because each change writes all its rows again."""
 _KINDS = (
     Lane(ANY_PROJECT, needs_worker=True, number=ANY_LANE),
     Lane(ANY_PROJECT, needs_worker=False, number=ANY_LANE),
@@ -81,18 +85,19 @@ class BlockedLanes:
             self._stored = rows
 
     def _find(self) -> dict[Lane, Wait]:
+        """Return the lanes that are blocked now, each with the limit that blocks it."""
         ready = self._inflight.ready
         capacity = ready.admission.capacity
         # The search of the queue passes over full lanes, so this node may have none of their runs.
         blocked = capacity.full_lanes() | ready.blocked()
         busy_projects = {attempt.run.project_id for attempt in self._inflight.running.values()}
-        for everything in _KINDS:
-            overload = None if everything.number == ALERTS else self._overload()
-            if wait := overload or capacity.waits_for(everything):
-                blocked[everything] = wait
+        for kind_lane in _KINDS:
+            overload = None if kind_lane.number == ALERTS else self._overload()
+            if wait := overload or capacity.waits_for(kind_lane):
+                blocked[kind_lane] = wait
                 continue
             for project_id in busy_projects:
-                of_project = everything._replace(project_id=project_id)
-                if wait := capacity.waits_for(of_project):
-                    blocked[of_project] = wait
+                project_lane = kind_lane._replace(project_id=project_id)
+                if wait := capacity.waits_for(project_lane):
+                    blocked[project_lane] = wait
         return blocked

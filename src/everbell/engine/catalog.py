@@ -55,9 +55,10 @@ class Entry(Record, frozen=True):
 class Catalog:
     """Reads jobs when they are first due, and keeps them until their version changes.
 
-    ``unusable``: the entries with a problem, by job id. ``as_it_runs`` adjusts each job.
-    ``foreign``: the ids of the jobs that the ``executors`` of this node can't run.
-    ``salts``: those of the projects that have replaced their signing secret, by project id.
+    ``as_it_runs`` adjusts each job before it is cached. ``unusable`` has the entries with a
+    problem, by job id. ``foreign`` has the ids of the jobs that the ``executors`` of this node
+    can't run. ``salts`` has the signing salt of each project that has replaced its signing secret,
+    by project id.
     """
 
     def __init__(
@@ -176,7 +177,11 @@ class Catalog:
         return job, await self.project(run.project_id)
 
     def steps(self, run: Run, job: Job | None = None, *, is_checked: bool = False) -> Steps:
-        """Return the steps that a run still has to take. ``job`` None = as far as it is cached."""
+        """Return the steps that a run still has to take: its check, if needed, and its action.
+
+        If ``job`` is None, the cached job is used. If none is cached, the run gets one step that
+        needs a worker.
+        """
         entry = self._entries.get(run.key.job_id)
         if entry is not None and (job is None or job is entry.job):
             job = entry.job

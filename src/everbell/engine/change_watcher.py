@@ -58,7 +58,7 @@ class ChangeWatcher(Service):
         self.wake()
 
     def distrust(self) -> None:
-        """Distrust the claims until the next poll: the database refused the start of a run."""
+        """Start no run until the next poll, because the database refused the start of a run."""
         self._polled_s = -math.inf
         self._is_distrusted = True
         self.verify_soon()

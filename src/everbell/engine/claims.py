@@ -1,4 +1,10 @@
-"""Keeps the claims of this node in sync with the database."""
+"""Keeps the claims of this node in sync with the database.
+
+A *claim* is a run that the database has assigned to this node. To *return* a claim puts the run
+back into the database's queue. To *drop* a claim only removes it from this node's memory. A claim
+is *lost* if the database has stored it, but this node doesn't know of it. A *token* tells the
+claims of one run apart: a takeover gets a larger token.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +38,7 @@ from everbell.ports.store import Finish, Finished, RunFilter, Store
 log = logging.getLogger(__name__)
 
 LISTED_MAX = 10_000
+"""How many runs one page has when the node reads its claims from the database."""
 RETRIES_KEPT = 1000
 """If more retries wait than this, those whose claim protects nothing wait in the database."""
 SEARCH_PAUSES_S = (0.25, 0.5, 1, 2, 4, 8, 16, 32, 32, 32)
@@ -80,18 +87,20 @@ class Claims:
         await self.return_given_up()
         waiting = self._unstarted()
         if waiting:
-            kept = set(await store.still_claimed([(run.key, run.token) for run in waiting]))
-            self._drop([run for run in waiting if run.key not in kept])
+            valid_keys = set(await store.still_claimed([(run.key, run.token) for run in waiting]))
+            self._drop([run for run in waiting if run.key not in valid_keys])
         now_us = self._clock.now_us()
         late = [run for run in inflight.select("waiting") if run.due_us <= now_us]
         due = [*inflight.preparing(), *inflight.select("ready"), *late]
         if due:
             holds = await store.list_holds()
-            ids = sorted({run.key.job_id for run in due})
-            jobs = {job.id: job for job in await store.get_jobs(ids)}
+            job_ids = sorted({run.key.job_id for run in due})
+            jobs = {job.id: job for job in await store.get_jobs(job_ids)}
             self._drop([run for run in due if run.key.job_id not in jobs])
-            known = [run for run in due if run.key.job_id in jobs]
-            stopped = [run.key for run in known if not may_start(run, jobs[run.key.job_id], holds)]
+            with_job = [run for run in due if run.key.job_id in jobs]
+            stopped = [
+                run.key for run in with_job if not may_start(run, jobs[run.key.job_id], holds)
+            ]
             inflight.drop(stopped, "returning")
             await self.return_given_up()
         if inflight.running or waiting:
@@ -104,9 +113,9 @@ class Claims:
 
     def _drop(self, claims: Sequence[Run]) -> None:
         """Drop claims, unless this node has claimed the runs again since."""
-        known = ((run, self._inflight.get(run.key)) for run in claims)
+        pairs = ((run, self._inflight.get(run.key)) for run in claims)
         self._inflight.drop(
-            [run.key for run, local in known if local and local.run.token <= run.token]
+            [run.key for run, local in pairs if local and local.run.token <= run.token]
         )
 
     def cancel(self, keys: Collection[RunKey], reason: str = "cancelled") -> None:
@@ -114,11 +123,11 @@ class Claims:
 
         If the end of an attempt is being stored, the next attempt ends instead of starting.
         """
-        found = [local for key in keys if (local := self._inflight.get(key)) is not None]
-        for local in found:
+        local_runs = [local for key in keys if (local := self._inflight.get(key)) is not None]
+        for local in local_runs:
             if local.phase == "ending":
                 local.run = replace(local.run, cancel_requested=True)
-        unstarted = [local for local in found if local.phase in {"waiting", "ready"}]
+        unstarted = [local for local in local_runs if local.phase in {"waiting", "ready"}]
         self._inflight.drop([local.run.key for local in unstarted], "ending")
         for local in unstarted:
             finish = Finish(
@@ -149,7 +158,10 @@ class Claims:
         self._inflight.move(local, "gone")
 
     async def cancel_older_runs(self, job_id: int, limit: int) -> None:
-        """Cancel all active runs of a job except the newest. Runs for a time take turns instead."""
+        """Cancel all active runs of a job except the newest.
+
+        Runs that were requested for a specific time aren't cancelled. They take turns instead.
+        """
         # At the time 0, every run that was requested for a time is a future run.
         where = RunFilter(job_id=job_id, states=UNFINISHED, future=False, now_us=0)
         for run in (await self._store.list_runs(where, limit))[1:]:
@@ -202,7 +214,10 @@ class Claims:
             inflight.drop([retry.key], "returning")
 
     async def return_given_up(self) -> None:
-        """Return the runs that are ``returning``; locked ones are retried next time."""
+        """Return the runs in the phase ``returning`` to the database's queue.
+
+        A run that another process has locked stays in that phase, and the next call tries again.
+        """
         runs = self._inflight.select("returning")
         if not runs:
             return
@@ -288,17 +303,17 @@ class Claims:
         """
         async with self.claiming:
             node_id = self._events.node_id
-            before = self._inflight.tokens()
+            tokens_before = self._inflight.tokens()
             runs = await self._stored_claims(node_id)
-            after = self._inflight.tokens()
+            tokens_after = self._inflight.tokens()
             if node_id != self._events.node_id:
                 return
             lost: list[Run] = []
             is_certain = True
             for run in runs:
-                if run.key not in before and run.key not in after:
+                if run.key not in tokens_before and run.key not in tokens_after:
                     lost.append(run)
-                elif run.token not in {before.get(run.key), after.get(run.key)}:
+                elif run.token not in {tokens_before.get(run.key), tokens_after.get(run.key)}:
                     is_certain = False
             if is_routine and self._search_at_s == math.inf:
                 # No reply was lost, so these runs may have started, and need a new attempt.

@@ -1,4 +1,7 @@
-"""Undoes decisions about the future after a clock that was ahead is correct again."""
+"""Undoes decisions about the future after a clock that was ahead is correct again.
+
+A job's *cursor* is its next slot that hasn't been decided.
+"""
 
 from __future__ import annotations
 
@@ -64,19 +67,24 @@ class ClockCorrection(Service):
         await self._run_loop.claims.return_early(now_us)
         # Results that are still to be stored may queue runs for wrong times.
         await self._run_loop.finisher.flush()
-        found = await self._store.ahead_jobs(now_us, JOBS_MAX)
-        jobs = {job.id: job for job in await self._store.get_jobs([it.job_id for it in found])}
+        ahead_jobs = await self._store.ahead_jobs(now_us, JOBS_MAX)
+        jobs = {
+            job.id: job
+            for job in await self._store.get_jobs([ahead.job_id for ahead in ahead_jobs])
+        }
         # Read again after the jobs: another node may have corrected and decided some in between.
         now_us = self.clock.now_us()  # and a user may have changed them
-        found = await self._store.ahead_jobs(now_us, JOBS_MAX) if jobs else found
-        known = [(jobs[it.job_id], it.first_us) for it in found if it.job_id in jobs]
+        ahead_jobs = await self._store.ahead_jobs(now_us, JOBS_MAX) if jobs else ahead_jobs
+        to_rewind = [
+            (jobs[ahead.job_id], ahead.first_us) for ahead in ahead_jobs if ahead.job_id in jobs
+        ]
         rewinds = []
-        for job, first_us in known:
+        for job, first_us in to_rewind:
             was_changed = first_us is not None and first_us <= job.updated_us
             versions = await self._store.job_versions(job.id) if was_changed else ()
             rewinds.append(rewind(job, first_us, now_us, versions))
         self._corrected_jobs += await self._store.rewind(rewinds, now_us)
-        if found:
+        if ahead_jobs:
             return 0.0
         await self._watch_leases()
         if self._corrected_jobs:
@@ -106,5 +114,5 @@ class ClockCorrection(Service):
                 lease_s = lease_us / US if lease_us <= LEASE_MAX_US else self._lease_s
                 ends_s[beat_us] = self._lease_ends_s.get(beat_us, now_s + lease_s)
         self._lease_ends_s = ends_s
-        if silent := [beat_us for beat_us, end_s in ends_s.items() if end_s <= now_s]:
-            await self._store.rewind([], now_us, silent)
+        if expired_beats_us := [beat_us for beat_us, end_s in ends_s.items() if end_s <= now_s]:
+            await self._store.rewind([], now_us, expired_beats_us)

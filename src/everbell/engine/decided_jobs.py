@@ -1,4 +1,8 @@
-"""Knows which jobs this node decides: those that it runs, and those that it queues for others."""
+"""Knows which jobs this node decides: those that it runs, and those that it queues for others.
+
+To *decide* a job means to store, for each due slot, whether it runs, is skipped or is missed. A job
+is *bound* if its ``run_on`` names a label, so that only machines with that label run it.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +13,10 @@ from everbell.domain.records import Node
 
 
 class DecidedJobs:
-    """Follows the live workers and agents. ``on_more`` is called when they take further jobs.
+    """Tracks which jobs the live workers and agents can run.
 
-    ``own``: the labels of this node, which only count if it is a worker.
+    ``on_more`` is called when they can run more jobs than before. ``own`` has the labels of this
+    node, which only count if it is a worker.
     """
 
     def __init__(
@@ -36,7 +41,10 @@ class DecidedJobs:
         return self._is_scheduler and UNBOUND in self._since_us
 
     def since_us(self, run_on: str) -> int:
-        """Return since when a machine takes the runs of such a job; 0 = this node does."""
+        """Return since when (us) a machine takes the runs of jobs with this ``run_on``.
+
+        Return 0 if this node takes them itself, or if no machine is known to take them.
+        """
         return self._since_us.get(run_on, 0)
 
     def on_nodes_seen(self, nodes: Sequence[Node], now_us: int) -> None:

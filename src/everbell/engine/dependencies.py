@@ -68,11 +68,11 @@ class RunEvents(Protocol):
         ...
 
     def may_claim_alerts(self) -> bool:
-        """Return whether this node sends messages to people: also if its load is too high."""
+        """Return whether this node sends messages to people, which it does even if overloaded."""
         ...
 
     def overload(self) -> Wait | None:
-        """Return the limit of the node's load that stops its claims; None = none does."""
+        """Return the load limit that keeps this node from claiming runs, or None."""
         ...
 
     def may_start(self) -> bool:
@@ -108,7 +108,10 @@ class RunEvents(Protocol):
         ...
 
     def on_stored_time(self, at_us: int) -> None:
-        """Note a time (us) from the database. If it is in the future, correct what used it."""
+        """Note a time (us) from the database.
+
+        If that time is in the future, the decisions that were made with it are corrected.
+        """
         ...
 
     def on_failure(self, name: str, error: BaseException) -> None:

@@ -2,6 +2,8 @@
 
 Usually that is one read. In a *burst*, more jobs are due than fit into one batch. The node then
 keeps to its own share of the jobs, and lets those jobs go first that the burst would delay.
+
+A *share* is the set of jobs that a node decides first; ``placement.py`` assigns it.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ class DueJobReader:
         self._burst_slot_us = NEVER_US
         """The last slot of the last batch, if that batch was full."""
         self.read_until_us = 0
-        """Up to when the last read looked; 0 = it found nothing."""
+        """The time (us) up to which the last read searched; 0 = it found no jobs."""
 
     async def read(
         self, until_us: int, batch_size: int, share: Share | None, labels: Collection[str] | None

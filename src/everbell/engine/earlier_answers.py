@@ -12,7 +12,8 @@ from everbell.ports.clock import Clock
 BATCH_PAUSE_S = 0.1
 POLL_S = 10.0
 AGAIN_S = 86_400.0
-"""An old backup may be restored into a cluster whose nodes keep running."""
+"""The pause after all answers are encrypted. The search repeats because an old backup may be
+restored into a cluster whose nodes keep running."""
 
 
 class EarlierAnswers(Service):

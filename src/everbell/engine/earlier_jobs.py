@@ -1,6 +1,7 @@
 """Knows which jobs are from before version 1.0, whose processes end in another way.
 
-That isn't written into the jobs: older nodes couldn't read it, and their files would remove it.
+The database stores the id of the last such job. The jobs themselves have no mark, because older
+nodes couldn't read it, and applying the files of these jobs would remove it.
 """
 
 from __future__ import annotations
@@ -38,13 +39,13 @@ class EarlierJobs(Service):
         return with_earlier_leftovers(job) if is_earlier else job
 
     async def step(self) -> float:
-        """Add the jobs that were created beside older nodes."""
+        """Count the jobs that were created while older nodes were running as earlier jobs."""
         if not self._has_older_nodes:
             return IDLE_S
         is_upgrading = await self._is_upgrading()
-        if new := [job.id async for job in all_jobs(self._store, JobFilter(after=self._last_id))]:
-            await self._store.meta(BEFORE_1_0_KEY, str(new[-1]), overwrite=True)
-            self._last_id = new[-1]
+        if ids := [job.id async for job in all_jobs(self._store, JobFilter(after=self._last_id))]:
+            await self._store.meta(BEFORE_1_0_KEY, str(ids[-1]), overwrite=True)
+            self._last_id = ids[-1]
         self._has_older_nodes = is_upgrading
         return POLL_S
 

@@ -89,7 +89,7 @@ class Finisher(Service):
             await self.clock.sleep(LOCKED_S)
 
     def waited(self, run: Run) -> None:
-        """Store soon, and before its result, what a run that starts late has waited for."""
+        """Store soon which limit a late run has waited for, and do so before its result."""
         self._waited.append(run)
         self.wake()
 
@@ -124,7 +124,10 @@ class Finisher(Service):
         self._stored_jobs = set()
 
     def outdated(self, due: Iterable[DueJob]) -> set[int]:
-        """Return the ids of jobs for which the last read may count ended runs as active."""
+        """Return the ids of jobs for which the last read may count ended runs as active.
+
+        Such a job has a result that isn't stored yet, or that was stored after ``on_read``.
+        """
         active = {job.id for job in due if job.active}
         return active and active & self.unstored_jobs().union(self._stored_jobs or ())
 
@@ -189,7 +192,7 @@ class Finisher(Service):
         batch = list(islice(queue, min(count, BATCH_MAX)))
         now_us = self.clock.now_us()
         answers = await self._store.finish(
-            [_clamp_times(it.finish, now_us) for it in batch], now_us
+            [_clamp_times(end.finish, now_us) for end in batch], now_us
         )
         if queue is self._ends:
             self._stored_ends += len(batch)
@@ -211,14 +214,17 @@ class Finisher(Service):
 
     async def _log_refused(self, refused: list[Run]) -> None:
         """Log why the database refused the results of these runs."""
-        found = await self._store.get_jobs(sorted({run.key.job_id for run in refused}))
-        known = {job.id for job in found}
-        if taken := [run.id for run in refused if run.key.job_id in known]:
-            log.warning("refused late results: another node took over runs %s", _format_ids(taken))
-        if deleted := [run.id for run in refused if run.key.job_id not in known]:
+        jobs = await self._store.get_jobs(sorted({run.key.job_id for run in refused}))
+        existing_ids = {job.id for job in jobs}
+        if taken_over := [run.id for run in refused if run.key.job_id in existing_ids]:
+            log.warning(
+                "refused late results: another node took over runs %s", _format_ids(taken_over)
+            )
+        if deleted := [run.id for run in refused if run.key.job_id not in existing_ids]:
             log.info("discarded results of runs whose jobs were deleted: %s", _format_ids(deleted))
 
     def _release_waiters(self) -> None:
+        """Wake the callers of ``flush`` whose results and output are all stored."""
         ends = self._stored_ends
         chunks = self._stored_chunks
         while self._waiters and self._waiters[0][0][0] <= ends and self._waiters[0][0][1] <= chunks:

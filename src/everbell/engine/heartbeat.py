@@ -1,4 +1,9 @@
-"""Renews the node's lease, and watches its load and clock."""
+"""Renews the node's lease, and watches its load and clock.
+
+A *lease* is the time for which other nodes treat this node as alive. Each heartbeat extends it.
+After it has expired, they may declare the node dead and take over its runs. A *finishing* node only
+completes its running runs after a restart. ``rest.py`` explains a *rest*.
+"""
 
 from __future__ import annotations
 
@@ -145,12 +150,12 @@ class Heartbeat(Service):
             self.wake()
 
     def join(self, nodes: Sequence[Node]) -> None:
-        """Note the nodes that were there first. Each of them may run by another time."""
+        """Note the nodes that started before this one. Their clocks may show other times."""
         self.on_nodes_seen(nodes)
         self._joined_s = self.clock.monotonic()
-        if living := [it for it in nodes if it.state in LIVING and not it.is_agent]:
-            self._oldest_beat_us = min(it.heartbeat_us for it in living)
-            longest_us = max(it.lease_until_us - it.heartbeat_us for it in living)
+        if living := [node for node in nodes if node.state in LIVING and not node.is_agent]:
+            self._oldest_beat_us = min(node.heartbeat_us for node in living)
+            longest_us = max(node.lease_until_us - node.heartbeat_us for node in living)
             self._watch_s = max(self._watch_s, min(longest_us, LEASE_MAX_US) / US)
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
@@ -158,16 +163,20 @@ class Heartbeat(Service):
 
         After an administrator sets the clock, one node may follow it ten minutes before another.
         """
-        peers = (it for it in nodes if it.id != self.node_id and not it.is_agent)
-        beats = (it.heartbeat_us for it in peers if it.state in LIVING)
+        peers = (node for node in nodes if node.id != self.node_id and not node.is_agent)
+        beats_us = (node.heartbeat_us for node in peers if node.state in LIVING)
         now_s = self.clock.monotonic()
-        self._peer_beats_s = {it: self._peer_beats_s.get(it, now_s) for it in beats}
+        self._peer_beats_s = {
+            beat_us: self._peer_beats_s.get(beat_us, now_s) for beat_us in beats_us
+        }
 
     def _lease_start_us(self, now_us: int) -> int:
         """Return the time (us) of the node that is furthest ahead; a lease must count from it."""
         now_s = self.clock.monotonic()
-        times = (it + round((now_s - seen_s) * US) for it, seen_s in self._peer_beats_s.items())
-        latest_us = max(times, default=0)
+        peer_times_us = (
+            beat_us + round((now_s - seen_s) * US) for beat_us, seen_s in self._peer_beats_s.items()
+        )
+        latest_us = max(peer_times_us, default=0)
         if latest_us <= now_us + STEP_S * US:
             return max(now_us, latest_us)
         return latest_us + int(self._settings.heartbeat * US)  # its age when it was first seen
@@ -217,8 +226,8 @@ class Heartbeat(Service):
             self._note_steady_clock()
             self.reliable_from_s = self.clock.monotonic() + self._settings.lease
             self.wake()
-        is_over = self.clock.monotonic() >= self.reliable_from_s
-        return self.lease_holds() and is_over and self.clock.agrees_with_database()
+        has_waited = self.clock.monotonic() >= self.reliable_from_s
+        return self.lease_holds() and has_waited and self.clock.agrees_with_database()
 
     def lease_check_time_us(self) -> int:
         """Return the time (us) to compare the leases of other nodes with; 0 = none has expired.
@@ -242,8 +251,8 @@ class Heartbeat(Service):
         """Renew the lease."""
         # 1. Send the heartbeat, with load and clock. After a gap, it may be the first of any node.
         now_us, _ = self.lease_times_us()
-        is_back = now_us - self._stored_us > self._settings.lease * US
-        if is_back and (self._run_loop.is_scheduler or self._run_loop.is_worker):
+        follows_gap = now_us - self._stored_us > self._settings.lease * US
+        if follows_gap and (self._run_loop.is_scheduler or self._run_loop.is_worker):
             await extend_after_outage(self._store, self._settings, now_us)
         if self.is_finishing and not (self.last_sent and self.last_sent.is_finishing):
             await note_finishing(self._store, self.node_id, now_us)
@@ -314,14 +323,14 @@ class Heartbeat(Service):
 
     def _node(self, rss: int, cpu: float, extra_s: float) -> Node:
         lag_us = self.clock.lag_us()
-        now = self.clock.now_us() + lag_us
+        now_us = self.clock.now_us() + lag_us
         inflight = self._run_loop.inflight
         state: Literal["up", "draining", "throttled"] = "throttled" if self.throttled else "up"
         if self._is_stopping or self.drained:
             state = "draining"
         problem = f"redis: {self._transports.problem}" if self._transports.problem else ""
         reason = self.drained or ("" if self._is_stopping else self.throttled or problem)
-        total, free = self._load.memory_bytes()
+        total_bytes, free_bytes = self._load.memory_bytes()
         offset_s = self.clock.offset_s
         certain_us = self.clock.confirmed_us()
         machine_cpu = self._smoothed(cpu)
@@ -332,8 +341,9 @@ class Heartbeat(Service):
             pid=self._identity.pid,
             version=self._identity.version,
             started_us=self.started_us,
-            heartbeat_us=now,
-            lease_until_us=self._lease_start_us(now) + int((self._settings.lease + extra_s) * US),
+            heartbeat_us=now_us,
+            lease_until_us=self._lease_start_us(now_us)
+            + int((self._settings.lease + extra_s) * US),
             state=state,
             workers=self._identity.workers,
             running=len(inflight.running),
@@ -345,8 +355,8 @@ class Heartbeat(Service):
             roles=self._identity.roles,
             cores=self._load.cores(),
             machine_cpu=round(machine_cpu, 1),
-            memory_total_bytes=total,
-            memory_free_bytes=free,
+            memory_total_bytes=total_bytes,
+            memory_free_bytes=free_bytes,
             tzdata=self._identity.tzdata,
             labels=(*self._identity.labels, *self._identity.program_labels()),
             format=FORMAT,
@@ -360,8 +370,8 @@ class Heartbeat(Service):
         self._readings += 1
         if self._readings == 1:
             return cpu
-        before = cpu if self._readings == 2 else self._machine_cpu
-        self._machine_cpu = before + SMOOTHING * (cpu - before)
+        previous_cpu = cpu if self._readings == 2 else self._machine_cpu
+        self._machine_cpu = previous_cpu + SMOOTHING * (cpu - previous_cpu)
         return self._machine_cpu
 
     def _check_load(self, rss: int, cpu: float) -> None:

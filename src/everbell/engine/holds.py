@@ -53,17 +53,21 @@ class HoldEnds(Service):
         now_s = self.clock.monotonic()
         if counter is not None and counter == self._idle_at and now_s < self._read_at_s:
             return self.period_s
-        ends = [hold for hold in await self._store.list_holds() if hold.until_us is not None]
-        self._idle_at = None if ends else counter
+        timed_holds = [hold for hold in await self._store.list_holds() if hold.until_us is not None]
+        self._idle_at = None if timed_holds else counter
         self._read_at_s = now_s + UNCHANGED_S
-        now = self.clock.certain_us()
-        over = [hold for hold in ends if hold.until_us is not None and hold.until_us <= now]
-        for hold in sorted(over, key=lambda it: it.until_us or 0):  # the last release decides
-            await self._end(hold, now)
-        if over:
+        now_us = self.clock.certain_us()
+        expired = [
+            hold for hold in timed_holds if hold.until_us is not None and hold.until_us <= now_us
+        ]
+        for hold in sorted(
+            expired, key=lambda hold: hold.until_us or 0
+        ):  # the last release decides
+            await self._end(hold, now_us)
+        if expired:
             self._on_released()
-        waits = [(hold.until_us or 0) - now for hold in ends if hold not in over]
-        return min([self.period_s, *(wait / US for wait in waits)])
+        waits_us = [(hold.until_us or 0) - now_us for hold in timed_holds if hold not in expired]
+        return min([self.period_s, *(wait_us / US for wait_us in waits_us)])
 
     async def _end(self, hold: Hold, now_us: int) -> None:
         entry = AuditEntry(
@@ -86,5 +90,5 @@ class HoldEnds(Service):
         log.info("released the hold on %s %d: it has expired", hold.scope, hold.target_id)
 
     async def _project_of(self, hold: Hold) -> int | None:
-        found = await self._store.get_jobs([hold.target_id]) if hold.scope == "job" else []
-        return found[0].project_id if found else None
+        jobs = await self._store.get_jobs([hold.target_id]) if hold.scope == "job" else []
+        return jobs[0].project_id if jobs else None

@@ -1,4 +1,9 @@
-"""Takes over runs of dead nodes, reports running ones, and deletes old history."""
+"""Takes over runs of dead nodes, reports running ones, and deletes old history.
+
+An *orphan* is a run that the database shows as active on a dead node. A *forgotten* run is active
+on this node according to the database, but this node doesn't have it. A *verdict* says whether such
+a run is queued again or given up.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,8 @@ WRONG_CLOCK_S = 5.0
 """Pause while the clock is wrong."""
 DAY_US = 86_400 * US
 UNLINKED_S = 60.0
-"""Pause beside a node that doesn't list its failed work, so that this one soon does it instead."""
+"""The pause of ``Retention`` while an older node is alive. That node doesn't list its failed work,
+so this node does that for it soon."""
 
 
 class Recovery(Service):
@@ -87,7 +93,10 @@ class Recovery(Service):
         self.is_waiting = False
 
     async def catch_up(self) -> None:
-        """Take over what dead nodes left, before planning: their runs would skip slots."""
+        """Take over the runs of dead nodes before this node plans any slots.
+
+        Otherwise those runs would count as active, and their jobs would skip slots.
+        """
         while not await self.step():
             pass
         await self._check_waiting()
@@ -103,8 +112,10 @@ class Recovery(Service):
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Poll for dead nodes often only while there are others that can die."""
         was_alone = self._is_alone
-        me = self._heartbeat.node_id
-        self._is_alone = all(it.id == me or it.is_agent or it.state not in LIVING for it in nodes)
+        own_id = self._heartbeat.node_id
+        self._is_alone = all(
+            node.id == own_id or node.is_agent or node.state not in LIVING for node in nodes
+        )
         if was_alone and not self._is_alone:
             self.wake()
 
@@ -133,16 +144,16 @@ class Recovery(Service):
         if self.is_waiting:
             # Before recovering: a read of due jobs that is in progress still counts these runs.
             await self._check_waiting()
-        most = self._orphans_max()
-        orphans = await self._store.orphans(lease_check_time_us, most)
+        orphans_max = self._orphans_max()
+        orphans = await self._store.orphans(lease_check_time_us, orphans_max)
         if not self._heartbeat.lease_checks_reliable():
             return pause_s  # after a pause, the others may run by an earlier time than the query's
         now_us = self.clock.now_us()
         forgotten = self._forgotten[:]
         orphans = list({run.key: run for run in (*forgotten, *orphans)}.values())
-        ids = sorted({run.key.job_id for run in orphans})
-        jobs = {job.id: job for job in await self._store.get_jobs(ids)} if ids else {}
-        has_more = len(orphans) >= most
+        job_ids = sorted({run.key.job_id for run in orphans})
+        jobs = {job.id: job for job in await self._store.get_jobs(job_ids)} if job_ids else {}
+        has_more = len(orphans) >= orphans_max
         orphans, verdicts = await self._agents.decide(orphans, jobs)
         orphans = self._not_left_to_others(orphans, jobs, forgotten)
         if orphans or verdicts:
@@ -160,10 +171,10 @@ class Recovery(Service):
             log.warning("recovered %s from dead nodes", _count(count, "run"))
             self._on_recovered()
             # Runs that were claimed while the clock was ahead must not wait for that time again.
-            self._on_stored_time(max(_reached_us(it.run) for it in verdicts))
+            self._on_stored_time(max(_reached_us(verdict.run) for verdict in verdicts))
         await self._end_cancelled(now_us)
         await self._agents.report_takeovers()
-        if has_more and (verdicts or self._orphans_max() > most):
+        if has_more and (verdicts or self._orphans_max() > orphans_max):
             return 0.0
         self._check_orphans_at_s = self.clock.monotonic() + self.period_s - DEAD_POLL_S / 2
         return pause_s
@@ -171,19 +182,26 @@ class Recovery(Service):
     async def _verdict(
         self, run: Run, job: Job | None, node_format: int | None, now_us: int
     ) -> Verdict:
-        """Decide about an orphan. ``node_format`` None = its row may not show that it started."""
-        known = job.definition if job is not None and is_readable(job) else None
-        if known and node_format is not None and has_only_waited(run, known, node_format):
+        """Decide whether an orphan is queued again or given up.
+
+        ``node_format`` is the format of the run's node. It is None if the run's row may not show
+        that the run has started.
+        """
+        definition = job.definition if job is not None and is_readable(job) else None
+        if definition and node_format is not None and has_only_waited(run, definition, node_format):
             return Verdict(run=run, state="queued", reason="node_died", has_only_waited=True)
-        state, reason = recover(run, known, self._defaults, now_us)
+        state, reason = recover(run, definition, self._defaults, now_us)
         then: tuple[NewRun, ...] = ()
-        if state == "lost" and job is not None and known is not None:
+        if state == "lost" and job is not None and definition is not None:
             then = await self._successors.find(run, job, Settlement(state="lost"), now_us)
-        listing = listing_of(run, known, state)
+        listing = listing_of(run, definition, state)
         return Verdict(run=run, state=state, reason=reason, then=then, listing=listing)
 
     async def _end_cancelled(self, now_us: int) -> None:
-        """End cancelled runs whose node died first. Now they are queued, and end at once."""
+        """End the cancelled runs whose node died before it could stop them.
+
+        Recovery has queued these runs, and cancelling a queued run ends it at once.
+        """
         for key in sorted(self._cancelled):
             with contextlib.suppress(NotFoundError):
                 await self._store.request_cancel(key, now_us)
@@ -192,7 +210,12 @@ class Recovery(Service):
     def _not_left_to_others(
         self, orphans: list[Run], jobs: dict[int, Job], own: list[Run]
     ) -> list[Run]:
-        """Return the orphans to decide now. Without its job's policies, a run can only be lost."""
+        """Return the orphans that this node decides now.
+
+        If this node can't read a job's policies, it can only record the run as lost. So it leaves
+        such a run to other nodes for ``UNREADABLE_S``, unless it is alone or the run is its
+        ``own``.
+        """
         now_s = self.clock.monotonic()
         unreadable = {job.id for job in jobs.values() if not is_readable(job)}
         self._left_at_s = {
@@ -236,18 +259,18 @@ class Reporter(Service):
             self._attempts.stop_overrun(attempt)
         for attempt in running:
             self._attempts.store_output(attempt)
-        long = [
+        long_attempts = [
             (attempt, attempt.started_us)
             for attempt in running
             if not attempt.is_marked
             and attempt.started_us is not None
             and now_us - attempt.started_us >= LONG_RUN_US
         ]
-        if long:
+        if long_attempts:
             answers = await self._store.mark_running(
-                [(attempt.run, at_us) for attempt, at_us in long], now_us
+                [(attempt.run, at_us) for attempt, at_us in long_attempts], now_us
             )
-            for (attempt, _), answer in zip(long, answers, strict=True):
+            for (attempt, _), answer in zip(long_attempts, answers, strict=True):
                 attempt.is_marked = answer != "busy"
                 key = attempt.run.key
                 if answer == "stale" and key in self._inflight.running:

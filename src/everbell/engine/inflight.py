@@ -77,7 +77,7 @@ class Attempt:
 
     @property
     def only_waits(self) -> bool:
-        """Whether nothing runs here, so that it needs no permit, and any node can continue it."""
+        """Whether nothing runs here, so the attempt needs no permit and any node can continue."""
         return self.permit is None
 
     @property
@@ -147,12 +147,19 @@ class InFlight:
 
     def select(self, *phases: Phase) -> list[Run]:
         """Return the runs in these phases, phase by phase."""
-        used = [phase for phase in phases if self._counts[phase]]
-        return [it.run for phase in used for it in self._runs.values() if it.phase == phase]
+        nonempty_phases = [phase for phase in phases if self._counts[phase]]
+        return [
+            local.run
+            for phase in nonempty_phases
+            for local in self._runs.values()
+            if local.phase == phase
+        ]
 
     def preparing(self) -> list[Run]:
         """Return the runs that are admitted, but still wait for the database before they start."""
-        return [it.run for it in self.running.values() if self._is_preparing(it.local)]
+        return [
+            attempt.run for attempt in self.running.values() if self._is_preparing(attempt.local)
+        ]
 
     def _is_preparing(self, local: LocalRun) -> bool:
         attempt = self.running[local.run.key] if local.phase == "running" else None
@@ -161,21 +168,21 @@ class InFlight:
 
     def tokens(self) -> dict[RunKey, int]:
         """Return the token of each claim; 0 for claims that are about to leave this node."""
-        known = {key: attempt.run.token for key, attempt in self.running.items()}
+        tokens = {key: attempt.run.token for key, attempt in self.running.items()}
         for key, local in self._runs.items():
-            known[key] = 0 if local.phase in {"ending", "returning"} else local.run.token
-        return known
+            tokens[key] = 0 if local.phase in {"ending", "returning"} else local.run.token
+        return tokens
 
     def add(self, runs: Iterable[Run], *, starts: bool = True) -> None:
         """Add claimed runs. With ``starts``, those that are due start during this call."""
         added_us = int(self._clock.monotonic() * US)
         for run in runs:
             key = run.key
-            known = self._runs.get(key)
-            if known is not None:
-                if known.phase in {"ready", "running"} and run.token <= known.run.token:
+            previous = self._runs.get(key)
+            if previous is not None:
+                if previous.phase in {"ready", "running"} and run.token <= previous.run.token:
                     continue
-                self.move(known, "gone")
+                self.move(previous, "gone")
             local = self._runs[key] = LocalRun(run, added_us)
             self._counts["waiting"] += 1
             self.waiting_retries += run.attempt > 1
@@ -211,11 +218,11 @@ class InFlight:
 
     def _set_timer(self, now_us: int) -> None:
         while self._due_times:
-            first = self._waiting[self._due_times[0]]
-            if first[-1].phase == "waiting":
+            earliest_runs = self._waiting[self._due_times[0]]
+            if earliest_runs[-1].phase == "waiting":
                 break
-            first.pop()
-            if not first:
+            earliest_runs.pop()
+            if not earliest_runs:
                 del self._waiting[heapq.heappop(self._due_times)]
         if self._timer is not None:
             self._timer.cancel()
@@ -289,8 +296,12 @@ class InFlight:
 
     def drop(self, keys: Iterable[RunKey], phase: Phase = "gone") -> list[Run]:
         """Remove runs that haven't started, and return them."""
-        found = [local for key in keys if (local := self._runs.get(key)) is not None]
-        dropped = [it for it in found if it.phase in {"waiting", "ready"} or self._is_preparing(it)]
+        local_runs = [local for key in keys if (local := self._runs.get(key)) is not None]
+        dropped = [
+            local
+            for local in local_runs
+            if local.phase in {"waiting", "ready"} or self._is_preparing(local)
+        ]
         had_ready = self._counts["ready"]
         for local in dropped:
             self.move(local, phase)

@@ -1,4 +1,8 @@
-"""Claims runs that other nodes offer."""
+"""Claims runs that other nodes offer.
+
+An *offer* is a message in the ready queue that names queued runs. It is only a hint: the node that
+takes an offer still has to claim the runs in the database.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ TAKE_S = 1.0
 FULL_S = 0.05
 """Pause while this node has no free capacity; a run that ends cuts it short."""
 UNAVAILABLE_S = 0.5
+"""Pause while the ready queue is unavailable."""
 
 
 class Intake(Service):

@@ -1,4 +1,9 @@
-"""The order in which due runs start on a node, and how many more runs each lane can use."""
+"""The order in which due runs start on a node, and how many more runs each lane can use.
+
+A *lane* has the runs of one project that call the same destination or function. A run is *admitted*
+when all limits have room for its next step, which is its check or its action. The *permit* is the
+room that this step has taken.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ from everbell.ports.clock import Clock
 STUCK_US = 1_000_000
 """If no run of a lane starts for this long, its runs go back to the database for other nodes."""
 LONG_US = 5_000_000
-"""So does a run that waits for this long, although others of its lane start."""
+"""A run that has waited this long goes back to the database, even if others of its lane start."""
 PREFETCH_DIVISOR = 4
 """One more run is claimed for every four workers, so that a free worker doesn't have to wait."""
 SHORTEST_TIMER_S = 0.001
@@ -109,9 +114,9 @@ class WorkerQueue:
     def forget_dropped(self) -> None:
         """Remove runs that are no longer ready, so that they don't count."""
         for lane, runs in list(self._lanes.items()):
-            left = deque(local for local in runs if local.phase == "ready")
-            if left:
-                self._lanes[lane] = left
+            still_ready = deque(local for local in runs if local.phase == "ready")
+            if still_ready:
+                self._lanes[lane] = still_ready
             else:
                 del self._lanes[lane]
 
@@ -187,21 +192,21 @@ class WorkerQueue:
         """
         now_s = self._clock.monotonic()
         self.admission.capacity.recent.expire(now_s)
-        left = self.admission.capacity.copy()
+        capacity = self.admission.capacity.copy()
         # Half of the space is for each kind of run. More runs of a crowded kind would only return.
         prefetch_max = max(queue_space // 2, 0)
         if not any(lane.needs_worker for lane in self.crowded):
-            left.free_workers += min(left.workers // PREFETCH_DIVISOR, prefetch_max)
+            capacity.free_workers += min(capacity.workers // PREFETCH_DIVISOR, prefetch_max)
         if all(lane.needs_worker for lane in self.crowded):
-            left.free_connections += min(left.connections // PREFETCH_DIVISOR, prefetch_max)
+            capacity.free_connections += min(capacity.connections // PREFETCH_DIVISOR, prefetch_max)
         for lane, steps in self._waiting_steps().items():
             startable = self.admission.startable_soon(steps, now_s)
             if startable is not None:
-                left.ration(lane, startable)
+                capacity.ration(lane, startable)
         # Runs that can't start soon leave the places to other lanes.
         for lane, runs in self._lanes.items():
-            left.take(lane, left.fitting(lane, len(runs)))
-        return left
+            capacity.take(lane, capacity.fitting(lane, len(runs)))
+        return capacity
 
     def late(self, now_us: int) -> list[LocalRun]:
         """Return the runs that another node should start, and mark their lanes as ``crowded``.
@@ -223,15 +228,19 @@ class WorkerQueue:
                 head = _Head(runs[0], now_us)
             heads[lane] = head
             is_stuck = now_us - head.since_us >= STUCK_US
-            of_lane = list(runs if is_stuck else takewhile(has_waited_long, runs))
-            if of_lane:
+            late_in_lane = list(runs if is_stuck else takewhile(has_waited_long, runs))
+            if late_in_lane:
                 self.crowded[lane] = runs[0].steps
-                late += (local for local in of_lane if not local.is_checked)
+                late += (local for local in late_in_lane if not local.is_checked)
         self._heads = heads
         return late
 
     def clear_crowded(self, room: Capacity, served: set[Lane]) -> None:
-        """Note that the database had no more runs for this ``room`` than those of ``served``."""
+        """Stop treating lanes as crowded if the database has no more runs for them.
+
+        The node has searched the queue with ``room``, and got runs of the lanes in ``served``. Any
+        other lane that had room is no longer crowded.
+        """
         for lane in list(self.crowded):
             if lane not in served and room.waits_for(lane) is None:
                 del self.crowded[lane]

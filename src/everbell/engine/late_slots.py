@@ -1,4 +1,7 @@
-"""Reads what only the decisions about late slots need, so that slots on time cost no query.
+"""Reads the extra facts that decisions about late slots need. Slots on time cost no query.
+
+A *mark* is the part of a decision that records slots which this node doesn't claim, such as queued,
+skipped or missed slots.
 
 Both functions raise StoreError.
 """
@@ -18,7 +21,10 @@ from everbell.ports.store import RunFilter, Store
 async def with_late_runs(
     store: Store, catalog: Catalog, due: list[DueJob], now_us: int
 ) -> list[DueJob]:
-    """Return due jobs with ``has_late_run``, where that can decide a slot."""
+    """Return the due jobs, with ``has_late_run`` set on those that have a queued catch-up run.
+
+    Only jobs for which that can change the decision about a slot are checked.
+    """
 
     def keeps_one_late_run(job: DueJob) -> bool:
         entry = catalog.get(job.id, job.version)
@@ -28,12 +34,14 @@ async def with_late_runs(
         return definition.overlap == "skip" and definition.misfire.policy == "latest"
 
     behind = [job for job in due if job.queued and job.next_slot_us < now_us]
-    ids = tuple(job.id for job in behind if keeps_one_late_run(job))
-    if not ids:
+    job_ids = tuple(job.id for job in behind if keeps_one_late_run(job))
+    if not job_ids:
         return due
-    where = RunFilter(job_ids=ids, states=("queued",), triggers=("catch_up",), future=None)
-    late = {run.key.job_id for run in await store.list_runs(where, len(ids) + QUEUE_MAX)}
-    return [replace(job, has_late_run=True) if job.id in late else job for job in due]
+    where = RunFilter(job_ids=job_ids, states=("queued",), triggers=("catch_up",), future=None)
+    ids_with_late_run = {
+        run.key.job_id for run in await store.list_runs(where, len(job_ids) + QUEUE_MAX)
+    }
+    return [replace(job, has_late_run=True) if job.id in ids_with_late_run else job for job in due]
 
 
 async def with_listed_marks(
@@ -47,7 +55,12 @@ async def with_listed_marks(
         entry = catalog.get(decision.job_id, decision.version)
         return entry is not None and lists_its_slot(entry.job.definition)
 
-    ids = {decision.job_id for decision in decisions if decision.marks and gives_up_work(decision)}
-    if not ids or not await may_list_slots(store, now_us):
+    job_ids = {
+        decision.job_id for decision in decisions if decision.marks and gives_up_work(decision)
+    }
+    if not job_ids or not await may_list_slots(store, now_us):
         return decisions
-    return [replace(it, lists_marks=True) if it.job_id in ids else it for it in decisions]
+    return [
+        replace(decision, lists_marks=True) if decision.job_id in job_ids else decision
+        for decision in decisions
+    ]

@@ -1,4 +1,7 @@
-"""Keeps the database's list of this node's lingering work up to date."""
+"""Keeps the database's list of this node's lingering work up to date.
+
+Work is *lingering* if it still runs although its run has ended, such as a thread past its timeout.
+"""
 
 from __future__ import annotations
 
@@ -55,22 +58,22 @@ class LingeringWork(Service):
         return (ended.key, ended.attempt) in self.threads()
 
     def threads(self) -> set[tuple[RunKey, int]]:
-        """Return the run and the attempt of each thread that has outlived them."""
+        """Return the run key and attempt number of each thread that has outlived its attempt."""
         return {thread for executor in self._executors for thread in executor.still_running()}
 
     async def step(self) -> float:
         """Compare the list with what really runs."""
         listed = await self._store.list_lingering()
-        own = [work for work in listed if work.node == self._events.node_id]
-        if not own:
+        own_work = [work for work in listed if work.node == self._events.node_id]
+        if not own_work:
             return IDLE_S
-        self._claims.cancel([work.key for work in own if work.cancel_requested])
+        self._claims.cancel([work.key for work in own_work if work.cancel_requested])
         running = self.threads() | {
             (key, attempt.run.attempt)
             for key, attempt in self._inflight.running.items()
             if not attempt.only_waits
         }
-        if ended := [work for work in own if (work.key, work.attempt) not in running]:
+        if ended := [work for work in own_work if (work.key, work.attempt) not in running]:
             await self._store.end_lingering(ended)
             self._events.on_released()
         return self.period_s

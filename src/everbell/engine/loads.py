@@ -1,4 +1,10 @@
-"""Estimates the load of each shard from what this node decides and executes."""
+"""Estimates the load of each shard from what this node decides and executes.
+
+A *shard* is a fixed group of jobs that is assigned to a node as a whole. The *weight* of a job is
+the seconds of work that it needs in an hour. A shard's *uses* are its CPU and memory. The *tally*
+is this node's table of recently decided jobs. A node that gets a shard *inherits* the stored
+estimates of the previous owner, and uses them until it has measured the shard itself.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +29,11 @@ INACTIVE_S = 600.0
 CHECKED_PER_CALL = 5000
 """How many jobs one call checks for inactivity."""
 MIN_SHARD_CHANGE = 0.25
-"""A shard's weight is reported when it changes by this fraction,"""
+"""A shard's weight is reported when it changes by this fraction, unless the change is slight."""
 MIN_TOTAL_CHANGE = 0.005
-"""unless the change is less than this fraction of the total weight,"""
+"""A change is slight if it is less than this fraction of the total weight."""
 MIN_SUM_CHANGE = 0.05
-"""and all changes add up to less than this fraction of it."""
+"""No change counts as slight once all changes add up to this fraction of the total weight."""
 
 
 class _Job:
@@ -70,9 +76,9 @@ class _Resource:
         drift = sum(amounts.get(shard, 0.0) - self.reported.get(shard, 0.0) for shard in shards)
         slight = MIN_TOTAL_CHANGE * total if abs(drift) < MIN_SUM_CHANGE * total else 0.0
         for shard in shards:
-            now = round(amounts.get(shard, 0.0), 3)
-            before = self.reported.get(shard, 0.0)
-            if abs(now - before) > max(MIN_SHARD_CHANGE * max(now, before), slight):
+            amount = round(amounts.get(shard, 0.0), 3)
+            reported = self.reported.get(shard, 0.0)
+            if abs(amount - reported) > max(MIN_SHARD_CHANGE * max(amount, reported), slight):
                 yield shard
 
 
@@ -95,30 +101,30 @@ class Loads:
 
     def decided(self, decisions: Iterable[Decision]) -> None:
         """Update the periods of jobs from their decided slots."""
-        now = self._clock.monotonic()
+        now_s = self._clock.monotonic()
         jobs = self._jobs
         for decision in decisions:
             job_id = decision.job_id
-            period = 0.0
+            period_s = 0.0
             if decision.next_slot_us is not None:
-                period = (decision.next_slot_us - _last_slot(decision)) / US
+                period_s = (decision.next_slot_us - _last_slot(decision)) / US
             job = jobs.pop(job_id, None)
-            if period <= 0:
+            if period_s <= 0:
                 if job is not None:
                     self._forget(job_id, job)
                 continue
             if job is None:
-                job = _Job(period)
+                job = _Job(period_s)
                 self._counts[shard_of(job_id)] += 1
             else:
-                job.period += SMOOTHING * (period - job.period)
-            job.seen = now
+                job.period += SMOOTHING * (period_s - job.period)
+            job.seen = now_s
             # Moved to the end: the jobs at the beginning were decided longest ago.
             jobs[job_id] = job
             self._weigh(job_id, job)
         while len(jobs) > JOBS_MAX:
-            oldest = next(iter(jobs))
-            self._forget(oldest, jobs.pop(oldest))
+            oldest_id = next(iter(jobs))
+            self._forget(oldest_id, jobs.pop(oldest_id))
 
     def ended(self, finishes: Iterable[Finish]) -> None:
         """Update the durations of jobs from attempts that ended."""
@@ -174,7 +180,7 @@ class Loads:
             for shard in lost:
                 resource.inherited.pop(shard, None)
                 resource.reported.pop(shard, None)
-        for job_id in [it for it in self._jobs if shard_of(it) in lost]:
+        for job_id in [job_id for job_id in self._jobs if shard_of(job_id) in lost]:
             self._forget(job_id, self._jobs.pop(job_id))
 
     def weights(self) -> dict[int, float]:
@@ -201,14 +207,16 @@ class Loads:
             resource.reported |= {shard: round(amounts.get(shard, 0.0), 3) for shard in weights}
 
     def _weigh(self, job_id: int, job: _Job) -> None:
-        new = weight(job.period, job.mean)
+        new_weight = weight(job.period, job.mean)
         shard = shard_of(job_id)
-        self._resources[0].sums[shard] += new - job.weight
-        job.weight = new
+        self._resources[0].sums[shard] += new_weight - job.weight
+        job.weight = new_weight
         if job.used:
             hourly = tuple(used * 3600 / job.period for used in job.used)
-            for resource, now, before in zip(self._resources[1:], hourly, job.hourly, strict=True):
-                resource.sums[shard] += now - before
+            for resource, amount, previous in zip(
+                self._resources[1:], hourly, job.hourly, strict=True
+            ):
+                resource.sums[shard] += amount - previous
             job.hourly = hourly
 
     def _forget(self, job_id: int, job: _Job) -> None:

@@ -1,6 +1,8 @@
 """Makes waiting runs due when the jobs that they need have succeeded or were skipped.
 
 This is only a hint, so any node may give it, twice or late: the attempt checks the rule itself.
+
+A *waiting run* is a queued run of a job with ``needs``: it waits for the runs of other jobs.
 """
 
 from __future__ import annotations
@@ -70,10 +72,10 @@ class WaitingRuns(Service):
 
     def on_decided(self, decisions: Iterable[Decision]) -> None:
         """Check the runs that stored decisions have queued."""
-        for it in decisions:
-            for mark in it.marks:
+        for decision in decisions:
+            for mark in decision.marks:
                 if mark.reason == NEEDS:
-                    self._unchecked[RunKey(mark.slot_us, it.job_id)] = it.version
+                    self._unchecked[RunKey(mark.slot_us, decision.job_id)] = decision.version
                     self.wake()
 
     def on_ended(self, key: RunKey) -> None:
@@ -87,14 +89,17 @@ class WaitingRuns(Service):
         self.poll_soon()
 
     async def without_waiting(self, due: list[DueJob]) -> list[DueJob]:
-        """Return due jobs whose queues leave out waiting runs: those don't overlap with a slot."""
+        """Return the due jobs, with waiting runs left out of each job's ``queued`` count.
+
+        A run that waits for other jobs doesn't count as overlapping with a new slot.
+        """
         for index, job in enumerate(due):
             entry = self._catalog.latest(job.id) if job.queued else None
             if entry is not None and entry.job.definition.needs is not None:
                 now_us = self.clock.now_us()
                 where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=now_us)
                 queued = await self._store.list_runs(where, QUEUE_MAX)
-                due[index] = replace(job, queued=sum(not is_waiting(it, now_us) for it in queued))
+                due[index] = replace(job, queued=sum(not is_waiting(run, now_us) for run in queued))
         return due
 
     async def step(self) -> float:
@@ -104,7 +109,9 @@ class WaitingRuns(Service):
         for job_id, slot_us in ended.items():
             for blocked in (self._blocked_before, self._blocked):
                 runs = blocked.get(job_id, {})
-                self._unchecked |= {it: runs.pop(it) for it in list(runs) if it.slot_us >= slot_us}
+                self._unchecked |= {
+                    key: runs.pop(key) for key in list(runs) if key.slot_us >= slot_us
+                }
         if not self._unchecked and self.clock.monotonic() >= self._poll_at_s:
             await self._poll()
         # The newest first: these are the ones that a hint has just added.
@@ -139,7 +146,7 @@ class WaitingRuns(Service):
         if page or not is_first:
             self._poll_at_s = min(self._poll_at_s, self._polled_s + self.period_s)
         self._last = page[-1] if len(page) == PAGE else None
-        self._unchecked |= {it.key: it.version for it in page if is_of_slot(it.key)}
+        self._unchecked |= {run.key: run.version for run in page if is_of_slot(run.key)}
 
     async def _check(self, batch: _Versions) -> None:
         """Advance the runs that can start or be skipped, and note what the others wait for."""
@@ -153,10 +160,10 @@ class WaitingRuns(Service):
         replaced: list[RunKey] = []
         for (job, key), needs in zip(runs, await read_needs(self._store, runs), strict=True):
             if not must_wait(needs):
-                is_replaced = any((it.slot_us or 0) > key.slot_us for it in needs)
+                is_replaced = any((need.slot_us or 0) > key.slot_us for need in needs)
                 (replaced if is_replaced else ready).append(key)
-            elif (first := obstacle(needs)) is not None:
-                self._blocked.setdefault(first.job_id, {})[key] = job.version
+            elif (blocking_need := obstacle(needs)) is not None:
+                self._blocked.setdefault(blocking_need.job_id, {})[key] = job.version
                 self._poll_at_s = min(self._poll_at_s, self.clock.monotonic() + self.period_s)
         # An older node that claimed one of these would let it give up at once.
         nodes = await self._store.current_nodes() if replaced else []

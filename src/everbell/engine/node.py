@@ -139,7 +139,7 @@ class NodeEngine:
 
     def _new_rest(self) -> Rest:
         loop = self.run_loop
-        given = self.dependencies
+        dependencies = self.dependencies
         polling: list[Service] = [self.watcher, self.placement, self.recovery, self.reconciler]
         polling += [self.clock_correction, self.holds, loop.needs]
         # Times that the user has chosen also apply at rest.
@@ -151,10 +151,12 @@ class NodeEngine:
             polling.append(self.heartbeat)
 
         def is_working() -> bool:
-            return self.may_claim() and all(it.healthy for it in polling)
+            return self.may_claim() and all(service.healthy for service in polling)
 
-        writes = given.transports.writes
-        return Rest(self.clock, given.store, writes, loop, is_working=is_working, polling=polling)
+        writes = dependencies.transports.writes
+        return Rest(
+            self.clock, dependencies.store, writes, loop, is_working=is_working, polling=polling
+        )
 
     @property
     def node_id(self) -> str:
@@ -220,7 +222,10 @@ class NodeEngine:
         self.heartbeat.announce_finishing(pid)
 
     async def finish_runs(self) -> None:
-        """Leave all else to other nodes, and return when no run is left. ``stop`` must follow."""
+        """Leave all other work to other nodes, and return when no run is left here.
+
+        Call ``stop`` afterwards.
+        """
         await self._return_unstarted()
         # These would decide for the whole cluster, with settings that a restart has replaced.
         for service in (self.retention, self.holds, self.run_loop.quarantine):
@@ -269,8 +274,8 @@ class NodeEngine:
             claims.give_up_unstarted()
             log.warning("could not return claims; other nodes take them over later: %s", error)
         attempts = self.run_loop.inflight.running
-        only_wait = [key for key, attempt in attempts.items() if attempt.only_waits]
-        claims.cancel(only_wait, "node_stopped")
+        waiting_keys = [key for key, attempt in attempts.items() if attempt.only_waits]
+        claims.cancel(waiting_keys, "node_stopped")
 
     async def _end_runs(self, grace_s: float) -> None:
         try:
@@ -391,27 +396,29 @@ class NodeEngine:
         self.run_loop.decided.on_agents_seen(agents)
 
     def _on_nodes_seen(self, nodes: Sequence[Node]) -> None:
-        """Log once if the live nodes disagree on something."""
+        """Pass the nodes to the services, and log once if the live nodes disagree on something."""
         self.heartbeat.on_nodes_seen(nodes)
         self.rest.on_nodes_seen(nodes)
         self.agents.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
         self.run_loop.quarantine.on_nodes_seen(nodes)
         self.run_loop.decided.on_nodes_seen(nodes, self.clock.now_us())
-        me = next((node for node in nodes if node.id == self.node_id), None)
-        if me is None:
+        own_node = next((node for node in nodes if node.id == self.node_id), None)
+        if own_node is None:
             return
-        found = notices(me, nodes, self.clock.now_us())
-        for subject, text in found.items():
+        warnings = notices(own_node, nodes, self.clock.now_us())
+        for subject, text in warnings.items():
             if self._cluster_warnings.get(subject) != text:
                 log.warning("%s: %s", subject, text)
-        self._cluster_warnings = found
+        self._cluster_warnings = warnings
 
     # Status for users ---------------------------------------------------------------------------
 
     def health(self) -> dict[str, str]:
         """Return the state of each service: "ok", or what doesn't work."""
-        states = {item.name: "ok" if item.healthy else "degraded" for item in self.services()}
+        states = {
+            service.name: "ok" if service.healthy else "degraded" for service in self.services()
+        }
         if self.heartbeat.throttled:
             states["load"] = self.heartbeat.throttled
         states |= self.notices()
@@ -421,18 +428,18 @@ class NodeEngine:
 
     def notices(self) -> dict[str, str]:
         """Return warnings by subject; the node works nevertheless."""
-        found = dict(self._cluster_warnings)
+        warnings = dict(self._cluster_warnings)
         clock = self.clock
         heartbeat = self.heartbeat
         if problem := clock.problem or clock.difference() or clock.unconfirmed():
-            found["clock"] = problem
+            warnings["clock"] = problem
         elif heartbeat.drained:
-            found["drained"] = heartbeat.drained
+            warnings["drained"] = heartbeat.drained
         if heartbeat.newer_schema:
-            found["schema"] = heartbeat.newer_schema
+            warnings["schema"] = heartbeat.newer_schema
         if self.dependencies.transports.problem:
-            found["redis"] = self.dependencies.transports.problem
-        return found
+            warnings["redis"] = self.dependencies.transports.problem
+        return warnings
 
     def _member(self) -> ProcessInfo | None:
         """Return what the registry shows of this node."""

@@ -1,4 +1,7 @@
-"""The clock of a node: it follows the machine's clock, unless that was just set to a wrong time."""
+"""The clock of a node: it follows the machine's clock, unless that was just set to a wrong time.
+
+A *step* is a jump of a clock, as when an administrator sets it.
+"""
 
 from __future__ import annotations
 
@@ -138,8 +141,8 @@ class NodeClock:
         """
         wall_us = self._clock.now_us()
         at_s = self._clock.monotonic()
-        off_s = (wall_us - self._current.after(at_s)) / US
-        if abs(off_s) <= self._tolerance_s:
+        difference_s = (wall_us - self._current.after(at_s)) / US
+        if abs(difference_s) <= self._tolerance_s:
             if self._differs_since_s is not None:
                 log.warning("clock: the machine's clock agrees with the node's again")
                 if self._differs_by_s > 0:
@@ -151,11 +154,11 @@ class NodeClock:
                 self.confirm()
             return
         since_s = self._differs_since_s
-        if since_s is None or abs(off_s - self._differs_by_s) > self._tolerance_s:
+        if since_s is None or abs(difference_s - self._differs_by_s) > self._tolerance_s:
             is_new = since_s is None
             since_s = at_s
             self._differs_since_s = at_s
-            self._differs_by_s = off_s
+            self._differs_by_s = difference_s
             if is_new:
                 log.warning("clock: %s", self.difference())
         patience_s = CONFIRM_S if self._confirmed else UNCONFIRMED_S
@@ -166,21 +169,23 @@ class NodeClock:
 
     def _accept(self, wall_us: int, *, confirmed: bool) -> None:
         """Follow the machine's clock from now on."""
-        before = self._current
+        previous = self._current
         at_s = self.monotonic()
         self._current = _Instant(wall_us, at_s)
         self._differs_since_s = None
-        step_s = (wall_us - before.after(at_s)) / US
+        step_s = (wall_us - previous.after(at_s)) / US
         if step_s < 0:
             self.times_set_back += 1
-        self._earliest = self._earliest or before
+        self._earliest = self._earliest or previous
         self._confirm_at_s = at_s + CONFIRM_S
         if confirmed:
             self.confirm()
         elif self._earliest.after(at_s) >= wall_us:
             self._earliest = None
-        way = "forward" if step_s > 0 else "back"
-        log.warning("clock: the node follows the machine's clock %s by %s", way, _text(step_s))
+        direction = "forward" if step_s > 0 else "back"
+        log.warning(
+            "clock: the node follows the machine's clock %s by %s", direction, _text(step_s)
+        )
 
     def confirm(self) -> None:
         """Trust the node's time: another clock agrees, or it ran for long enough."""
@@ -191,11 +196,11 @@ class NodeClock:
         """Return how the machine's clock differs from the node's time; "" = no difference."""
         if self._differs_since_s is None:
             return ""
-        way = "ahead of" if self._differs_by_s > 0 else "behind"
+        relation = "ahead of" if self._differs_by_s > 0 else "behind"
         return (
-            f"the machine's clock is {_text(self._differs_by_s)} {way} the time that the node runs"
-            " by; the node follows it once NTP or the database's machine confirms it, or after 10"
-            " minutes"
+            f"the machine's clock is {_text(self._differs_by_s)} {relation} the time that the node"
+            " runs by; the node follows it once NTP or the database's machine confirms it, or after"
+            " 10 minutes"
         )
 
     def unconfirmed(self) -> str:
@@ -213,7 +218,7 @@ class NodeClock:
         return self.is_compared and not self.problem
 
     def lag_us(self) -> int:
-        """Return the correction (us) of a wrong clock to the database's; 0 = the clock is right."""
+        """Return what to add (us) to a wrong clock to get the database's time; 0 = it is right."""
         return round(self.offset_s * US) if self.problem and self.offset_s is not None else 0
 
     def compare(self, begun_s: float, store_us: int | None, *, elsewhere: bool) -> None:
@@ -251,7 +256,10 @@ class NodeClock:
             self._on_disagreement(offset_s, at_s)
 
     def _is_within_limit(self, offset_s: float, lasted_s: float) -> bool:
-        """Return whether an offset may be allowed. It is exact to half the request's duration."""
+        """Return whether an offset may be within the limit, given the error of its measurement.
+
+        That error is at most half of ``lasted_s``, the duration of the request.
+        """
         return abs(offset_s) - lasted_s / 2 <= self._max_offset_s
 
     def _machine_offset_s(self, offset_s: float) -> float:

@@ -1,4 +1,7 @@
-"""Starts a burst of callbacks in groups, and in smaller groups while the node is short of CPU."""
+"""Starts a burst of callbacks in groups, and in smaller groups while the node is short of CPU.
+
+A *turn* is one iteration of the event loop.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,14 @@ from everbell.ports.clock import Clock
 GROUP_MIN = 8
 """A burst begins with this many callbacks, which then open the connections that others reuse."""
 GROUP_MAX = 50
+"""The most callbacks in one group."""
 GROWTH = 1.125
 """The cost of a handshake only shows a few groups later, so groups must not grow too fast."""
 BURST_GAP_S = 1.0
 """After this long without a whole group, a new burst begins. Idle connections close about then."""
 TURNS_PER_GROUP = 4
-"""After a group of callbacks, turns of the event loop pass, so the next reuses its connections."""
+"""How many turns of the event loop pass after a group of callbacks, so that the next group can
+reuse its connections."""
 SLOW_S = 0.2
 """If those turns take longer, the node is overloaded. Each callback that finds no open connection
 then needs a handshake, which costs far more than the call. Many of them at once would delay the
@@ -23,7 +28,7 @@ node's polls and heartbeats, and use up the timeouts of the callbacks."""
 
 
 class Pacer:
-    """Calls ``start`` after turns of the event loop: once, however often that is requested."""
+    """Calls ``start`` in a later turn of the event loop. Several requests result in one call."""
 
     def __init__(self, clock: Clock, start: Callable[[], None]) -> None:
         self._size = GROUP_MIN

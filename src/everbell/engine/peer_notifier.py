@@ -1,4 +1,8 @@
-"""Notifies other nodes. A lost notification costs only time."""
+"""Notifies other nodes. A lost notification only causes a delay.
+
+An *offer* tells workers which queued runs they can claim. A *wake-up* tells other nodes to poll the
+database now. The *registry* is a list of running processes outside the database.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 There is no leader. The oldest scheduler computes the assignment; if several nodes do, only one
 result is stored. If the owner of a job doesn't decide it in time, other nodes do a moment later.
+
+A *shard* is a fixed group of jobs. The *assignment* names the owner of each shard, and its *epoch*
+is a version number that grows with each change. A node's *share* has the shards whose jobs it
+decides first. ``loads.py`` explains inherited *estimates*.
 """
 
 from __future__ import annotations
@@ -34,7 +38,8 @@ REPORT_S = 10.0
 ESTIMATES_S = 7200.0
 """How often a node checks which inherited estimates it still needs. That may read all jobs."""
 LONGEST_PERIOD_US = 32 * 86_400 * US
-"""An estimate doesn't wait for a job that is rarer than monthly: it may be that of deleted jobs."""
+"""An inherited estimate is kept only for jobs that are due within this time, about a month. The
+estimate may be that of deleted jobs, so it doesn't wait for rarer ones."""
 PLANNED_MAX = 10_000
 """How many jobs that check reads. With more of them, no single estimate matters much."""
 UNEVEN_S = REPORT_S + 2.0
@@ -100,29 +105,29 @@ class Placement(Service):
         self._on_nodes_seen(nodes)
         if not self._run_loop.is_scheduler:
             return self.period_s
-        now = self.clock.now_us()
-        found = places(nodes, now)
-        elders = sorted(
+        now_us = self.clock.now_us()
+        capacities = places(nodes, now_us)
+        schedulers_by_age = sorted(
             (node.started_us, node.id)
             for node in nodes
-            if node.state in LIVING and node.lease_until_us >= now and "scheduler" in node.roles
+            if node.state in LIVING and node.lease_until_us >= now_us and "scheduler" in node.roles
         )
-        me = self._run_loop.node_id
-        leads = len(elders) > 1 and elders[0][1] == me
-        if not leads:
+        own_id = self._run_loop.node_id
+        is_oldest = len(schedulers_by_age) > 1 and schedulers_by_age[0][1] == own_id
+        if not is_oldest:
             self._rebalance_at = math.inf
-        if len(elders) <= 1:
+        if len(schedulers_by_age) <= 1:
             self._seen = ("", ())
             await self._set(None)
             return self.period_s
-        seen = (me, tuple(found))
-        is_time = leads and self.clock.monotonic() >= self._renew_at
-        if seen != self._seen or self._epoch != self._assignment.epoch or is_time:
+        seen = (own_id, tuple(capacities))
+        is_renewal_due = is_oldest and self.clock.monotonic() >= self._renew_at
+        if seen != self._seen or self._epoch != self._assignment.epoch or is_renewal_due:
             self._seen = ("", ())
             await self._read(nodes)
-            if leads and not await self._renew(nodes, found):
+            if is_oldest and not await self._renew(nodes, capacities):
                 return CONFLICT_S
-            if await self._derive_share(me, found):
+            if await self._derive_share(own_id, capacities):
                 self._seen = seen
         await self._report()
         return self.period_s
@@ -137,13 +142,13 @@ class Placement(Service):
             return
         names = {node.id: node.name for node in nodes}
         names |= {node.id: node.name for node in await self._ended_owners(old, nodes)}
-        able = {node.id for node in nodes if node.state == "up"}
-        for shard, (before, after) in enumerate(zip(old.owners, new.owners, strict=False)):
-            if before == after:
+        up_ids = {node.id for node in nodes if node.state == "up"}
+        for shard, (old_owner, new_owner) in enumerate(zip(old.owners, new.owners, strict=False)):
+            if old_owner == new_owner:
                 continue
-            if before and before not in able and before in names:
-                self._homes.setdefault(shard, names[before])
-            if self._homes.get(shard) == names.get(after) or before in able:
+            if old_owner and old_owner not in up_ids and old_owner in names:
+                self._homes.setdefault(shard, names[old_owner])
+            if self._homes.get(shard) == names.get(new_owner) or old_owner in up_ids:
                 self._homes.pop(shard, None)
 
     async def _ended_owners(
@@ -158,31 +163,31 @@ class Placement(Service):
 
     async def _renew(self, nodes: Sequence[Node], found: Sequence[NodeCapacity]) -> bool:
         """Compute the assignment and store it if it changed; False if another node was faster."""
-        now = self.clock.monotonic()
-        self._renew_at = now + REPORT_S
+        now_s = self.clock.monotonic()
+        self._renew_at = now_s + REPORT_S
         if self.share is None:
             # Report the loads known here before other nodes get some of the shards.
             self._reported_at = -REPORT_S
             await self._report()
         loads = await self._store.shard_loads() | self._own_loads()
-        is_mixed = older_nodes(nodes, self.clock.now_us(), Since.SHARD_USES)
-        uses = NO_USES if is_mixed else await self._store.shard_uses()
+        has_older_nodes = older_nodes(nodes, self.clock.now_us(), Since.SHARD_USES)
+        uses = NO_USES if has_older_nodes else await self._store.shard_uses()
         ended = await self._ended_owners(self._assignment, nodes)
         capacities = [*self._debounce_capacities(found), *ended]
         owners = self._assignment.owners
         if (inputs := (capacities, loads, owners, uses)) != self._even:
             owners = place(capacities, loads, owners, self._homes, uses)
-        rebalance_at = min(self._rebalance_at, now + UNEVEN_S)
+        rebalance_at = min(self._rebalance_at, now_s + UNEVEN_S)
         self._rebalance_at = math.inf
         if not owners or owners == self._assignment.owners:
             self._even = inputs
             return True
-        if set(owners) == set(self._assignment.owners) and now < rebalance_at:
+        if set(owners) == set(self._assignment.owners) and now_s < rebalance_at:
             # Same nodes: wait for all reports, or the first to report new jobs would look busiest.
             self._renew_at = self._rebalance_at = rebalance_at
             return True
-        new = ShardAssignment(epoch=self._assignment.epoch + 1, owners=owners)
-        if not await self._store.set_assignment(new):
+        new_assignment = ShardAssignment(epoch=self._assignment.epoch + 1, owners=owners)
+        if not await self._store.set_assignment(new_assignment):
             return False
         log.info(
             "rebalanced shards across %d %s: %d of %d moved",
@@ -203,21 +208,21 @@ class Placement(Service):
 
         A new node gets the capacity of similar nodes, such as others on its machine.
         """
-        now = self.clock.monotonic()
+        now_s = self.clock.monotonic()
         steadied: list[NodeCapacity] = []
-        known = self._steady
+        previous = self._steady
         self._steady = {}
-        alike = {it.capacity: known[it.id] for it in found if it.id in known}
-        for it in found:
-            new = alike.get(it.capacity, (it.capacity, it.capacity, now))
-            used, other, since = known.get(it.id, new)
-            if it.capacity != other:
-                other = it.capacity
-                since = now
-            if not it.capacity or not used or now - since >= STEADY_S:
-                used = it.capacity
-            self._steady[it.id] = (used, other, since)
-            steadied.append(replace(it, capacity=used))
+        by_capacity = {node.capacity: previous[node.id] for node in found if node.id in previous}
+        for node in found:
+            initial = by_capacity.get(node.capacity, (node.capacity, node.capacity, now_s))
+            effective, latest, since_s = previous.get(node.id, initial)
+            if node.capacity != latest:
+                latest = node.capacity
+                since_s = now_s
+            if not node.capacity or not effective or now_s - since_s >= STEADY_S:
+                effective = node.capacity
+            self._steady[node.id] = (effective, latest, since_s)
+            steadied.append(replace(node, capacity=effective))
         return steadied
 
     async def _derive_share(self, me: str, found: Sequence[NodeCapacity]) -> bool:
@@ -225,16 +230,18 @@ class Placement(Service):
 
         Until the next rebalancing, all nodes share the shards of nodes that can't take any.
         """
-        able = {it.id for it in found if it.capacity > 0}
+        ids_with_capacity = {node.id for node in found if node.capacity > 0}
         owners = self._assignment.owners
-        if not owners or not able - {me}:
+        if not owners or not ids_with_capacity - {me}:
             await self._set(None)
             return bool(owners)
-        mine = tuple(
-            shard for shard, owner in enumerate(owners) if owner == me or owner not in able
+        own_shards = tuple(
+            shard
+            for shard, owner in enumerate(owners)
+            if owner == me or owner not in ids_with_capacity
         )
-        await self._set(Share(shards=mine, behind_us=self._behind_us))
-        return set(owners) == able
+        await self._set(Share(shards=own_shards, behind_us=self._behind_us))
+        return set(owners) == ids_with_capacity
 
     async def _set(self, share: Share | None) -> None:
         if share == self.share:
@@ -253,7 +260,7 @@ class Placement(Service):
         self._run_loop.set_share(share and replace(share, shards=shards))
 
     async def _end_estimates(self) -> None:
-        """Let what was measured here count for the shards whose jobs have all run here."""
+        """Use measurements instead of estimates for the shards whose jobs have all run here."""
         if shards := self._loads.inherited_shards():
             until_us = self.clock.now_us() + LONGEST_PERIOD_US
             # No slot is this late, so the share gets none from other shards.
@@ -264,11 +271,11 @@ class Placement(Service):
 
     async def _report(self) -> None:
         """Store the load of this node's shards if it has changed."""
-        now = self.clock.monotonic()
-        if now - self._reported_at < REPORT_S:
+        now_s = self.clock.monotonic()
+        if now_s - self._reported_at < REPORT_S:
             return
-        self._reported_at = now
-        if now >= self._check_estimates_at:
+        self._reported_at = now_s
+        if now_s >= self._check_estimates_at:
             await self._end_estimates()
         changed = self._loads.changed(sorted(_shards(self.share)))
         if changed:
@@ -284,4 +291,4 @@ def _shards(share: Share | None) -> set[int]:
 def _moved(before: Sequence[str], after: Sequence[str]) -> int:
     if not before:
         return len(after)
-    return sum(one != two for one, two in zip(before, after, strict=True))
+    return sum(old_owner != new_owner for old_owner, new_owner in zip(before, after, strict=True))

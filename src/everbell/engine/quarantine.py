@@ -1,4 +1,7 @@
-"""Quarantines jobs that no node can read, and ends a quarantine when this node can read the job."""
+"""Quarantines jobs that no node can read, and ends a quarantine when this node can read the job.
+
+A *quarantined* job has a stored problem, and its slots aren't planned until the quarantine ends.
+"""
 
 from __future__ import annotations
 
@@ -34,8 +37,9 @@ log = logging.getLogger(__name__)
 RETRY_S = 10.0
 """How often this node tries again to read jobs: a time zone may have been installed since."""
 SEARCHES = 2
-"""Searches for quarantined jobs after each reason for one. The second finds a quarantine that
-another node stored during the first. A search reads all jobs, so there is none without a reason."""
+"""How many times the node searches for quarantined jobs after an event that suggests there are
+some. The second search finds a quarantine that another node stored during the first. A search reads
+all jobs, so the node doesn't search without such an event."""
 
 
 class Quarantine(Service):
@@ -79,7 +83,10 @@ class Quarantine(Service):
             self.wake()
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
-        """Keep searching beside older nodes: they quarantine a job without asking the others."""
+        """Keep searching while older nodes are alive.
+
+        An older node quarantines a job without asking the other nodes.
+        """
         if older_nodes(nodes, self.clock.now_us(), Since.SHARED_QUARANTINE):
             self._searches_left = SEARCHES
 
@@ -91,9 +98,9 @@ class Quarantine(Service):
             self._searches_left = SEARCHES
         if self._due:
             self._searches_left = SEARCHES
-            left = list(self._due.values())
+            unplanned = list(self._due.values())
             self._due = {}
-            for due, entry in await self._refused_by_all(left):
+            for due, entry in await self._refused_by_all(unplanned):
                 await self._quarantine(due, entry)
         if self.clock.monotonic() >= self._retry_at_s:
             self._catalog.forget([*self._catalog.unusable, *self._catalog.foreign])
@@ -112,7 +119,7 @@ class Quarantine(Service):
                 log.warning(text, entry.job.name, entry.problem, extra={"job_id": due.id})
                 await self._store.remember(_scope(due), self._node_id, b"", now_us)
                 self._noted[due.id] = due.version
-        others = [
+        other_schedulers = [
             node
             for node in await self._store.current_nodes()
             if node.id != self._node_id and node.is_up and "scheduler" in node.roles
@@ -124,7 +131,7 @@ class Quarantine(Service):
             for due, entry in left
             if all(
                 (_scope(due), node.id) in refused
-                for node in others
+                for node in other_schedulers
                 if "worker" not in node.roles or matches(entry.job.definition.run_on, node.labels)
             )
         ]
@@ -140,14 +147,14 @@ class Quarantine(Service):
             return
         log.error("quarantined job %s: %s", job.name, entry.problem, extra={"job_id": job.id})
         await keep_in_view(self._store, job.id)
-        run = RunKey(due.next_slot_us, job.id).id
+        run_id = RunKey(due.next_slot_us, job.id).id
         event = AlertEvent(
-            on="parked", run=run, job_id=job.id, job=job.name, at_us=now_us, failures=0
+            on="parked", run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=0
         )
         for alert in await read_alerts(self._store, (job.project_id,), "parked"):
             if reports(alert, job):
-                found = await messages(self._store, self.clock, alert, event, "quarantined")
-                await enqueue(self._store, self.clock, found)
+                message_runs = await messages(self._store, self.clock, alert, event, "quarantined")
+                await enqueue(self._store, self.clock, message_runs)
 
     async def _end_quarantines(self) -> None:
         """Let the quarantined jobs that this node can plan continue from their cursor."""

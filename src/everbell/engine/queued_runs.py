@@ -19,18 +19,19 @@ CLAIMS_MAX = 100
 """Queued runs that one pass claims. They go through each step of an attempt together, and other
 runs wait for the event loop meanwhile."""
 TURN_US = US // 5
-"""This often, the lanes that fill whole batches pause for one, so that others get their turn."""
+"""Lanes that fill whole batches are left out of a batch this often, so other lanes get a turn."""
 OFFERS_MAX = 100
 """Offers taken at once while no worker is free: callbacks don't need one."""
 NEVER_US = 1 << 62
+"""A time that is later than any real time."""
 
 
 class QueuedRuns:
     """Claims queued runs: manual, chained, returned or taken over. Methods raise StoreError.
 
-    ``is_requested``: look at all of them next time, also at those that no other node has offered.
-    ``expected_us``: when the next queued run that is known here is due; no other node offers it.
-    ``has_more``: the last look stopped at the size of a batch, or left lanes out.
+    ``is_requested`` makes the next search include all due runs, even those that no other node has
+    offered. ``expected_us`` is when the next queued run that this node knows of is due; no other
+    node offers that run. ``has_more`` says that the last search filled a batch, or left lanes out.
     """
 
     def __init__(
@@ -68,7 +69,12 @@ class QueuedRuns:
         return room
 
     async def take(self, node_id: str, now_us: int, *, receives_offers: bool) -> list[Run]:
-        """Claim due runs: all if that was requested, else those whose offer seems lost."""
+        """Claim due runs from the queue, and return them.
+
+        A node that receives offers claims only runs that have been due for ``redis.sweep``, because
+        their offers seem lost. It claims all due runs if ``is_requested`` is set, or if
+        ``expected_us`` has passed.
+        """
         room = self._room()
         ready = self._inflight.ready
         for lane in self._pausing:
@@ -115,9 +121,9 @@ class QueuedRuns:
     async def _claim(
         self, node_id: str, at_us: int, room: Capacity, keys: Sequence[RunKey] | None = None
     ) -> list[Run]:
-        most = self._batch_size if keys is None else len(keys)
+        limit = self._batch_size if keys is None else len(keys)
         runs = await self._store.take_queued(
-            node_id, at_us, most, keys, room=room, labels=self._labels
+            node_id, at_us, limit, keys, room=room, labels=self._labels
         )
         await self._catalog.load_claimed(runs)
         return runs

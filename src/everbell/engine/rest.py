@@ -25,6 +25,7 @@ EARLY_US = 2 * US
 TICK_S = 0.9
 """How often a resting node compares its clocks, to notice a step or a resume within a second."""
 LONGEST_US = 600 * US
+"""How far ahead a node searches for work before a rest, and so the limit of one rest."""
 
 
 class Rest(Service):
@@ -66,8 +67,8 @@ class Rest(Service):
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Note whether other nodes or agents are alive."""
-        me = self._run_loop.node_id
-        self._is_alone = all(it.id == me or it.state not in LIVING for it in nodes)
+        own_id = self._run_loop.node_id
+        self._is_alone = all(node.id == own_id or node.state not in LIVING for node in nodes)
 
     def interrupt(self) -> None:
         """End the rest now."""
@@ -127,4 +128,4 @@ class Rest(Service):
         ):
             return 0
         ends_us = [hold.until_us for hold in await store.list_holds()]
-        return min(it for it in (due_us, *ends_us, now_us + LONGEST_US) if it is not None)
+        return min(at_us for at_us in (due_us, *ends_us, now_us + LONGEST_US) if at_us is not None)

@@ -10,6 +10,10 @@
 
 Each *pass* of the loop does steps 1 to 3, in the way that the loop's ``Mode`` asks for. Timers and
 tasks do the other steps.
+
+A *lane* has the runs of one project that call the same destination or function. A *share* is the
+set of jobs that this node decides first. An attempt is *fenced* when this node abandons it, as
+after being declared dead. The result of a fenced attempt isn't stored.
 """
 
 from __future__ import annotations
@@ -271,8 +275,10 @@ class RunLoop(Service):
     async def _worker_pass(self, node_id: str) -> float:
         """Claim queued runs, and then due slots. This is the usual pass."""
         async with self.deciding:
-            offers = self._notifier.receives_offers
-            taken = await self._queued.take(node_id, self.clock.now_us(), receives_offers=offers)
+            receives_offers = self._notifier.receives_offers
+            taken = await self._queued.take(
+                node_id, self.clock.now_us(), receives_offers=receives_offers
+            )
             if not self._accept(node_id, taken):
                 return 0.0
         progress = await self._decide(node_id, self._queued.space())
@@ -296,14 +302,20 @@ class RunLoop(Service):
             due = await self.needs.without_waiting(due)
             due = await with_late_runs(self._store, self.catalog, due, self.clock.now_us())
             plans = self._plan_jobs(due, free)
-            waits = [made.wait_until_us for _, made in plans if made.wait_until_us is not None]
-            decisions = [made.decision for _, made in plans if made.decision is not None]
+            waits_us = [
+                job_plan.wait_until_us
+                for _, job_plan in plans
+                if job_plan.wait_until_us is not None
+            ]
+            decisions = [
+                job_plan.decision for _, job_plan in plans if job_plan.decision is not None
+            ]
             await self.successors.report_missed(decisions)
             has_stored = bool(decisions) and await self._store_decisions(node_id, decisions)
-        for job, made in plans:
-            if made.replace:
+        for job, job_plan in plans:
+            if job_plan.replace:
                 await self.claims.cancel_older_runs(job.id, self._batch_size)
-        return Progress(has_stored=has_stored, blocked_until_us=min(waits, default=None))
+        return Progress(has_stored=has_stored, blocked_until_us=min(waits_us, default=None))
 
     # 1. Due ----------------------------------------------------------------------------------
 
@@ -322,20 +334,20 @@ class RunLoop(Service):
         outdated = self.finisher.outdated(due)
         self.claims.planned_us = now_us
         plans: list[tuple[DueJob, Plan]] = []
-        slots = SLOTS_PER_PASS
+        slots_left = SLOTS_PER_PASS
         waiting = Counter(run.key.job_id for run in self.inflight.select("ready"))
         for job in due:
-            if slots <= 0:
+            if slots_left <= 0:
                 break
             if job.id in waiting:
                 job = replace(job, waiting=waiting[job.id])  # noqa: PLW2901
-            made = self._plan(job, now_us, is_full=free <= 0)
-            if (job.id in outdated or self._events.is_recovering()) and made.skips_or_replaces:
-                made = Plan(None, wait_until_us=now_us + int(BLOCKED_S * US))
-            plans.append((job, made))
-            if (decision := made.decision) is not None:
+            job_plan = self._plan(job, now_us, is_full=free <= 0)
+            if (job.id in outdated or self._events.is_recovering()) and job_plan.skips_or_replaces:
+                job_plan = Plan(None, wait_until_us=now_us + int(BLOCKED_S * US))
+            plans.append((job, job_plan))
+            if (decision := job_plan.decision) is not None:
                 free -= len(decision.claims)
-                slots -= len(decision.claims) + sum(slot.count for slot in decision.marks)
+                slots_left -= len(decision.claims) + sum(mark.count for mark in decision.marks)
         return plans
 
     def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan:
@@ -500,8 +512,8 @@ class RunLoop(Service):
         run = attempt.run
         LOG_SUBJECT.set(run)
         try:
-            known = self.catalog.known(run.key.job_id, run.version, run.project_id)
-            job, project = known or await until_available(self.clock, run, self.catalog.read)(run)
+            cached = self.catalog.known(run.key.job_id, run.version, run.project_id)
+            job, project = cached or await until_available(self.clock, run, self.catalog.read)(run)
             is_foreign = run.key.job_id in self.catalog.foreign
             is_paused = job is not None and await self.attempts.is_paused(run, job)
             may_continue = await self.attempts.may_continue(attempt)
@@ -554,10 +566,12 @@ class RunLoop(Service):
         then: tuple[NewRun, ...] = ()
         is_followed = attempt.started_us is not None or outcome.reason == NEEDS
         if is_followed and job is not None and self.successors.may_follow(run, job, settlement):
-            find = until_available(self.clock, run, self.successors.find)
-            started = replace(run, started_us=outcome.started_us or attempt.started_us)
+            find_successors = until_available(self.clock, run, self.successors.find)
+            started_run = replace(run, started_us=outcome.started_us or attempt.started_us)
             with self.finisher.expecting(run):
-                then = await find(started, job, settlement, now_us, attempt.sink.total_bytes)
+                then = await find_successors(
+                    started_run, job, settlement, now_us, attempt.sink.total_bytes
+                )
             if attempt.stop_reason == "fenced":
                 return
         attempt.end_trace(settlement.state, outcome.error, self.clock)

@@ -29,9 +29,9 @@ READ_PAUSE_MAX_S = 5.0
 def until_available(
     clock: Clock, run: Run, read: Callable[P, Awaitable[T]]
 ) -> Callable[P, Awaitable[T]]:
-    """Return ``read``, repeated until the database answers: an outage only delays a run.
+    """Wrap ``read`` so that it repeats until the database answers.
 
-    Whatever ``read`` writes must be safe to repeat.
+    An outage then only delays the run. Whatever ``read`` writes must be safe to repeat.
     """
 
     async def repeated(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -127,7 +127,7 @@ class Service:
         self.period_s = seconds
 
     def pause_polls(self) -> None:
-        """After one more step, wait for ``wake`` or ``resume_polls`` instead of the time."""
+        """After one more step, wait for ``wake`` or ``resume_polls`` instead of the usual pause."""
         self._must_pause = True
 
     def resume_polls(self) -> None:
@@ -140,15 +140,15 @@ class Service:
         raise NotImplementedError
 
     async def _run(self, on_failure: Callable[[str, BaseException], None]) -> None:
-        pause = 0.05
+        retry_pause_s = 0.05
         failures = 0
         while True:
             try:
-                is_last = self._must_pause
-                delay = await self.step()
-                self.is_paused = is_last and self._must_pause and delay > 0
-                delay = IDLE_S if self.is_paused else delay
-                pause = 0.05
+                is_last_before_pause = self._must_pause
+                delay_s = await self.step()
+                self.is_paused = is_last_before_pause and self._must_pause and delay_s > 0
+                delay_s = IDLE_S if self.is_paused else delay_s
+                retry_pause_s = 0.05
                 failures = 0
                 self.healthy = True
                 self.outage = None
@@ -158,11 +158,11 @@ class Service:
                 failures += 1
                 if failures <= LOGGED or failures % 30 == 0:
                     text = "%s: database unavailable, retrying in %.2f s: %s"
-                    log.warning(text, self.name, pause, error)
-                delay, pause = pause, min(pause * 2, self.retry_max_s)
+                    log.warning(text, self.name, retry_pause_s, error)
+                delay_s, retry_pause_s = retry_pause_s, min(retry_pause_s * 2, self.retry_max_s)
             except Exception as error:  # service loop: every failure stops the node
                 self.healthy = False
                 log.exception("%s failed", self.name)
                 on_failure(self.name, error)
                 return
-            await self.wakeup.wait(delay)
+            await self.wakeup.wait(delay_s)

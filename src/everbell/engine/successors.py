@@ -1,4 +1,8 @@
-"""What follows a run when it ends: the jobs in its ``then``, and messages to people."""
+"""What follows a run when it ends: the jobs in its ``then``, and messages to people.
+
+An *alert* is a job that sends such messages. A *spell* is what one alert has reported about a job
+since the job last worked.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +92,10 @@ class Successors(Service):
         return IDLE_S
 
     def may_follow(self, run: Run, job: Job, settlement: Settlement) -> bool:
-        """Return whether something may follow: for most successful runs, only this is computed."""
+        """Return whether a follower or a message may follow the end of a run.
+
+        This needs no query. For most successful runs it returns False, and ``find`` isn't called.
+        """
         return settlement.next_due_us is None and (
             bool(job.definition.then)
             or settlement.state in FAILED
@@ -100,7 +107,10 @@ class Successors(Service):
     async def find(
         self, run: Run, job: Job, settlement: Settlement, now_us: int, output_bytes: int = 0
     ) -> tuple[NewRun, ...]:
-        """Return the runs to queue when ``run``, with its start, ends. Raises StoreUnavailable."""
+        """Return the runs to queue when ``run`` ends. Raises StoreUnavailable.
+
+        ``run`` must include the time at which it started.
+        """
         store = self._store
         state = settlement.state
         then = await followers(store, run, job, state, now_us)
@@ -108,35 +118,45 @@ class Successors(Service):
             return then
         if await self._may_be_overlooked(run, settlement, now_us):
             await self._ends.note(run.key)
-        alerts = [it for it in await self._alerts_of(job.project_id, state) if reports(it, job)]
+        alerts = [
+            alert for alert in await self._alerts_of(job.project_id, state) if reports(alert, job)
+        ]
         if not alerts:
             return then
-        for current in await store.get_jobs([job.id]):
-            spells = await Spells.read(store, current, now_us, ends=self._ends)
+        for current_job in await store.get_jobs([job.id]):
+            spells = await Spells.read(store, current_job, now_us, ends=self._ends)
             is_short = (
                 state == "succeeded"
-                and any(has_event(it, "short") for it in alerts)
+                and any(has_event(alert, "short") for alert in alerts)
                 and await self._short_runs.is_short(run, job, now_us)
             )
             for alert in alerts:
                 on, count = await spells.on_end(alert, run, settlement) or (None, 0)
-                count = count or current.failures + (state in FAILED)
+                count = count or current_job.failures + (state in FAILED)
                 if on is None and output_bytes:
                     on = output_event(alert, state)
                 if on is None and has_event(alert, "late") and not spells.is_open(alert):
                     on = "late" if await is_first_late(store, alert, job, run, now_us) else None
                 # No other event hides this one, because the next run is no longer short.
                 short: AlertOn | None = "short" if is_short and has_event(alert, "short") else None
-                for it in (one for one in (on, short) if one is not None):
+                for event_name in (name for name in (on, short) if name is not None):
                     event = AlertEvent(
-                        on=it, run=run.id, job_id=job.id, job=job.name, at_us=now_us, failures=count
+                        on=event_name,
+                        run=run.id,
+                        job_id=job.id,
+                        job=job.name,
+                        at_us=now_us,
+                        failures=count,
                     )
                     why = f"after {run.id} {state}"
                     then += await messages(store, self.clock, alert, event, why)
         return then
 
     async def _may_be_overlooked(self, run: Run, end: Settlement, now_us: int) -> bool:
-        """Return whether an end changes a job's health, unseen by its count or its latest runs."""
+        """Return whether the end of a run changes its job's health in a way that could be missed.
+
+        That is the case if neither the job's count of failures nor its latest runs show it.
+        """
         if end.state in FAILED:
             return end.failures == "keep" or _is_old(run, now_us)
         if end.state != "succeeded" or not _is_old(run, now_us):
@@ -159,12 +179,12 @@ class Successors(Service):
                 continue
             self._read_ended = ended = asyncio.Event()
             try:
-                found = await read_alerts(self._store, None)
+                alerts = await read_alerts(self._store, None)
             finally:
                 self._read_ended = None
                 ended.set()
             self._alerts = {}
-            for alert in found:
+            for alert in alerts:
                 self._alerts.setdefault(alert.project_id, []).append(alert)
             self._read_again_s = self.clock.monotonic() + CACHED_S
 
@@ -174,9 +194,9 @@ class Successors(Service):
         If this node dies before they are stored, the next decision queues the same messages.
         """
         missed = {
-            it.job_id: it
-            for it in decisions
-            if it.marks and any(mark.state == "missed" for mark in it.marks)
+            decision.job_id: decision
+            for decision in decisions
+            if decision.marks and any(mark.state == "missed" for mark in decision.marks)
         }
         if not missed:
             return
@@ -185,40 +205,46 @@ class Successors(Service):
         # After an outage, thousands of jobs can have missed runs: one query finds all alerts.
         alerts = await read_alerts(store, None, "missed")
         examiner = Examiner(store, now_us)
-        rare = {key for key, it in missed.items() if _is_last_for_long(it, now_us)}
+        rare_ids = {
+            job_id for job_id, decision in missed.items() if _is_last_for_long(decision, now_us)
+        }
         notes = []
         reported = []
-        for job in await store.get_jobs(list(missed if alerts else rare)) if alerts or rare else ():
+        for job in (
+            await store.get_jobs(list(missed if alerts else rare_ids)) if alerts or rare_ids else ()
+        ):
             marks = [mark for mark in missed[job.id].marks if mark.state == "missed"]
             if _catches_up(job, missed[job.id], now_us):
                 continue
             is_drained = await examiner.is_drained(job)
-            if job.id in rare and (is_drained or marks[-1].slot_us < now_us - OVERDUE_US):
+            if job.id in rare_ids and (is_drained or marks[-1].slot_us < now_us - OVERDUE_US):
                 notes.append((job, marks, is_drained))
-            if not is_drained and any(reports(it, job) for it in alerts):
+            if not is_drained and any(reports(alert, job) for alert in alerts):
                 reported.append((job, marks, alerts))
-        await asyncio.gather(*[self._note_missed(*it) for it in notes])
-        found = await asyncio.gather(*[self._missed_messages(*it) for it in reported])
-        await enqueue(store, self.clock, chain.from_iterable(found))
+        await asyncio.gather(*[self._note_missed(*note) for note in notes])
+        messages_by_job = await asyncio.gather(
+            *[self._missed_messages(*report) for report in reported]
+        )
+        await enqueue(store, self.clock, chain.from_iterable(messages_by_job))
 
     async def _note_missed(self, job: Job, marks: Sequence[SlotDecision], is_silent: bool) -> None:
         """Remember missed slots, which may be too old for a search, or even for the history."""
         runs = {
-            RunKey(it.slot_us, job.id): Run(
-                key=RunKey(it.slot_us, job.id),
+            RunKey(mark.slot_us, job.id): Run(
+                key=RunKey(mark.slot_us, job.id),
                 project_id=job.project_id,
                 version=job.version,
                 state="missed",
-                reason=it.reason,
-                until_us=it.until_us,
-                count=it.count,
+                reason=mark.reason,
+                until_us=mark.until_us,
+                count=mark.count,
                 finished_us=self.clock.now_us(),
             )
-            for it in (marks[0], marks[-1])
+            for mark in (marks[0], marks[-1])
         }
 
         def add(record: HealthRecord) -> HealthRecord:
-            others = (it for it in record.runs if it.key not in runs)
+            others = (run for run in record.runs if run.key not in runs)
             return replace(record, runs=(*others, *runs.values()), has_unreported=is_silent)
 
         await keep_in_view(self._store, job.id, add)
@@ -234,9 +260,9 @@ class Successors(Service):
             on="missed", run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=count
         )
         spells = await Spells.read(self._store, job, now_us)
-        found = list[NewRun]()
+        message_runs = list[NewRun]()
         until_us = marks[-1].until_us or marks[-1].slot_us
-        for alert in (it for it in alerts if reports(it, job)):
+        for alert in (alert for alert in alerts if reports(alert, job)):
             if await spells.on_missed(alert, run_id, marks[0].slot_us, until_us):
-                found += await messages(self._store, self.clock, alert, event, "missed")
-        return found
+                message_runs += await messages(self._store, self.clock, alert, event, "missed")
+        return message_runs

@@ -1,6 +1,7 @@
-"""Moves the end of the wait for other jobs: after an outage, and when a job's ``wait`` changes.
+"""Moves the deadline of runs that wait for the jobs in their ``needs``.
 
-The end is stored as the run's ``due_us``, so nodes of earlier releases follow it too.
+The deadline moves after an outage, and when a job's ``wait`` changes. It is stored as the run's
+``due_us``, so nodes of earlier releases follow it too.
 """
 
 from __future__ import annotations
@@ -37,10 +38,10 @@ async def extend_after_outage(store: Store, settings: NodeSettings, now_us: int)
     Call it before the heartbeat that ends an outage: then no node claims a run before this is done.
     Nodes that return at the same moment may each do it; a run still gets at most one whole wait.
     """
-    nodes = [it for it in await store.list_nodes() if not it.is_agent]
-    working = (it for it in nodes if {"scheduler", "worker"}.intersection(it.roles))
-    ended = [await _as_last_working(store, it) for it in working]
-    last = max(ended, key=lambda it: it.heartbeat_us, default=None)
+    nodes = [node for node in await store.list_nodes() if not node.is_agent]
+    working = (node for node in nodes if {"scheduler", "worker"}.intersection(node.roles))
+    ended = [await _as_last_working(store, node) for node in working]
+    last = max(ended, key=lambda node: node.heartbeat_us, default=None)
     if last is None or now_us - last.heartbeat_us <= MISSED_HEARTBEATS * settings.heartbeat * US:
         return
     takeover_us = int(TAKEOVER_LEASES * settings.lease * US) if last.state in LIVING else 0
@@ -50,8 +51,8 @@ async def extend_after_outage(store: Store, settings: NodeSettings, now_us: int)
     while len(pages[-1]) == PAGE:
         pages.append(await store.waiting_runs(outage.from_us, PAGE, pages[-1][-1]))
     if count := sum([await _move(store, page, now_us, outage) for page in pages]):
-        down = duration_text((now_us - outage.from_us) // US)
-        log.info("no node was running for %s; runs that get more time to wait: %d", down, count)
+        downtime = duration_text((now_us - outage.from_us) // US)
+        log.info("no node was running for %s; runs that get more time to wait: %d", downtime, count)
 
 
 async def note_finishing(store: Store, node_id: str, now_us: int) -> None:
@@ -60,38 +61,47 @@ async def note_finishing(store: Store, node_id: str, now_us: int) -> None:
 
 
 async def _as_last_working(store: Store, node: Node) -> Node:
-    """Return a node as if it had left when it stepped aside. Nodes of 1.1 don't record that."""
-    found = await store.recall([topic("finishing", node.id)]) if node.is_finishing else []
-    return replace(node, heartbeat_us=int(found[0][2]), state="left") if found else node
+    """Return a node as if it had left when it stopped starting runs; see ``note_finishing``.
+
+    Nodes of release 1.1 don't record that time, so they are returned unchanged.
+    """
+    notes = await store.recall([topic("finishing", node.id)]) if node.is_finishing else []
+    return replace(node, heartbeat_us=int(notes[0][2]), state="left") if notes else node
 
 
 async def follow_changes(store: Store, runs: Sequence[WaitingRun], now_us: int) -> int:
     """Apply the current ``wait`` of changed jobs; return for how many runs. Raises StoreError."""
-    return await _move(store, [it for it in runs if it.wait_version != it.version], now_us, None)
+    return await _move(
+        store, [run for run in runs if run.wait_version != run.version], now_us, None
+    )
 
 
 async def _move(
     store: Store, runs: Sequence[WaitingRun], now_us: int, outage: Outage | None
 ) -> int:
-    of_job: dict[int, list[WaitingRun]] = {}
+    runs_by_job: dict[int, list[WaitingRun]] = {}
     for run in runs:
-        of_job.setdefault(run.key.job_id, []).append(run)
+        runs_by_job.setdefault(run.key.job_id, []).append(run)
     moves = []
-    for job in await store.get_jobs(sorted(of_job)) if of_job else ():
+    for job in await store.get_jobs(sorted(runs_by_job)) if runs_by_job else ():
         if (needs := job.definition.needs) is None or job.quarantined:
             continue
-        is_changed = any(run.wait_version != job.version for run in of_job[job.id])
+        is_changed = any(run.wait_version != job.version for run in runs_by_job[job.id])
         versions = await store.job_versions(job.id) if is_changed else []
-        earlier = {it.version: it.definition.needs for it in versions}
-        for run in of_job[job.id]:
+        needs_by_version = {
+            job_version.version: job_version.definition.needs for job_version in versions
+        }
+        for run in runs_by_job[job.id]:
             slot_us = run.key.slot_us
             next_us = _next_slot_us(job, run.key)
-            whole_us = wait_us(needs, slot_us, next_us)
-            before_us = wait_us(earlier.get(run.wait_version) or needs, slot_us, next_us)
-            end_us = run.due_us + whole_us - before_us
+            full_wait_us = wait_us(needs, slot_us, next_us)
+            previous_wait_us = wait_us(
+                needs_by_version.get(run.wait_version) or needs, slot_us, next_us
+            )
+            end_us = run.due_us + full_wait_us - previous_wait_us
             if outage is not None:
-                afresh_us = max(outage.to_us, slot_us) + whole_us
-                end_us = max(end_us, min(end_us + outage.to_us - outage.from_us, afresh_us))
+                restarted_end_us = max(outage.to_us, slot_us) + full_wait_us
+                end_us = max(end_us, min(end_us + outage.to_us - outage.from_us, restarted_end_us))
             due_us = max(end_us, now_us, slot_us)
             moves.append(MovedWait(run=run, due_us=due_us, version=job.version))
     return await store.move_waits(moves) if moves else 0

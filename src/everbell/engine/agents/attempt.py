@@ -1,4 +1,8 @@
-"""An attempt on an agent. It keeps its output and its result until the server has stored them."""
+"""An attempt on an agent. It keeps its output and its result until the server has stored them.
+
+A *sync* is one request in which the agent reports its runs. The reply has an *order* for each
+attempt that the agent is to start.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +98,10 @@ class AgentAttempt:
             self._kill.set()
 
     def report(self, room: Room) -> Report:
-        """Return as much of the unstored output as fits, and the result if that is all of it."""
+        """Return a report with as much of the unstored output as fits into ``room``.
+
+        It includes the result only if all the output fits, and the result does too.
+        """
         if self._sink is not None:
             self._keep(self._sink.drain())
         output: list[Piece] = []
@@ -126,19 +133,19 @@ class AgentAttempt:
         if report.output:
             # The note takes the place of the output, unless it was refused itself.
             is_note = report.output[0].data == DROPPED
-            first = self._unsent[0]
+            first_piece = self._unsent[0]
             self._has_dropped = True
             self._unsent.clear()
             if not is_note:
-                self._unsent.append(replace(first, stream="err", data=DROPPED))
-                self._offset = max(self._offset, first.offset + len(DROPPED))
+                self._unsent.append(replace(first_piece, stream="err", data=DROPPED))
+                self._offset = max(self._offset, first_piece.offset + len(DROPPED))
         elif report.result is not None and self._result is not None and self._result.error:
             self._result = replace(self._result, error="")
 
     def _keep(self, pieces: list[tuple[str, bytes]]) -> None:
         for stream, data in pieces:
-            name: Literal["out", "err"] = "err" if stream == "err" else "out"
-            self._unsent.append(Piece(offset=self._offset, stream=name, data=data))
+            stream_name: Literal["out", "err"] = "err" if stream == "err" else "out"
+            self._unsent.append(Piece(offset=self._offset, stream=stream_name, data=data))
             self._offset += len(data)
 
     async def _run(self, order: Order) -> None:
@@ -154,16 +161,16 @@ class AgentAttempt:
             outcome = replace(outcome, error=redaction.text(outcome.error))
         self._keep(sink.finish())
         self._ended_s = self._clock.monotonic()
-        own: Literal["", "nothing_to_do", "refused", "expect"] = ""
+        outcome_reason: Literal["", "nothing_to_do", "refused", "expect"] = ""
         if outcome.reason == EXPECT:
-            own = "expect"
+            outcome_reason = "expect"
         elif outcome.reason:
-            own = "nothing_to_do" if outcome.state == "skipped" else "refused"
+            outcome_reason = "nothing_to_do" if outcome.state == "skipped" else "refused"
         self._result = Result(
             state=outcome.state,
             code=outcome.code,
             error=outcome.error[:MAX_ERROR].encode(errors="replace").decode(),
-            reason=self._stop_reason or own,
+            reason=self._stop_reason or outcome_reason,
             retryable=outcome.retryable,
             output_bytes=sink.total_bytes,
             truncated=sink.truncated,

@@ -4,6 +4,9 @@
 2. Store output and results of the runs that the session has in the database.
 3. Claim queued runs for its free workers.
 4. Send the runs that it doesn't have yet, or ask it to return those that must not start.
+
+A *sync* is the request in which an agent reports its runs and asks for more. A *session* is the row
+that represents one start of an agent among the nodes.
 """
 
 from __future__ import annotations
@@ -93,11 +96,19 @@ class Dispatcher:
             return Orders(is_over=True)
         # 2. Its reports. A run that isn't in this list can't be touched.
         where = RunFilter(states=ACTIVE, nodes=(node.id,))
-        own = {(it.id, it.token): it for it in await self._store.list_runs(where, MAX_REPORTS)}
+        session_runs = {
+            (run.id, run.token): run for run in await self._store.list_runs(where, MAX_REPORTS)
+        }
         reports = {report.key: report for report in message.runs}
-        valid = [(own[key], report) for key, report in reports.items() if key in own]
-        ended, busy = await self._results.store(valid, sent_us)
-        active = [it for run in own.values() if (it := ended.get(run.key, run)) is not None]
+        valid_reports = [
+            (session_runs[key], report) for key, report in reports.items() if key in session_runs
+        ]
+        ended, busy = await self._results.store(valid_reports, sent_us)
+        active = [
+            latest
+            for run in session_runs.values()
+            if (latest := ended.get(run.key, run)) is not None
+        ]
         await self._results.end_lingering(node.id, message.runs)
         if message.is_leaving and not active:
             await self._sessions.leave(node)
@@ -110,22 +121,26 @@ class Dispatcher:
             stop += [run for run in unsent if not run.cancel_requested]
         unsent = [run for run in unsent if not run.cancel_requested and node.state == "up"]
         due = [run for run in unsent if run.due_us <= now_us or run.state == "running"]
-        free = message.workers - node.running
-        due = sorted(due, key=lambda run: (run.due_us, run.key))[: max(free, 0)]
+        free_workers = message.workers - node.running
+        due = sorted(due, key=lambda run: (run.due_us, run.key))[: max(free_workers, 0)]
         if node.state == "up" and len(active) < MAX_REPORTS - ORDERS_MAX:
-            started = [run for run, report in valid if report.result is None]
-            due += await self._claim(agent, node, free - len(due), [*started, *due])
+            started = [run for run, report in valid_reports if report.result is None]
+            due += await self._claim(agent, node, free_workers - len(due), [*started, *due])
         # 4. The reply.
         start, refused = await self._orders(agent, due)
         again_s = 1.2 * self._wait_s  # usually, the end of a wait comes first
-        if waits := [(run.due_us - now_us) / US for run in unsent if run.due_us > now_us]:
-            again_s = min(again_s, RETRY_POLL_S, *waits)
+        if waits_s := [(run.due_us - now_us) / US for run in unsent if run.due_us > now_us]:
+            again_s = min(again_s, RETRY_POLL_S, *waits_s)
         has_more = len(start) + len(refused) < len(due) or len(start) >= ORDERS_MAX
         return Orders(
             start=tuple(start),
             stop=await self._stops([*stop, *refused]),
-            stale=tuple(Claim(run=it[0], token=it[1]) for it in reports if it not in own),
-            busy=tuple(Claim(run=run.id, token=run.token) for run, _ in valid if run.key in busy),
+            stale=tuple(
+                Claim(run=key[0], token=key[1]) for key in reports if key not in session_runs
+            ),
+            busy=tuple(
+                Claim(run=run.id, token=run.token) for run, _ in valid_reports if run.key in busy
+            ),
             again_s=0.0 if has_more else again_s,
             is_drained=node.state != "up",
             fresh_s=min(FRESH_S, 2 * self._wait_s),
@@ -138,7 +153,7 @@ class Dispatcher:
         catalog = self._catalog
         now_us = self._clock.now_us()
         waiting = await bound_runs(self._store, catalog, agent.labels, now_us)
-        keys = [it.key for it in waiting if is_for(agent, it, catalog)]
+        keys = [run.key for run in waiting if is_for(agent, run, catalog)]
         if not keys:
             return []
         is_shared = agent.project_id is None and catalog.has_several_projects
@@ -156,7 +171,7 @@ class Dispatcher:
         """Return the runs that the agent may start now, and those that it must return."""
         prepared: list[tuple[Run, Order]] = []
         refused: list[Run] = []
-        size = 0
+        reply_bytes = 0
         has_retries = any(run.attempt > 1 for run in due)
         holds = await self._store.list_holds() if has_retries else []
         for run in due[:ORDERS_MAX]:
@@ -176,14 +191,14 @@ class Dispatcher:
                 await self._results.end_without_agent(run, job, work.unmet)
                 continue
             prepared.append((run, self._order(run, job, project, work)))
-            size += len(msgspec.json.encode(prepared[-1][1]))
-            if size >= ORDER_BYTES:
+            reply_bytes += len(msgspec.json.encode(prepared[-1][1]))
+            if reply_bytes >= ORDER_BYTES:
                 break
         # Stored before they are sent, so a run that must not be repeated is lost with its agent.
         # For first attempts, this also checks the holds again; a retry continues under a hold.
         start: list[Order] = []
         for begins in (True, False):
-            batch = [it for it in prepared if _begins(it[0]) is begins]
+            batch = [pair for pair in prepared if _begins(pair[0]) is begins]
             now_us = self._clock.now_us()
             starts = [(run, run.started_us or now_us) for run, _ in batch]
             answers = await self._store.mark_running(starts, now_us, begins=begins) if batch else []

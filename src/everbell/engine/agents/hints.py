@@ -1,4 +1,8 @@
-"""Wakes agents for which runs are waiting. One poll of the database serves all of them."""
+"""Wakes agents for which runs are waiting. One poll of the database serves all of them.
+
+A *hint* tells a waiting agent that there may be work, so that it syncs. A *bound run* is a queued
+run whose job names a label in ``run_on``.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +24,9 @@ async def bound_runs(
     store: Store, catalog: Catalog, labels: Collection[str], now_us: int
 ) -> list[BoundRun]:
     """Return the runs that wait for these labels, with their jobs read into the catalog."""
-    found = await store.bound_queue(labels, now_us)
-    await catalog.load(list(dict.fromkeys((it.key.job_id, it.version) for it in found)))
-    return found
+    runs = await store.bound_queue(labels, now_us)
+    await catalog.load(list(dict.fromkeys((run.key.job_id, run.version) for run in runs)))
+    return runs
 
 
 def is_for(agent: Agent, waiting: BoundRun, catalog: Catalog) -> bool:
@@ -74,8 +78,10 @@ class AgentHints(Service):
             return IDLE_S
         begun_s = self.clock.monotonic()
         labels = {label for agent, _ in self._waiting.values() for label in agent.labels}
-        if found := await bound_runs(self._store, self._catalog, labels, self.clock.now_us()):
-            self._wake_agents(found)
+        if waiting_runs := await bound_runs(
+            self._store, self._catalog, labels, self.clock.now_us()
+        ):
+            self._wake_agents(waiting_runs)
         # However often it is woken, and however long the queue is, this takes little of the time.
         await self.clock.sleep(min(2 * (self.clock.monotonic() - begun_s), POLL_S))
         return POLL_S
@@ -85,9 +91,11 @@ class AgentHints(Service):
         for waiting in found:
             by_label[waiting.run_on].append(waiting)
         for agent, answer in self._waiting.values():
-            for runs in (by_label[it] for it in agent.labels if it in by_label):
-                own = (it for it in runs if agent.project_id in {None, it.project_id})
-                waiting_run = next((it for it in own if is_for(agent, it, self._catalog)), None)
+            for runs in (by_label[label] for label in agent.labels if label in by_label):
+                in_project = (run for run in runs if agent.project_id in {None, run.project_id})
+                waiting_run = next(
+                    (run for run in in_project if is_for(agent, run, self._catalog)), None
+                )
                 if waiting_run is not None and not answer.done():
                     runs.remove(waiting_run)
                     _resolve(answer, has_work=True)

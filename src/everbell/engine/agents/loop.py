@@ -1,4 +1,8 @@
-"""The loop of an agent: it reports its runs to the server, and does what the reply says."""
+"""The loop of an agent: it reports its runs to the server, and does what the reply says.
+
+One such request is a *sync*. Between syncs, an agent with a free worker waits for a *hint*, which
+is the server's signal that there may be work.
+"""
 
 from __future__ import annotations
 
@@ -73,8 +77,8 @@ class AgentEngine:
         """
         loop = asyncio.get_running_loop()
         tasks = [
-            loop.create_task(it)
-            for it in (self._sync_forever(), self._listen(), self._shut_down(stop, grace_s))
+            loop.create_task(coroutine)
+            for coroutine in (self._sync_forever(), self._listen(), self._shut_down(stop, grace_s))
         ]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -133,7 +137,7 @@ class AgentEngine:
     def _message(self) -> Sync:
         room = self._sizing.room(self._clock.monotonic())
         # Ended attempts first: a command with endless output must not delay their results.
-        ordered = sorted(self._attempts.values(), key=lambda it: it.is_running)
+        ordered = sorted(self._attempts.values(), key=lambda attempt: attempt.is_running)
         return replace(
             self._installation.describe(),
             start=self._start,
@@ -190,8 +194,8 @@ class AgentEngine:
             hint = f"; {error.hint}" if error.hint else ""
             log.warning("server unavailable, retrying; commands continue: %s%s", error, hint)
         # With jitter, so that the agents of a server that has restarted don't all come at once.
-        share = 0.5 + self._workplace.entropy.token_bytes(1)[0] / 510
-        return min(0.2 * 2.0 ** min(self._failures, 10), RETRY_MAX_S) * share
+        jitter = 0.5 + self._workplace.entropy.token_bytes(1)[0] / 510
+        return min(0.2 * 2.0 ** min(self._failures, 10), RETRY_MAX_S) * jitter
 
     async def _listen(self) -> None:
         """Wait for hints while a worker is free. A sync follows each wait."""
@@ -226,7 +230,11 @@ class AgentEngine:
         log.warning("server unavailable; results that it hasn't received are lost")
 
     def _tasks(self) -> list[asyncio.Task[None]]:
-        return [it.task for it in self._attempts.values() if it.task and not it.task.done()]
+        return [
+            attempt.task
+            for attempt in self._attempts.values()
+            if attempt.task and not attempt.task.done()
+        ]
 
     async def _kill_all(self) -> None:
         if tasks := self._tasks():

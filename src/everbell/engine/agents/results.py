@@ -68,20 +68,22 @@ class AgentResults:
         if chunks:
             await self._store.append_output(chunks)
         results = [(run, report.result) for run, report in reports if report.result is not None]
-        returned = [run for run, it in results if it.state == "returned"]
+        returned = [run for run, result in results if result.state == "returned"]
         finishes = [
-            await self._finish(run, it, sent_us) for run, it in results if it.state != "returned"
+            await self._finish(run, result, sent_us)
+            for run, result in results
+            if result.state != "returned"
         ]
         now_us = self._clock.now_us()
         busy = await self._return(returned, now_us) if returned else set()
-        ended: dict[RunKey, Run | None] = {it.key: None for it in returned if it.key not in busy}
+        ended: dict[RunKey, Run | None] = {run.key: None for run in returned if run.key not in busy}
         for finish, answer in zip(finishes, await self._store_ends(finishes), strict=True):
             if answer.outcome == "busy":
                 busy.add(finish.run.key)
             else:
-                again = answer.run
-                is_own = again and (again.state, again.node) == ("claimed", finish.run.node)
-                ended[finish.run.key] = again if is_own else None
+                retry = answer.run
+                is_own = retry and (retry.state, retry.node) == ("claimed", finish.run.node)
+                ended[finish.run.key] = retry if is_own else None
         if returned:
             self._on_released()
         return ended, busy
@@ -89,8 +91,8 @@ class AgentResults:
     async def end_lingering(self, session: str, reports: Sequence[Report]) -> None:
         """Free the shared limits of deleted jobs whose commands have ended. Raises StoreError."""
         running = {report.run for report in reports if report.result is None}
-        own = (work for work in await self._store.list_lingering() if work.node == session)
-        if ended := [work for work in own if work.key.id not in running]:
+        session_work = (work for work in await self._store.list_lingering() if work.node == session)
+        if ended := [work for work in session_work if work.key.id not in running]:
             await self._store.end_lingering(ended)
             self._on_released()
 
@@ -105,8 +107,10 @@ class AgentResults:
         """Store the ends of attempts, and start what waits for them."""
         answers = await self._store.finish(finishes, self._clock.now_us()) if finishes else []
         if self._observer is not None:
-            stored = [it for it in zip(finishes, answers, strict=True) if it[1].outcome != "busy"]
-            self._observer.ended([it[0] for it in stored], [it[1] for it in stored])
+            stored = [
+                pair for pair in zip(finishes, answers, strict=True) if pair[1].outcome != "busy"
+            ]
+            self._observer.ended([pair[0] for pair in stored], [pair[1] for pair in stored])
         for finish in finishes:
             self._needs.on_ended(finish.run.key)
         if any(finish.then for finish in finishes):
@@ -126,16 +130,16 @@ class AgentResults:
         """Return the pieces that follow the stored output, up to the limit."""
         if not report.output:
             return []
-        last = await self._store.read_output(run.key, run.attempt, -1, 1)
-        end = last[-1].offset + len(last[-1].data) if last else 0
+        last_chunks = await self._store.read_output(run.key, run.attempt, -1, 1)
+        end_offset = last_chunks[-1].offset + len(last_chunks[-1].data) if last_chunks else 0
         limit = NOTE_BYTES + (self._max_bytes if self.output_limit(run.project_id) else 0)
         chunks = []
         now_us = self._clock.now_us()
         for piece in report.output:
             # A piece that is sent again may be cut differently.
-            offset = max(piece.offset, end)
+            offset = max(piece.offset, end_offset)
             if (data := piece.data[offset - piece.offset :]) and offset + len(data) <= limit:
-                end = offset + len(data)
+                end_offset = offset + len(data)
                 chunks.append(
                     OutputChunk(
                         key=run.key,
@@ -147,7 +151,9 @@ class AgentResults:
                     )
                 )
         if self._budget is not None and chunks:
-            self._budget.count(run.project_id, sum(len(it.data) + PIECE_BYTES for it in chunks))
+            self._budget.count(
+                run.project_id, sum(len(chunk.data) + PIECE_BYTES for chunk in chunks)
+            )
         return chunks
 
     async def _finish(self, run: Run, result: Result, sent_us: int) -> Finish:

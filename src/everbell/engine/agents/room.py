@@ -1,4 +1,7 @@
-"""How much a sync carries. A proxy may refuse requests for their size, or for the text in them."""
+"""How much a sync carries. A proxy may refuse requests for their size, or for the text in them.
+
+A *sync* is the request in which an agent reports its runs. A *piece* is a part of a run's output.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import math
 from everbell.ports.agents import MAX_PIECES, Sync
 
 MOST_BYTES = 400_000
-"""Encoded, these bytes stay below ``MAX_SYNC_BYTES``."""
+"""The full room of a sync. After encoding, this many bytes stay below ``MAX_SYNC_BYTES``."""
 SLOW_BYTES = 8000
 """The least room after failures that aren't refusals, such as timeouts on a slow line."""
 LEAST_BYTES = 1000
@@ -39,7 +42,10 @@ class Room:
         return size
 
     def take_result(self, size: int) -> bool:
-        """Reserve room for a result; return False if there is none. One alone always fits."""
+        """Reserve room for a result, and return False if there is none.
+
+        A result that is the only item of a sync fits, whatever its size.
+        """
         if not self._items or (self.used and size > self._free):
             return False
         self._free -= size

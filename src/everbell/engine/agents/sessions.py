@@ -1,4 +1,8 @@
-"""The sessions of agents: rows among the nodes, whose leases any node renews."""
+"""The sessions of agents: rows among the nodes, whose leases any node renews.
+
+A *session* represents one start of an agent. An *instance* is one directory on one machine, from
+which an agent runs. A *clone* is a copy of an instance, as on a machine that was copied.
+"""
 
 from __future__ import annotations
 
@@ -70,9 +74,9 @@ class AgentSessions:
         if node_id not in self._sessions.get(agent.name, ()):
             self.on_nodes_seen(await self._store.list_nodes())
         others = dict(self._sessions.get(agent.name, ()))
-        known = others.pop(node_id, None)
+        previous = others.pop(node_id, None)
         now_us, from_us = self._heartbeat.lease_times_us()
-        in_contact = known if known is not None and is_online(known, now_us) else None
+        in_contact = previous if previous is not None and is_online(previous, now_us) else None
         node = Node(
             id=node_id,
             name=agent.name,
@@ -94,8 +98,10 @@ class AgentSessions:
             format=message.format,
         )
         rivals = list(others.values())
-        await self._admit(node, rivals, is_new=known is None, has_booted=message.boot is not None)
-        drained = known.drained if known else ""
+        await self._admit(
+            node, rivals, is_new=previous is None, has_booted=message.boot is not None
+        )
+        drained = previous.drained if previous else ""
         reply = await self._store.heartbeat(_with_state(node, drained, message))
         if not reply.accepted:
             return None
@@ -116,25 +122,26 @@ class AgentSessions:
     async def _admit(
         self, node: Node, others: list[Node], *, is_new: bool, has_booted: bool
     ) -> None:
-        """Raise an error if another session of the agent keeps its place.
+        """Raise an error if another online session of the agent takes precedence over this one.
 
-        ConflictError: it is a later one, or of another instance that was first. StoreConflict,
-        after which the agent tries again: it is an earlier one, and this one may be its clone.
+        Raises ConflictError if the other session started later, or belongs to another instance that
+        was there first. Raises StoreConflict if the other session started earlier and this one may
+        be its clone. The agent tries again after a StoreConflict.
         """
         session = Session.of(node)
         now_us = node.heartbeat_us
-        clone = topic("clone", session.agent_id)
-        for other in (it for it in others if is_online(it, now_us)):
-            theirs = Session.of(other)
+        clone_topic = topic("clone", session.agent_id)
+        for other in (other for other in others if is_online(other, now_us)):
+            other_session = Session.of(other)
             problem = f"another process is running as agent {node.name} (at {other.address or '?'})"
             hint = "each machine needs its own `everbell agent add`"
-            if not session.has_instance_of(theirs):
+            if not session.has_instance_of(other_session):
                 if not is_new and (node.started_us, node.id) < (other.started_us, other.id):
                     continue
-            elif theirs.start > session.start:
+            elif other_session.start > session.start:
                 # A directory has one process at a time, so one of them runs in a copy of it.
-                await self._store.remember(clone, "", b"", now_us)
-            elif is_new and (has_booted or await self._store.recall([clone])):
+                await self._store.remember(clone_topic, "", b"", now_us)
+            elif is_new and (has_booted or await self._store.recall([clone_topic])):
                 # Only silence distinguishes a machine that has crashed from one that was copied.
                 hint = f"after a crash, that ends with agents.lease; if this is a clone, {hint}"
                 raise StoreConflict(problem, hint=hint)
@@ -149,18 +156,22 @@ class AgentSessions:
         """End the sessions that this one replaces, so that their runs no longer wait for them."""
         session = Session.of(node)
         now_us = node.heartbeat_us
-        for other in (it for it in others if it.state != "left"):
-            theirs = Session.of(other)
-            is_own = session.has_instance_of(theirs)
-            if theirs.start < session.start if is_own else not is_online(other, now_us):
+        for other in (other for other in others if other.state != "left"):
+            other_session = Session.of(other)
+            is_same_instance = session.has_instance_of(other_session)
+            if (
+                other_session.start < session.start
+                if is_same_instance
+                else not is_online(other, now_us)
+            ):
                 await self._store.leave(other.id, now_us)
 
     async def _make_room(self, others: list[Node], now_us: int) -> None:
         """Delete an agent's oldest sessions, so that it can't fill the list of nodes."""
-        if sum(0 <= now_us - it.started_us < 60 * US for it in others) >= KEPT:
+        if sum(0 <= now_us - other.started_us < 60 * US for other in others) >= KEPT:
             message = f"agent {others[0].name} has started {KEPT} times within a minute"
             raise StoreUnavailable(message)
-        for old in sorted(others, key=lambda it: it.started_us)[:-KEPT]:
+        for old in sorted(others, key=lambda other: other.started_us)[:-KEPT]:
             if not is_online(old, now_us):
                 await self._store.remember(name_scope(old.id), old.name, b"", now_us)
                 await self._store.remove_node(old.id, now_us)

@@ -1,4 +1,8 @@
-"""Applies ``domain.agents.takeover`` to the runs of agents whose leases have expired."""
+"""Applies ``domain.agents.takeover`` to the runs of agents whose leases have expired.
+
+Such an agent is *silent*, and its active runs are *orphans*. A *takeover* queues an orphan again,
+so that another machine can run it.
+"""
 
 from __future__ import annotations
 
@@ -107,9 +111,9 @@ class SilentAgents:
                 outcome = Outcome(state="cancelled", reason="cancelled", error=error)
                 await self._results.end_without_agent(run, job, outcome)
                 continue
-            known = job.definition if is_readable(job) else None
-            state, reason = recover(run, known, self._defaults, now_us)
-            may_move = state == "queued" and not any(it.covers(job) for it in holds)
+            definition = job.definition if is_readable(job) else None
+            state, reason = recover(run, definition, self._defaults, now_us)
+            may_move = state == "queued" and not any(hold.covers(job) for hold in holds)
             if may_move and substitutes.reserve(job, session):
                 if has_started:
                     reason, self._unreported[run.key] = NO_CONTACT, job
@@ -141,5 +145,5 @@ class SilentAgents:
         )
         for alert in await read_alerts(self._store, (job.project_id,), "late"):
             if reports(alert, job):
-                found = await messages(self._store, self._clock, alert, event, "repeated")
-                await enqueue(self._store, self._clock, found)
+                message_runs = await messages(self._store, self._clock, alert, event, "repeated")
+                await enqueue(self._store, self._clock, message_runs)
