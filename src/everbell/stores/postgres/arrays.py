@@ -56,15 +56,15 @@ def literals(rows: Iterable[Sequence[int | str | None]], width: int) -> list[str
 
     The driver inspects each element of an array, which took a tenth of a node's time.
     """
-    found = []
+    array_literals = []
     for column in columns(rows, width):
         text = msgspec.json.encode(column).decode()[1:-1]
         if "\\" in text:  # only escapes differ from JSON
             text = ",".join(
-                "null" if it is None else f'"{it.translate(_ESCAPES)}"' for it in column
+                "null" if value is None else f'"{value.translate(_ESCAPES)}"' for value in column
             )
-        found.append("{" + text + "}")
-    return found
+        array_literals.append("{" + text + "}")
+    return array_literals
 
 
 def clean(value: Any) -> Any:
@@ -76,9 +76,9 @@ def clean(value: Any) -> Any:
 
 def fences(runs: Iterable[Run]) -> list[Sequence[Any]]:
     """Return the fences of runs as columns: key, attempt and token."""
-    return columns(((*key_of(it), it.attempt, it.token) for it in runs), 5)
+    return columns(((*key_of(run), run.attempt, run.token) for run in runs), 5)
 
 
 def runs_values(runs: Iterable[Run]) -> list[Sequence[Any]]:
     """Return runs as the columns of RUNS_GIVEN."""
-    return columns((list(map(clean, run_values(it))) for it in runs), len(_RUN))
+    return columns((list(map(clean, run_values(run))) for run in runs), len(_RUN))

@@ -22,8 +22,8 @@ def with_entry(entry: AuditEntry | None, operation: Operation[T]) -> Operation[T
     async def both(sql: Sql) -> T:
         answer = await operation(sql)
         if sql.changed:
-            for one in targets_of(entry, answer):
-                await sql.change(_APPEND, *map(arrays.clean, rows.audit_values(one)))
+            for target_entry in targets_of(entry, answer):
+                await sql.change(_APPEND, *map(arrays.clean, rows.audit_values(target_entry)))
         return answer
 
     return both
@@ -37,7 +37,7 @@ async def list_audit(
     where: AuditFilter = ALL_ENTRIES,
 ) -> list[AuditEntry]:
     """See AuditStore.list_audit."""
-    found = await sql.rows(
+    audit_rows = await sql.rows(
         f"SELECT id, {rows.AUDIT} FROM audit"
         " WHERE ($1::bigint[] IS NULL OR project_id = ANY ($1::bigint[]))"
         " AND who = coalesce($4, who) AND kind = coalesce($5, kind)"
@@ -50,7 +50,7 @@ async def list_audit(
         where.kind,
         where.target,
     )
-    return [rows.audit_entry(row) for row in found]
+    return [rows.audit_entry(row) for row in audit_rows]
 
 
 async def purge_audit(sql: Sql, before_us: int) -> int:

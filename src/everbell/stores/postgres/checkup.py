@@ -106,7 +106,7 @@ async def _count_primaries(target: Target, trust: ssl.SSLContext | None) -> int:
 
 
 async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
-    found = await check_schema(con, where)
+    schema_version = await check_schema(con, where)
     newest = migrations()[-1][0]
     before = clock.now_us()
     at_us = int(await con.fetchval("SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint"))
@@ -115,14 +115,14 @@ async def _inspect(con: Any, where: str, clock: Clock) -> Checkup:
     if strays:
         await require_rights(con, where)  # its error has the repair, unlike that of a query below
     known = Checkup(
-        schema=found,
+        schema=schema_version,
         newest=newest,
         server=f"PostgreSQL {con.get_server_version().major} at {where}",
         clock_offset_s=(at_us - (before + now) / 2) / US,
         wrong_owner=Names(count=len(strays), names=tuple(stray.name for stray in strays[:NAMES])),
         owner_repair=ownership.repair_hint(strays),
     )
-    if found != newest:  # its tables are from another version, or missing
+    if schema_version != newest:  # its tables are from another version, or missing
         return known
     sql = Sql(con)
     return replace(

@@ -109,9 +109,9 @@ async def due(
     if after_us is not None:
         values.append(after_us)
         which += f" AND next_slot_us > ${len(values)}"
-    found = await sql.rows(_DUE.format(source, which), *values)
-    jobs = [_due_job(row) for row in found]
-    if not jobs or (found[0][6] or 0) <= jobs[0].next_slot_us:
+    due_rows = await sql.rows(_DUE.format(source, which), *values)
+    jobs = [_due_job(row) for row in due_rows]
+    if not jobs or (due_rows[0][6] or 0) <= jobs[0].next_slot_us:
         return jobs
     return with_releases(jobs, await sql.rows(_RELEASED, [job.id for job in jobs]))
 
@@ -178,10 +178,10 @@ async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[Bo
 
 def slots(decisions: Sequence[Decision]) -> Iterator[int]:
     """Return the slots that get a row."""
-    for it in decisions:
-        for claim in it.claims:
+    for decision in decisions:
+        for claim in decision.claims:
             yield claim.slot_us
-        for mark in it.marks:
+        for mark in decision.marks:
             yield mark.slot_us
 
 
@@ -189,7 +189,9 @@ async def decide(
     session: Session, node: str, decisions: Sequence[Decision], now_us: int
 ) -> list[Decided]:
     """See RunStore.decide."""
-    if not any(len(it.claims) != 1 or it.marks or it.quarantine for it in decisions):
+    if not any(
+        len(decision.claims) != 1 or decision.marks or decision.quarantine for decision in decisions
+    ):
         try:
             return await _decide_fast(session, node, decisions, now_us)
         except NeedsFullPath:
@@ -203,24 +205,26 @@ async def _decide_fast(
     """Store decisions with one claim each. Raises NeedsFullPath if some are of another kind."""
     values = (
         (
-            it.job_id,
-            it.version,
-            it.cursor_us,
-            it.next_slot_us,
-            it.claims[0].slot_us,
-            it.claims[0].due_us,
-            it.claims[0].trigger,
-            it.claims[0].max_active,
+            decision.job_id,
+            decision.version,
+            decision.cursor_us,
+            decision.next_slot_us,
+            decision.claims[0].slot_us,
+            decision.claims[0].due_us,
+            decision.claims[0].trigger,
+            decision.claims[0].max_active,
         )
-        for it in decisions
+        for decision in decisions
     )
     jobs, tokens = await session.fetch_one(_DECIDE_FAST, node, now_us, *arrays.literals(values, 8))
     won = dict(zip(jobs or (), tokens or (), strict=True))
     return [
         STALE
-        if (token := won.get(it.job_id)) is None
-        else Decided(outcome="done", runs=(claimed(it, it.claims[0], node, now_us, token),))
-        for it in decisions
+        if (token := won.get(decision.job_id)) is None
+        else Decided(
+            outcome="done", runs=(claimed(decision, decision.claims[0], node, now_us, token),)
+        )
+        for decision in decisions
     ]
 
 
@@ -230,23 +234,23 @@ async def _decide_full(
     """Store decisions of any kind."""
     jobs = [
         (
-            it.job_id,
-            it.version,
-            it.cursor_us,
-            it.next_slot_us,
-            it.quarantine,
-            reach(it.marks),
+            decision.job_id,
+            decision.version,
+            decision.cursor_us,
+            decision.next_slot_us,
+            decision.quarantine,
+            reach(decision.marks),
         )
-        for it in decisions
+        for decision in decisions
     ]
     claims = [
-        (it.job_id, claim.slot_us, claim.due_us, claim.trigger, claim.max_active)
-        for it in decisions
-        for claim in _distinct(it)
+        (decision.job_id, claim.slot_us, claim.due_us, claim.trigger, claim.max_active)
+        for decision in decisions
+        for claim in _distinct(decision)
     ]
     marks = [
         (
-            it.job_id,
+            decision.job_id,
             mark.slot_us,
             mark.until_us,
             mark.count,
@@ -256,8 +260,8 @@ async def _decide_full(
             mark.due_us,
             mark.waited_for,
         )
-        for it in decisions
-        for mark in (() if it.quarantine else it.marks)
+        for decision in decisions
+        for mark in (() if decision.quarantine else decision.marks)
     ]
     stale, blocked, overlapping, won_jobs, won_slots, tokens, _ = await session.fetch_one(
         _DECIDE_FULL,
@@ -272,16 +276,16 @@ async def _decide_full(
     refused |= dict.fromkeys(overlapping, OVERLAPS)
     won = dict(zip(zip(won_jobs, won_slots, strict=True), tokens, strict=True))
     return [
-        refused.get(it.job_id)
+        refused.get(decision.job_id)
         or Decided(
             outcome="done",
             runs=tuple(
-                claimed(it, claim, node, now_us, won[it.job_id, claim.slot_us])
-                for claim in _distinct(it)
-                if (it.job_id, claim.slot_us) in won
+                claimed(decision, claim, node, now_us, won[decision.job_id, claim.slot_us])
+                for claim in _distinct(decision)
+                if (decision.job_id, claim.slot_us) in won
             ),
         )
-        for it in decisions
+        for decision in decisions
     ]
 
 
@@ -290,12 +294,12 @@ def _distinct(it: Decision) -> list[Claim]:
     if it.quarantine:
         return []
     taken = {mark.slot_us for mark in it.marks}
-    found: list[Claim] = []
+    distinct_claims: list[Claim] = []
     for claim in it.claims:
         if claim.slot_us not in taken:
             taken.add(claim.slot_us)
-            found.append(claim)
-    return found
+            distinct_claims.append(claim)
+    return distinct_claims
 
 
 def marked(owner: tuple[int, int, int], mark: SlotDecision, now_us: int) -> Run:

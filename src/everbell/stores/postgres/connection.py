@@ -191,13 +191,15 @@ async def _log_in(url: DriverUrl, trust: ssl.SSLContext | None, name: str) -> An
 def _system_context(url: DriverUrl) -> ssl.SSLContext:
     """Return a context that verifies the server with the system's certificates."""
     made = ssl.create_default_context()
-    given = url.parameters
-    if "sslcert" in given:
-        made.load_cert_chain(given["sslcert"], given.get("sslkey"), given.get("sslpassword", ""))
-    if "sslcrl" in given:
-        made.load_verify_locations(given["sslcrl"])
+    parameters = url.parameters
+    if "sslcert" in parameters:
+        made.load_cert_chain(
+            parameters["sslcert"], parameters.get("sslkey"), parameters.get("sslpassword", "")
+        )
+    if "sslcrl" in parameters:
+        made.load_verify_locations(parameters["sslcrl"])
         made.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
-    if given.get("ssl_min_protocol_version") == "TLSv1.3":
+    if parameters.get("ssl_min_protocol_version") == "TLSv1.3":
         made.minimum_version = ssl.TLSVersion.TLSv1_3
     made.set_alpn_protocols(["postgresql"])  # sslnegotiation=direct needs it
     return made
@@ -214,10 +216,10 @@ async def _require_own_session(con: Any, other: Any, where: str) -> None:
     """Raise ConfigError if a pooler moves connections between sessions. Closes ``other``."""
     try:
         async with asyncio.timeout(QUICK_S):
-            found = [await _backend(one) for one in (con, con, other, con, other)]
+            backends = [await _backend(connection) for connection in (con, con, other, con, other)]
     finally:
         other.terminate()
-    if not found[0] == found[1] == found[3] != found[2] == found[4]:
+    if not backends[0] == backends[1] == backends[3] != backends[2] == backends[4]:
         raise ConfigError(
             f"{where} is a pooler in transaction mode, but Everbell needs its own sessions for"
             " locks, notifications and settings",

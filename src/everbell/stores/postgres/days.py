@@ -94,12 +94,12 @@ class Days:
     async def sweep(self) -> None:
         """Move some of the ended runs that are still in ``runs``."""
         for _ in range(SWEEPS):
-            found = await self._session.read(lambda sql: sql.rows(_FOUND, *self._swept))
-            await self.ensure_partitions(row[0] for row in found)
+            swept_rows = await self._session.read(lambda sql: sql.rows(_FOUND, *self._swept))
+            await self.ensure_partitions(row[0] for row in swept_rows)
             with contextlib.suppress(NeedsFullPath):  # another node moves them
-                await self._session.fetch_all(_MOVE, *arrays.columns(map(tuple, found), 3))
-            if len(found) < SWEEP:
+                await self._session.fetch_all(_MOVE, *arrays.columns(map(tuple, swept_rows), 3))
+            if len(swept_rows) < SWEEP:
                 self._swept = arrays.LOWEST
                 return
-            last = found[-1]
+            last = swept_rows[-1]
             self._swept = (last[0], last[1], last[2])

@@ -137,8 +137,10 @@ def translate(error: BaseException, where: str, *, unknown: bool) -> StoreError 
     if isinstance(error, asyncpg.PostgresError):
         state = error.sqlstate or ""
         for length in (5, 2):
-            if (found := _STATES.get(state[:length])) is not None:
-                return StoreUnavailable(f"{found[0]}: {where} ({_short(error)})", hint=found[1])
+            if (explanation := _STATES.get(state[:length])) is not None:
+                return StoreUnavailable(
+                    f"{explanation[0]}: {where} ({_short(error)})", hint=explanation[1]
+                )
         if isinstance(error, RETRYABLE):
             hint = "nodes try again automatically"
             message = f"another transaction writes the same rows: {where} ({_short(error)})"
@@ -160,10 +162,10 @@ def translate_refusal(error: BaseException, where: str) -> StoreError | UserErro
     if isinstance(error, NoSession):
         hint = "if database.url names a pooler, raise its pool_size; otherwise see the server's log"
         return StoreUnavailable(f"the database doesn't reply after the login: {where}", hint=hint)
-    found = translate(error, where, unknown=False)
+    store_error = translate(error, where, unknown=False)
     # PgBouncer reports all of its refusals as a violation of the protocol.
-    if isinstance(found, StoreUnavailable) and getattr(error, "sqlstate", "") != "08P01":
-        return found
+    if isinstance(store_error, StoreUnavailable) and getattr(error, "sqlstate", "") != "08P01":
+        return store_error
     message = f"the database refuses the connection: {where} ({_short(error)})"
     hint = "check the login, the name and the parameters in database.url, and database.tls"
     return StoreUnavailable(message, hint=hint)

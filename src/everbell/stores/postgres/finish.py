@@ -50,7 +50,7 @@ async def finish(session: Session, finishes: Sequence[Finish], now_us: int) -> l
     if retried:
         answers |= await _retry(session, retried, now_us)
     if len(answers) < len(finishes):
-        rest = {place: it for place, it in enumerate(finishes) if place not in answers}
+        rest = {place: end for place, end in enumerate(finishes) if place not in answers}
         answers |= await _settle(session, rest, now_us)
     return [answers[place] for place in range(len(finishes))]
 
@@ -64,30 +64,32 @@ def _by_kind(finishes: Sequence[Finish]) -> tuple[dict[int, Finish], dict[int, F
     over: dict[int, Finish] = {}
     retried: dict[int, Finish] = {}
     seen: set[RunKey] = set()
-    failing = {it.run.key.job_id for it in finishes if it.failures == "count"}
+    failing = {end.run.key.job_id for end in finishes if end.failures == "count"}
     counted: set[int] = set()
-    for place, it in enumerate(finishes):
-        key = it.run.key
-        if it.started_us is None or it.then or it.listing != "no":
+    for place, end in enumerate(finishes):
+        key = end.run.key
+        if end.started_us is None or end.then or end.listing != "no":
             counted.update(failing & {key.job_id})
             continue
         if key in seen or key.job_id in counted:
             continue
         seen.add(key)
-        if it.next_due_us is None:
-            over[place] = it
-            if it.failures != "keep" and key.job_id in failing:
+        if end.next_due_us is None:
+            over[place] = end
+            if end.failures != "keep" and key.job_id in failing:
                 counted.add(key.job_id)
-        elif it.failures == "keep":
-            retried[place] = it
+        elif end.failures == "keep":
+            retried[place] = end
     return over, retried
 
 
 async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finished]:
     """End runs, all or none. Some of them may need ``_settle``."""
     runs = [
-        ended(it, it.started_us, arrays.clean(it.reason or it.run.reason), arrays.clean(it.error))
-        for it in finishes.values()
+        ended(
+            end, end.started_us, arrays.clean(end.reason or end.run.reason), arrays.clean(end.error)
+        )
+        for end in finishes.values()
     ]
     values = (
         (
@@ -102,12 +104,12 @@ async def _end(session: Session, finishes: dict[int, Finish]) -> dict[int, Finis
             run.reason,
             run.output_bytes,
             run.truncated,
-            it.failures,
-            it.park_after,
+            end.failures,
+            end.park_after,
             run.cpu_ms,
             run.memory_bytes,
         )
-        for it, run in zip(finishes.values(), runs, strict=True)
+        for end, run in zip(finishes.values(), runs, strict=True)
     )
     try:
         await session.fetch_one(_FINISH, *arrays.literals(values, 17))
@@ -127,23 +129,23 @@ async def _retry(session: Session, finishes: dict[int, Finish], now_us: int) -> 
     """Claim runs again for their next attempt, except those that need ``_settle``."""
     values = (
         (
-            *rows.key_of(it.run),
-            it.run.attempt,
-            it.run.token,
-            it.state,
-            it.started_us,
-            it.finished_us,
-            it.code,
-            arrays.clean(it.error),
-            it.next_due_us,
+            *rows.key_of(end.run),
+            end.run.attempt,
+            end.run.token,
+            end.state,
+            end.started_us,
+            end.finished_us,
+            end.code,
+            arrays.clean(end.error),
+            end.next_due_us,
         )
-        for it in finishes.values()
+        for end in finishes.values()
     )
     tokens = dict(await session.fetch_all(_RETRY, now_us, *arrays.columns(values, 11)))
     return {
-        place: Finished(outcome="stored", run=_next_attempt(it, now_us, tokens[it.run.token]))
-        for place, it in finishes.items()
-        if it.run.token in tokens
+        place: Finished(outcome="stored", run=_next_attempt(end, now_us, tokens[end.run.token]))
+        for place, end in finishes.items()
+        if end.run.token in tokens
     }
 
 
@@ -163,13 +165,15 @@ async def _settle(
     session: Session, finishes: dict[int, Finish], now_us: int
 ) -> dict[int, Finished]:
     """End attempts of any kind, one after the other; return a result for each."""
-    given = [
-        replace(it, error=arrays.clean(it.error), reason=arrays.clean(it.reason))
-        for it in finishes.values()
+    clean_ends = [
+        replace(end, error=arrays.clean(end.error), reason=arrays.clean(end.reason))
+        for end in finishes.values()
     ]
-    failures = failures_json(failures_of(given))
-    found = await session.fetch_all(_SETTLE, now_us, msgspec.json.encode(given).decode(), failures)
+    failures = failures_json(failures_of(clean_ends))
+    result_rows = await session.fetch_all(
+        _SETTLE, now_us, msgspec.json.encode(clean_ends).decode(), failures
+    )
     return {
         place: Finished(outcome=row[0], run=rows.run(row[1:]) if row[0] == "stored" else None)
-        for place, row in zip(finishes, found, strict=True)
+        for place, row in zip(finishes, result_rows, strict=True)
     }

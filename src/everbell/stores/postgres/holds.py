@@ -66,10 +66,12 @@ async def release(
 ) -> Hold:
     """See DefinitionStore.release."""
     await locks.lock_definitions(sql)
-    found = await sql.returning(f"DELETE FROM holds WHERE id = $1 RETURNING {rows.HOLD}", hold_id)
-    if not found:
+    deleted_rows = await sql.returning(
+        f"DELETE FROM holds WHERE id = $1 RETURNING {rows.HOLD}", hold_id
+    )
+    if not deleted_rows:
         raise no_such("hold", hold_id)
-    hold = rows.hold(found[0])
+    hold = rows.hold(deleted_rows[0])
     await _count_holds(sql, hold)
     await sql.change(
         "INSERT INTO releases (id, scope, target_id, from_us, until_us, choice)"

@@ -34,8 +34,8 @@ async def mark_running(
     begins: bool = False,
 ) -> list[Marked]:
     """See RunStore.mark_running."""
-    given = ((*rows.key_of(run), run.attempt, run.token, at_us) for run, at_us in runs)
-    [answers] = await session.fetch_one(_START, begins, *arrays.columns(given, 6))
+    starts = ((*rows.key_of(run), run.attempt, run.token, at_us) for run, at_us in runs)
+    [answers] = await session.fetch_one(_START, begins, *arrays.columns(starts, 6))
     return list(answers)
 
 
@@ -72,42 +72,42 @@ async def request_cancel(sql: Sql, key: RunKey, now_us: int) -> Run:
 
 async def orphans(sql: Sql, now_us: int, limit: int) -> list[Run]:
     """See RunStore.orphans."""
-    found = await sql.rows(
+    run_rows = await sql.rows(
         f"SELECT {rows.RUN} FROM runs WHERE {ACTIVE} AND node <> ALL (ARRAY("
         f"SELECT id FROM nodes WHERE {LEASE} >= $1 AND {rows.IS_LIVING}))"
         f" ORDER BY {rows.KEY} LIMIT $2",
         now_us,
         limit,
     )
-    return [rows.run(row) for row in found]
+    return [rows.run(row) for row in run_rows]
 
 
 async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) -> int:
     """See RunStore.recover."""
-    given = [replace(it, reason=arrays.clean(it.reason)) for it in verdicts]
-    failures = failures_json(failures_of(given))
-    [count] = await session.fetch_one(_RECOVER, now_us, rows.json_list(given), failures)
+    clean_verdicts = [replace(verdict, reason=arrays.clean(verdict.reason)) for verdict in verdicts]
+    failures = failures_json(failures_of(clean_verdicts))
+    [count] = await session.fetch_one(_RECOVER, now_us, rows.json_list(clean_verdicts), failures)
     return int(count)
 
 
 async def still_claimed(sql: Sql, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
     """See RunStore.still_claimed."""
     wanted = ((key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims)
-    found = await sql.rows(
+    key_rows = await sql.rows(
         f"SELECT {rows.KEY} FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::bigint[])"
         " WITH ORDINALITY AS a (slot, job, trigger, token, place) CROSS JOIN LATERAL"
         f" (SELECT * FROM runs r WHERE {_SAME_KEY} LIMIT 1) r"
         f" WHERE r.token = a.token AND {BY_KEY_ACTIVE} ORDER BY a.place",
         *arrays.columns(wanted, 4),
     )
-    return [rows.key(row) for row in found]
+    return [rows.key(row) for row in key_rows]
 
 
 async def cancel_flags(sql: Sql, node: str) -> list[RunKey]:
     """See RunStore.cancel_flags."""
-    found = await sql.rows(
+    key_rows = await sql.rows(
         f"SELECT {rows.KEY} FROM runs WHERE cancel_requested AND node = $1 AND {ACTIVE}"
         f" ORDER BY {rows.KEY}",
         node,
     )
-    return [rows.key(row) for row in found]
+    return [rows.key(row) for row in key_rows]

@@ -113,11 +113,11 @@ class MigrationSession:
 
     async def columns(self) -> dict[str, dict[str, str]]:
         """Return types by column by table."""
-        found: dict[str, dict[str, str]] = {}
+        columns_by_table: dict[str, dict[str, str]] = {}
         async with self._translated():
             for name, column, kind in await self._con.fetch(_COLUMNS, SCHEMA):
-                found.setdefault(name, {})[column] = kind
-        return found
+                columns_by_table.setdefault(name, {})[column] = kind
+        return columns_by_table
 
     async def digest(self, shape: Shape, source: str) -> Digest:
         """Return the digest of the rows of a part in a table or subquery."""

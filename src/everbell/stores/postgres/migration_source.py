@@ -101,13 +101,15 @@ class PostgresMigrationSource(MigrationSession):
             await hand_over(con, own_names())
             for table in kinds.keys() - {"meta"}:
                 await con.execute(_FREEZE.format(table))
-            found = require_shapes(columns, kinds)
-            for shape in found:
+            shapes = require_shapes(columns, kinds)
+            for shape in shapes:
                 await self._copy(shape, columns[shape.part.table])
             last = {name: value or 0 for name, value in await con.fetch(_NUMBERS)}
         snapshot.carry(Sequences(token=last["fence"], ids={name: last[name] for name in COUNTED}))
-        read = {one.part.name: await self.digest(one, _rows_of(one)) for one in found}
-        compare(read, {one.part.name: self._stored(one) for one in found}, "a temporary file")
+        read = {shape.part.name: await self.digest(shape, _rows_of(shape)) for shape in shapes}
+        compare(
+            read, {shape.part.name: self._stored(shape) for shape in shapes}, "a temporary file"
+        )
         return snapshot
 
     async def _lock_unused(self, now_us: int) -> None:

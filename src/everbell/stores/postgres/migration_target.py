@@ -63,23 +63,23 @@ class PostgresMigrationTarget(MigrationSession):
 
     async def _filled(self, tables: Iterable[str]) -> dict[str, int]:
         """Return how many rows there are, at most 1000 by table; {} = nothing but initial rows."""
-        found: dict[str, int] = {}
+        row_counts: dict[str, int] = {}
         for name in sorted(set(tables) - CARRIED_INTO - RECREATED):
             query = f'SELECT count(*) FROM (SELECT 1 FROM {SCHEMA}."{name}" LIMIT 1000) AS few'
-            found[name] = await self._con.fetchval(query)
-        return without_initial_rows(found)
+            row_counts[name] = await self._con.fetchval(query)
+        return without_initial_rows(row_counts)
 
     async def fill(self, move: Move, snapshot: Snapshot, progress: Progress) -> Copied:
         """See MigrationTarget."""
         await self.begin(move, snapshot.days(move.at_us))
-        found = require_shapes(snapshot.columns(), await self.columns())
+        shapes = require_shapes(snapshot.columns(), await self.columns())
         read: dict[str, Digest] = {}
         replaced = 0
-        for shape in found:
+        for shape in shapes:
             read[shape.part.name], count = await self._copy(snapshot, shape, progress)
             replaced += count
         await self.carry(snapshot.numbers())
-        stored = {one.part.name: await self.digest(one, one.part.name) for one in found}
+        stored = {shape.part.name: await self.digest(shape, shape.part.name) for shape in shapes}
         compare(read, stored, self.where)
         return Copied(tables=read, replaced=replaced)
 

@@ -57,13 +57,13 @@ async def waiting_runs(
     sql: Sql, now_us: int, limit: int, after: WaitingRun | None = None
 ) -> list[WaitingRun]:
     """See NeedsStore.waiting_runs."""
-    found = await sql.rows(_WAITING, limit, *needs.position(now_us, after))
-    return [needs.waiting_run(row) for row in found]
+    waiting_rows = await sql.rows(_WAITING, limit, *needs.position(now_us, after))
+    return [needs.waiting_run(row) for row in waiting_rows]
 
 
 async def advance(session: Session, keys: Sequence[RunKey], now_us: int) -> int:
     """See NeedsStore.advance."""
-    wanted = arrays.columns(((it.slot_us, it.job_id, it.trigger_id) for it in keys), 3)
+    wanted = arrays.columns(((key.slot_us, key.job_id, key.trigger_id) for key in keys), 3)
     return len(await session.fetch_all(_ADVANCE, now_us, *wanted))
 
 
@@ -80,8 +80,10 @@ async def named_jobs(sql: Sql, names: Sequence[tuple[int, str]]) -> list[Job]:
 async def needing_jobs(sql: Sql, project_id: int | None, name: str | None, limit: int) -> list[Job]:
     """See NeedsStore.needing_jobs."""
     projects = (0, rows.MAX_ID) if project_id is None else (project_id, project_id)
-    found = await sql.rows(_NEEDING, *projects, needs.stored_name(name), limit + needs.SIMILAR_MAX)
-    return needs.needing(found, name, limit)
+    job_rows = await sql.rows(
+        _NEEDING, *projects, needs.stored_name(name), limit + needs.SIMILAR_MAX
+    )
+    return needs.needing(job_rows, name, limit)
 
 
 async def slot_runs(sql: Sql, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:

@@ -42,8 +42,15 @@ _READ = (
 async def append_output(session: Session, chunks: Sequence[OutputChunk]) -> None:
     """See OutputStore.append_output."""
     values = (
-        (*_key_columns(it.key), it.attempt, it.offset, it.stream, it.at_us, it.data)
-        for it in chunks
+        (
+            *_key_columns(chunk.key),
+            chunk.attempt,
+            chunk.offset,
+            chunk.stream,
+            chunk.at_us,
+            chunk.data,
+        )
+        for chunk in chunks
     )
     columns = arrays.columns(values, 8)
     if (await session.fetch_one(_APPEND_SHARED, *columns))[0] < len(chunks):
@@ -67,9 +74,9 @@ async def read_output(
     if offset < 0:
         end = await sql.value(_END, *_key_columns(key), attempt)
         offset = max((end or 0) + offset, 0)
-    found = await sql.rows(_READ, *_key_columns(key), attempt, offset, limit_bytes)
+    chunk_rows = await sql.rows(_READ, *_key_columns(key), attempt, offset, limit_bytes)
     chunks = (
         OutputChunk(key=key, attempt=attempt, offset=start, stream=stream, at_us=at_us, data=data)
-        for start, stream, at_us, data in found
+        for start, stream, at_us, data in chunk_rows
     )
     return window(chunks, offset, limit_bytes)

@@ -163,7 +163,7 @@ class Presence:
             return None
         try:
             async with self._session_lock:
-                found = await con.fetch(_LIVENESS, now_us, GRACE_S, timeout=LIVENESS_TIMEOUT_S)
+                node_rows = await con.fetch(_LIVENESS, now_us, GRACE_S, timeout=LIVENESS_TIMEOUT_S)
         except TimeoutError:
             # A dead connection: close it, because the server may have given it up already.
             con.terminate()
@@ -173,7 +173,7 @@ class Presence:
         # Meanwhile, the session may have been lost and replaced.
         if con is not self._con or con.is_closed():
             return None
-        return self._evaluate(found)
+        return self._evaluate(node_rows)
 
     def _evaluate(self, found: list[Any]) -> LivenessCheck:
         now = self._now()

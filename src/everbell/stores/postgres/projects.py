@@ -27,11 +27,11 @@ from everbell.stores.postgres.session import Sql
 async def find(sql: Sql, query: str, key: int | str, columns: tuple[str, ...]) -> Any:
     """Return the row with this id, or else the one with ``key`` in one of the columns."""
     row_id = rows.possible_id(key)
-    found = None if row_id is None else await sql.row(f"{query} WHERE id = $1", row_id)
+    row = None if row_id is None else await sql.row(f"{query} WHERE id = $1", row_id)
     for column in columns if isinstance(key, str) else ():
-        if found is None:
-            found = await sql.row(f"{query} WHERE {column} = $1", key)
-    return found
+        if row is None:
+            row = await sql.row(f"{query} WHERE {column} = $1", key)
+    return row
 
 
 async def add_project(sql: Sql, project: Project) -> Project:
@@ -66,7 +66,7 @@ async def list_projects(
 ) -> tuple[list[Project], int]:
     """See DefinitionStore.list_projects."""
     where = "FROM projects WHERE ($1::bigint[] IS NULL OR id = ANY ($1::bigint[])) AND id > $2"
-    found = await sql.rows(
+    project_rows = await sql.rows(
         f"SELECT {rows.PROJECT} {where} ORDER BY id LIMIT $3 OFFSET $4",
         ids,
         page.after_id,
@@ -74,7 +74,7 @@ async def list_projects(
         page.offset,
     )
     total = await sql.value(f"SELECT count(*) {where}", ids, page.after_id)
-    return [Project(**dict(row)) for row in found], total
+    return [Project(**dict(row)) for row in project_rows], total
 
 
 async def change_project(sql: Sql, project: Project, expected_us: int | None = None) -> Project:
@@ -160,9 +160,9 @@ async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[lis
     where = "FROM credentials WHERE kind = $1 AND id > $2"
     values = (kind, page.after_id)
     query = f"SELECT {rows.CREDENTIAL} {where} ORDER BY id LIMIT $3 OFFSET $4"
-    found = await sql.rows(query, *values, page.limit, page.offset)
+    credential_rows = await sql.rows(query, *values, page.limit, page.offset)
     total = await sql.value(f"SELECT count(*) {where}", *values)
-    return [rows.credential(row) for row in found], total
+    return [rows.credential(row) for row in credential_rows], total
 
 
 async def purge_credentials(sql: Sql, before_us: int) -> int:
@@ -204,10 +204,10 @@ async def remember(sql: Sql, scope: str, key: str, value: bytes, now_us: int) ->
         now_us,
     ):
         return None
-    found: bytes | None = await sql.value(
+    stored_value: bytes | None = await sql.value(
         "SELECT value FROM remembered WHERE scope = $1 AND key = $2", scope, key
     )
-    return found
+    return stored_value
 
 
 async def recall(
@@ -215,14 +215,14 @@ async def recall(
 ) -> list[tuple[str, str, bytes]]:
     """See DefinitionStore.recall."""
     term, keys = ("", ()) if key is None else (" AND key = $3", (key,))
-    found = await sql.rows(
+    remembered_rows = await sql.rows(
         "SELECT scope, key, value FROM remembered WHERE scope = ANY ($1::text[]) AND at_us >= $2"
         f'{term} ORDER BY scope COLLATE "C", key COLLATE "C"',
         list(scopes),
         since_us,
         *keys,
     )
-    return [(scope, key, value) for scope, key, value in found]
+    return [(scope, key, value) for scope, key, value in remembered_rows]
 
 
 async def meta(sql: Sql, key: str, value: str | None = None, *, overwrite: bool = False) -> str:
@@ -232,5 +232,5 @@ async def meta(sql: Sql, key: str, value: str | None = None, *, overwrite: bool 
         await sql.change(
             f"INSERT INTO meta VALUES ($1, $2) ON CONFLICT (key) DO {then}", key, value
         )
-    found = await sql.value("SELECT value FROM meta WHERE key = $1", key)
-    return "" if found is None else str(found)
+    stored_value = await sql.value("SELECT value FROM meta WHERE key = $1", key)
+    return "" if stored_value is None else str(stored_value)

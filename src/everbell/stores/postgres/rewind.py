@@ -98,23 +98,36 @@ async def rewind(
 ) -> int:
     """See RunStore.rewind."""
     after_us = now_us + AHEAD_US
-    wanted = {it.job_id: it for it in rewinds}
+    wanted = {job_rewind.job_id: job_rewind for job_rewind in rewinds}
     # Rows that another session has locked are left for the next call.
-    found = await sql.rows(
+    job_rows = await sql.rows(
         "SELECT id, version, next_slot_us FROM jobs WHERE id = ANY ($1::bigint[])"
         " FOR NO KEY UPDATE SKIP LOCKED",
         list(wanted),
     )
-    stored = {row[0]: (row[1], row[2]) for row in found}
-    same = [it for it in rewinds if stored.get(it.job_id) == (it.version, it.cursor_us)]
+    stored = {row[0]: (row[1], row[2]) for row in job_rows}
+    same = [
+        job_rewind
+        for job_rewind in rewinds
+        if stored.get(job_rewind.job_id) == (job_rewind.version, job_rewind.cursor_us)
+    ]
     if same:
         jobs = arrays.columns(
-            ((it.job_id, it.since_us, it.next_slot_us, it.created_us) for it in same), 4
+            (
+                (
+                    job_rewind.job_id,
+                    job_rewind.since_us,
+                    job_rewind.next_slot_us,
+                    job_rewind.created_us,
+                )
+                for job_rewind in same
+            ),
+            4,
         )
         for table in ("runs", "ended_runs"):
-            for it in same:
-                for part in it.kept:
-                    await sql.change(_KEEP.format(table), it.job_id, *part)
+            for job_rewind in same:
+                for part in job_rewind.kept:
+                    await sql.change(_KEEP.format(table), job_rewind.job_id, *part)
             await sql.change(_FORGET.format(table), after_us, *jobs[:2])
         await sql.change(_VERSIONS, after_us, *jobs[:2])
         await sql.change(_NEW_VERSION, now_us, *jobs)

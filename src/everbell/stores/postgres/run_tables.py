@@ -40,11 +40,11 @@ async def insert(sql: Sql, runs: Iterable[Run]) -> set[RunKey]:
         parts[run.state in FINAL].append(run)
     made: set[RunKey] = set()
     if parts[True]:
-        found = await sql.returning(_INSERT_ENDED, *arrays.runs_values(parts[True]))
-        made = {rows.key(row) for row in found}
+        inserted_rows = await sql.returning(_INSERT_ENDED, *arrays.runs_values(parts[True]))
+        made = {rows.key(row) for row in inserted_rows}
     if parts[False]:
-        found = await sql.returning(_INSERT_OPEN, *arrays.runs_values(parts[False]))
-        made |= await only_new(sql, {rows.key(row) for row in found})
+        inserted_rows = await sql.returning(_INSERT_OPEN, *arrays.runs_values(parts[False]))
+        made |= await only_new(sql, {rows.key(row) for row in inserted_rows})
     return made
 
 

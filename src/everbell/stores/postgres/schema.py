@@ -71,12 +71,12 @@ _GRANTS = (
 @functools.cache
 def migrations() -> tuple[tuple[int, str], ...]:
     """Return the numbered migrations, in order. Read once: an upgrade may replace the files."""
-    found: list[tuple[int, str]] = []
+    scripts: list[tuple[int, str]] = []
     for item in resources.files("everbell.stores.postgres.migrations").iterdir():
         match = re.fullmatch(r"(\d{4})_\w+\.sql", item.name)
         if match:
-            found.append((int(match[1]), item.read_text(encoding="utf-8")))
-    return tuple(sorted(found))
+            scripts.append((int(match[1]), item.read_text(encoding="utf-8")))
+    return tuple(sorted(scripts))
 
 
 @functools.cache
@@ -176,11 +176,11 @@ async def _check_server(con: Any, where: str) -> None:
 async def _version(con: Any, where: str) -> int:
     """Return the number of the last migration; 0 = no tables."""
     # One query: another node may be creating the schema right now.
-    found = await con.fetch(
+    table_rows = await con.fetch(
         "SELECT relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace"
         " WHERE nspname = 'everbell' AND relkind IN ('r', 'p', 'v') ORDER BY relname"
     )
-    names = [row[0] for row in found]
+    names = [row[0] for row in table_rows]
     if "schema_version" in names:
         try:
             newest = await con.fetchval("SELECT max(number) FROM everbell.schema_version")

@@ -41,23 +41,23 @@ async def set_secret(sql: Sql, secret: Secret, most: int) -> Secret:
 
 async def read_secrets(sql: Sql, project_id: int, names: Collection[str]) -> list[Secret]:
     """See SecretStore.read_secrets."""
-    found = await sql.rows(
+    secret_rows = await sql.rows(
         f"SELECT {rows.SECRETS}, sealed FROM secrets WHERE project_id = $1"
         " AND name = ANY ($2::text[]) ORDER BY name",
         project_id,
         list(names),
     )
-    return [rows.secret(row) for row in found]
+    return [rows.secret(row) for row in secret_rows]
 
 
 async def list_secrets(sql: Sql, project_ids: tuple[int, ...] | None) -> list[Secret]:
     """See SecretStore.list_secrets."""
-    found = await sql.rows(
+    secret_rows = await sql.rows(
         f"SELECT {rows.SECRETS} FROM secrets"
         " WHERE $1::bigint[] IS NULL OR project_id = ANY ($1::bigint[]) ORDER BY project_id, name",
         project_ids,
     )
-    return [rows.secret(row) for row in found]
+    return [rows.secret(row) for row in secret_rows]
 
 
 async def delete_secret(sql: Sql, project_id: int, name: str) -> None:

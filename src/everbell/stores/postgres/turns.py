@@ -108,7 +108,7 @@ class QueueClaimer:
         if keys is not None:
             wanted = dict.fromkeys(keys)
             self._key_columns = arrays.columns(
-                ((it.slot_us, it.job_id, it.trigger_id) for it in wanted), 3
+                ((key.slot_us, key.job_id, key.trigger_id) for key in wanted), 3
             )
         self._capacity = Capacity(sys.maxsize, sys.maxsize) if room is None else room.copy()
         self._labels = None if labels is None else list(labels)

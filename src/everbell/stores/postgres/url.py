@@ -91,27 +91,27 @@ def for_driver(url: str) -> DriverUrl:
     """Convert a URL. Raises ConfigError for a parameter that can't be honored."""
     base, _, query = url.partition("?")
     pairs = (map(unquote_plus, pair.partition("=")[::2]) for pair in query.split("&"))
-    given = {name: value for name, value in pairs if value and name not in _IGNORED}
-    if refused := sorted(_UNSUPPORTED.intersection(given)):
+    parameters = {name: value for name, value in pairs if value and name not in _IGNORED}
+    if refused := sorted(_UNSUPPORTED.intersection(parameters)):
         raise unusable(f"the parameter {refused[0]} is not supported", "remove it from the URL")
-    chosen = {name: given.pop(name) for name in _CHOICES if name in given}
+    chosen = {name: parameters.pop(name) for name in _CHOICES if name in parameters}
     for name, value in chosen.items():
         if value not in _CHOICES[name]:
             hint = f"remove it, or write {' or '.join(_CHOICES[name])}"
             raise unusable(f"{name}={value:.40} is not supported", hint)
     if "ssl" in chosen or chosen.get("requiressl") == "1":
-        given.setdefault("sslmode", "require")
-    trusts_system = given.get("sslrootcert") == "system"
+        parameters.setdefault("sslmode", "require")
+    trusts_system = parameters.get("sslrootcert") == "system"
     if trusts_system:
-        del given["sslrootcert"]
+        del parameters["sslrootcert"]
     if chosen.get("channel_binding") == "require":
         # The driver has no channel binding. A verified certificate also keeps out an impostor.
-        given["sslmode"] = "verify-full"
-        trusts_system = "sslrootcert" not in given
-    seconds = given.pop("connect_timeout", "0")
+        parameters["sslmode"] = "verify-full"
+        trusts_system = "sslrootcert" not in parameters
+    seconds = parameters.pop("connect_timeout", "0")
     if not (seconds.isascii() and seconds.isdigit() and len(seconds) < 10):
         raise unusable(f"connect_timeout is {seconds[:40]!r}", "write a number of seconds")
-    return DriverUrl(base, given, min(int(seconds) or CONNECT_S, CONNECT_MAX_S), trusts_system)
+    return DriverUrl(base, parameters, min(int(seconds) or CONNECT_S, CONNECT_MAX_S), trusts_system)
 
 
 def unusable(problem: str, hint: str) -> ConfigError:

@@ -32,7 +32,7 @@ _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 
 def _table(name: str, columns: str) -> str:
     """Return the rows of a JSON list of lists, as a table."""
-    fields = ", ".join(f"value ->> {at} AS {one}" for at, one in enumerate(columns.split()))
+    fields = ", ".join(f"value ->> {at} AS {column}" for at, column in enumerate(columns.split()))
     return f"(SELECT {fields} FROM json_each(:{name}))"
 
 
@@ -148,28 +148,37 @@ async def decide(
     """See RunStore.decide."""
     claims: list[tuple[Any, ...]] = []
     decided: list[tuple[Any, ...]] = []
-    given: list[tuple[Any, ...]] = []
-    for place, it in enumerate(decisions):
-        taken = {mark.slot_us for mark in it.marks}
-        ranged = max((mark.until_us or 0 for mark in it.marks), default=0)
-        numbers = (it.job_id, it.version, it.cursor_us, it.next_slot_us)
-        given.append((place, *numbers, it.quarantine, ranged))
-        for mark in it.marks:
+    decision_rows: list[tuple[Any, ...]] = []
+    for place, decision in enumerate(decisions):
+        taken = {mark.slot_us for mark in decision.marks}
+        ranged = max((mark.until_us or 0 for mark in decision.marks), default=0)
+        numbers = (decision.job_id, decision.version, decision.cursor_us, decision.next_slot_us)
+        decision_rows.append((place, *numbers, decision.quarantine, ranged))
+        for mark in decision.marks:
             what = (mark.slot_us, mark.state, mark.trigger, mark.reason)
             ended_us = None if mark.state == "queued" else now_us
-            rest = (it.project_id, it.version, mark.due_us or mark.slot_us, mark.waited_for)
-            decided.append((place, it.job_id, *what, ended_us, mark.until_us, mark.count, *rest))
-        for claim in it.claims:
+            rest = (
+                decision.project_id,
+                decision.version,
+                mark.due_us or mark.slot_us,
+                mark.waited_for,
+            )
+            decided.append(
+                (place, decision.job_id, *what, ended_us, mark.until_us, mark.count, *rest)
+            )
+        for claim in decision.claims:
             when = (claim.slot_us, claim.trigger, claim.due_us, claim.max_active)
             new = claim.slot_us not in taken
             taken.add(claim.slot_us)
             number = len(claims)
-            claims.append((number, place, it.job_id, *when, new, it.project_id, it.version))
+            claims.append(
+                (number, place, decision.job_id, *when, new, decision.project_id, decision.version)
+            )
     texts = [_JUDGE_DECISIONS]
-    texts += [_QUARANTINE] if any(it.quarantine for it in decisions) else []
+    texts += [_QUARANTINE] if any(decision.quarantine for decision in decisions) else []
     texts += [_MARK] if decided else []
     texts += [_CLAIM, _USE_TOKENS, _LOST] if claims else []
-    lists = {"decisions": _json(given), "claims": _json(claims), "marks": _json(decided)}
+    lists = {"decisions": _json(decision_rows), "claims": _json(claims), "marks": _json(decided)}
     values = lists | {"node": node, "now": now_us, "count": len(claims)}
     texts.append(_MOVE)
     if listed := listed_marks(decisions):
@@ -181,9 +190,12 @@ async def decide(
     not_won = set(msgspec.json.decode(lost, type=list[int]))
     answers: list[Decided] = []
     number = token
-    for place, it in enumerate(decisions):
-        runs = [claimed(it, claim, node, now_us, number + at) for at, claim in enumerate(it.claims)]
-        number += len(it.claims)
+    for place, decision in enumerate(decisions):
+        runs = [
+            claimed(decision, claim, node, now_us, number + at)
+            for at, claim in enumerate(decision.claims)
+        ]
+        number += len(decision.claims)
         if place in refused:
             answers.append(_REFUSED[refused[place]])
         else:
@@ -240,8 +252,8 @@ async def take_queued(
     }
     take = _TAKE.format("" if labels is None else MATCHES_LABELS.format(":labels"))
     texts = (take, _ALL_TAKEN, _JOB_LIMIT, _SHARED_LIMIT, _USE_TOKENS)
-    [found] = await store(client, texts, values, _TAKEN)
-    return [rows.run(row) for row in found.rows()]
+    [result] = await store(client, texts, values, _TAKEN)
+    return [rows.run(row) for row in result.rows()]
 
 
 # --- mark_running --------------------------------------------------------------------------------
@@ -334,16 +346,16 @@ def independent(finishes: Sequence[Finish]) -> Iterator[list[Finish]]:
     batch: list[Finish] = []
     counts: dict[int, bool] = {}
     keys: set[RunKey] = set()
-    for it in finishes:
-        job_id = it.run.key.job_id
-        is_failure = it.failures == "count"
-        if it.run.key in keys or (job_id in counts and (is_failure or counts[job_id])):
+    for end in finishes:
+        job_id = end.run.key.job_id
+        is_failure = end.failures == "count"
+        if end.run.key in keys or (job_id in counts and (is_failure or counts[job_id])):
             yield batch
             batch = []
             counts = {}
             keys = set()
-        batch.append(it)
-        keys.add(it.run.key)
+        batch.append(end)
+        keys.add(end.run.key)
         counts[job_id] = is_failure or counts.get(job_id, False)
     if batch:
         yield batch
@@ -356,23 +368,30 @@ async def finish(client: Client, finishes: Sequence[Finish], now_us: int) -> lis
     """
     ends = []
     then = []
-    for place, it in enumerate(finishes):
-        run = it.run
-        error = ledger.clean(it.error)
-        reason = it.reason or run.reason
-        what = (it.state, it.started_us, it.finished_us, it.code, error, reason)
-        more = (it.output_bytes, it.truncated, it.failures, it.park_after, it.next_due_us, run.node)
-        used = (it.cpu_ms, it.memory_bytes)
+    for place, end in enumerate(finishes):
+        run = end.run
+        error = ledger.clean(end.error)
+        reason = end.reason or run.reason
+        what = (end.state, end.started_us, end.finished_us, end.code, error, reason)
+        more = (
+            end.output_bytes,
+            end.truncated,
+            end.failures,
+            end.park_after,
+            end.next_due_us,
+            run.node,
+        )
+        used = (end.cpu_ms, end.memory_bytes)
         ends.append((place, *rows.key_of(run), run.attempt, run.token, *what, *more, *used))
-        for new in it.then:
+        for new in end.then:
             key = (new.key.slot_us, new.key.job_id, new.key.trigger_id)
             of_job = (new.project_id, new.version, new.trigger, new.reason, new.due_us)
             then.append((place, *key, *of_job, new.parent, new.input))
     texts = [_JUDGE_ENDS]
-    texts += [_RESET] if any(it.failures == "reset" for it in finishes) else []
-    texts += [_COUNT] if any(it.failures == "count" for it in finishes) else []
+    texts += [_RESET] if any(end.failures == "reset" for end in finishes) else []
+    texts += [_COUNT] if any(end.failures == "count" for end in finishes) else []
     texts += [_FOLLOW, _SKIP] if then else []
-    if any(it.next_due_us is not None for it in finishes):
+    if any(end.next_due_us is not None for end in finishes):
         texts += [_KEEP_ATTEMPT, _RETRY, _USE_TOKENS]
     values = {"ends": _json(ends), "then": _json(then), "now": now_us, "count": len(finishes)}
     texts.append(_END)
@@ -383,8 +402,8 @@ async def finish(client: Client, finishes: Sequence[Finish], now_us: int) -> lis
     [(token, refusals, _)] = answer.rows()
     refused = _refused(refusals)
     return [
-        None if place in refused else _finished(it, now_us, token + place)
-        for place, it in enumerate(finishes)
+        None if place in refused else _finished(end, now_us, token + place)
+        for place, end in enumerate(finishes)
     ]
 
 

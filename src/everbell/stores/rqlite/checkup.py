@@ -13,8 +13,8 @@ from everbell.stores.sqlite.connection import migrations
 
 async def check_up(client: Client) -> Checkup:
     """Check the database; schema 0 = there is none. Raises ConfigError, StoreUnavailable."""
-    [found] = await client.query([["PRAGMA user_version"]])
-    version = int(found.rows()[0][0])
+    [version_result] = await client.query([["PRAGMA user_version"]])
+    version = int(version_result.rows()[0][0])
     newest = migrations()[-1][0]
     if version != newest:
         return Checkup(schema=version, newest=newest, server=client.where)

@@ -105,23 +105,23 @@ def statement(sql: str, values: Iterable[Any]) -> Statement:
 
     Raises OverflowError for numbers that rqlite would silently turn into floating point.
     """
-    given = list(values)
+    parameters = list(values)
     decoders: dict[int, str] = {}
-    for at, value in enumerate(given):
+    for at, value in enumerate(parameters):
         if isinstance(value, bytes):
-            given[at], decoders[at + 1] = value.hex(), "unhex({})"
+            parameters[at], decoders[at + 1] = value.hex(), "unhex({})"
         elif isinstance(value, str) and _LIKE_BLOB.fullmatch(value):
-            given[at], decoders[at + 1] = value.encode().hex(), "CAST(unhex({}) AS TEXT)"
+            parameters[at], decoders[at + 1] = value.encode().hex(), "CAST(unhex({}) AS TEXT)"
     if decoders:
-        places = iter(range(1, len(given) + 1))
+        places = iter(range(1, len(parameters) + 1))
 
         def decoded(found: re.Match[str]) -> str:
             return decoders.get(int(found[1] or next(places)), "{}").format(found[0])
 
         sql = _PLACEHOLDER.sub(decoded, sql)
-    if any(type(value) is int and not -(2**63) <= value < 2**63 for value in given):
+    if any(type(value) is int and not -(2**63) <= value < 2**63 for value in parameters):
         raise OverflowError
-    return [sql, *given]
+    return [sql, *parameters]
 
 
 class Client:
@@ -185,11 +185,11 @@ class Client:
             if level == "strong":
                 return await self._send(f"{_QUERY}strong", statements, stores=False)
             seen = self._seen_changes
-            found = await self._send(f"{_QUERY}weak", [CHANGES, *statements], stores=False)
-            changes = found[0].values[0][0] if found[0].values else -1
-            if changes >= seen and not any(result.error for result in found):
+            weak_results = await self._send(f"{_QUERY}weak", [CHANGES, *statements], stores=False)
+            changes = weak_results[0].values[0][0] if weak_results[0].values else -1
+            if changes >= seen and not any(result.error for result in weak_results):
                 self._seen_changes = max(self._seen_changes, changes)
-                return found[1:]
+                return weak_results[1:]
             # A leader that has just started still replays its log: jobs would seem deleted.
             results = await self.query(statements, level="strong")
             self._seen_changes = 0  # after a restore, the counter really is smaller
@@ -244,11 +244,13 @@ class Client:
     async def replication(self) -> Replication:
         """Return the members that vote; each has a second to answer. Raises StoreUnavailable."""
         async with self._call("GET", "/nodes?timeout=1s") as reply:
-            found = msgspec.json.decode(await reply.read(), type=dict[str, _Member])
+            members = msgspec.json.decode(await reply.read(), type=dict[str, _Member])
         return Replication(
-            leader=next((name for name, it in found.items() if it.leader), ""),
-            members=tuple(sorted(found)),
-            unreachable=tuple(sorted(name for name, it in found.items() if not it.reachable)),
+            leader=next((name for name, member in members.items() if member.leader), ""),
+            members=tuple(sorted(members)),
+            unreachable=tuple(
+                sorted(name for name, member in members.items() if not member.reachable)
+            ),
         )
 
     async def transact(

@@ -78,8 +78,8 @@ def editing(path: Path) -> Iterator[apsw.Connection]:
 
 async def is_empty(client: Client) -> bool:
     """Return whether the cluster has no tables. Raises StoreUnavailable."""
-    [found] = await client.query([["SELECT count(*) FROM sqlite_schema"]], level="strong")
-    return found.rows() == [(0,)]
+    [result] = await client.query([["SELECT count(*) FROM sqlite_schema"]], level="strong")
+    return result.rows() == [(0,)]
 
 
 async def last_marks(client: Client) -> Marks | None:
@@ -98,8 +98,8 @@ async def _last_ids(client: Client) -> dict[str, int]:
 async def _numbers(client: Client) -> list[int]:
     if await is_empty(client):
         return [0] * 4  # one for each column of _NUMBERS
-    [found] = await client.query([[_NUMBERS]], level="strong")
-    return [int(number) for number in found.rows()[0]]
+    [result] = await client.query([[_NUMBERS]], level="strong")
+    return [int(number) for number in result.rows()[0]]
 
 
 async def upload(client: Client, source: Path) -> None:
@@ -132,6 +132,6 @@ def _prepare_upload(source: Path, numbers: list[int], nodes: Result) -> bytes:
         (_LONGER_LEASES, (UPLOAD_US,)),
     ]
     with editing(source) as db:
-        for sql, given in values:
-            db.execute(sql, given)
+        for sql, parameters in values:
+            db.execute(sql, parameters)
     return source.read_bytes()

@@ -133,10 +133,14 @@ class RqliteMigrationTarget(_Side):
             with contextlib.suppress(DatabaseMissing):
                 await prepare(self._client, create=False)  # checks the options of rqlite
             return TargetState(schema=0, newest=newest, rows={}, move=None)
-        found = await self.inspect(now_us)
-        rows = without_initial_rows(found.rows | {"nodes": 0})
+        inspection = await self.inspect(now_us)
+        rows = without_initial_rows(inspection.rows | {"nodes": 0})
         return TargetState(
-            schema=found.schema, newest=newest, rows=rows, move=found.move, nodes=found.nodes
+            schema=inspection.schema,
+            newest=newest,
+            rows=rows,
+            move=inspection.move,
+            nodes=inspection.nodes,
         )
 
     async def fill(self, move: Move, snapshot: Snapshot, progress: Progress) -> Copied:

@@ -133,9 +133,9 @@ class Server:
         With ``-bootstrap-expect``, nodes form a cluster only together. So a node that lost its
         disk joins the others, instead of forming a second, empty cluster.
         """
-        it = self._settings
+        settings = self._settings
         directory = self._directory
-        tls = it.tls
+        tls = settings.tls
         files = (tls.cert, tls.key, tls.ca)
         cert, key, ca = (
             (self._home / name for name in files)
@@ -143,30 +143,30 @@ class Server:
             else (directory / name for name in ("node.pem", "node.key", "ca.pem"))
         )
         # Raft requires leader lease <= heartbeat <= election, so one value sets all three.
-        election = f"{it.election_timeout:g}s"
-        given: dict[str, object] = {
+        election = f"{settings.election_timeout:g}s"
+        flags: dict[str, object] = {
             "node-id": self._name,
             "http-addr": f"127.0.0.1:{self._port}",
-            "raft-addr": it.address,
+            "raft-addr": settings.address,
             **dict.fromkeys(versions.election_flags(self._version), election),
-            "raft-apply-timeout": f"{it.apply_timeout:g}s",
-            "raft-snap": it.snapshot_threshold,
-            "raft-snap-int": f"{it.snapshot_interval:g}s",
-            "cluster-connect-timeout": f"{it.connect_timeout:g}s",
+            "raft-apply-timeout": f"{settings.apply_timeout:g}s",
+            "raft-snap": settings.snapshot_threshold,
+            "raft-snap-int": f"{settings.snapshot_interval:g}s",
+            "cluster-connect-timeout": f"{settings.connect_timeout:g}s",
             "auth": directory / "auth.json",
             "node-cert": cert,
             "node-key": key,
             "node-ca-cert": ca,
         }
         if not tls.cert:
-            given["node-verify-server-name"] = NAME
-        if len(it.members) > 1:
-            given |= {
-                "bootstrap-expect": len(it.members),
-                "join": ",".join(it.members),
+            flags["node-verify-server-name"] = NAME
+        if len(settings.members) > 1:
+            flags |= {
+                "bootstrap-expect": len(settings.members),
+                "join": ",".join(settings.members),
                 "join-as": CLUSTER_USER,
             }
-        words = [word for name, value in given.items() for word in (f"-{name}", str(value))]
+        words = [word for name, value in flags.items() for word in (f"-{name}", str(value))]
         return ["-fk", "-node-verify-client", *words, str(directory / "data")]
 
     async def _launch(self, program: str) -> None:
@@ -209,8 +209,8 @@ class Server:
         """Return rqlite's complaint about a flag, which a long help text follows; "" = none."""
         with contextlib.suppress(OSError), self._log.open("rb") as file:
             file.seek(self._log_start)
-            if found := _REFUSED_FLAG.search(file.read(4096)):
-                return found[0].decode(errors="replace")
+            if flag_match := _REFUSED_FLAG.search(file.read(4096)):
+                return flag_match[0].decode(errors="replace")
         return ""
 
     def last_lines(self) -> list[str]:
@@ -245,7 +245,9 @@ class Server:
                 elif refusals:
                     log.error("the other nodes have a different .everbell file; copy theirs here")
                 # rqlite doesn't ask to join if the leader was still sending it its removal.
-                if any("not part of stable configuration" in it for it in self.last_lines()[-2:]):
+                if any(
+                    "not part of stable configuration" in line for line in self.last_lines()[-2:]
+                ):
                     log.error("this node was removed from the cluster; restart it to join again")
                 log.warning("waiting for other nodes of the cluster: %s", others)
                 warn_at_s = self._clock.monotonic() + WAIT_LOG_S

@@ -138,9 +138,9 @@ class RqliteStore(SqlStore):
         for batch in batches.independent(finishes):
             with translated(self._client.where):
                 stored = await batches.finish(self._client, batch, now_us)
-            for it, answer in zip(batch, stored, strict=True):
+            for end, answer in zip(batch, stored, strict=True):
                 # SQLite's operation handles runs that were cancelled, deleted or ended before.
-                answers += [answer] if answer else await self._finish_one(it, now_us)
+                answers += [answer] if answer else await self._finish_one(end, now_us)
         return answers
 
     async def _finish_one(self, it: Finish, now_us: int) -> list[Finished]:
@@ -212,5 +212,5 @@ class RqliteStore(SqlStore):
 
     async def change_counter(self) -> int:
         """See ClusterStore."""
-        [found] = await self._client.query([CHANGES])
-        return int(found.rows()[0][0])
+        [result] = await self._client.query([CHANGES])
+        return int(result.rows()[0][0])

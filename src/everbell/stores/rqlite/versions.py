@@ -19,8 +19,8 @@ INSTALL = (
 
 def parse_version(output: bytes) -> Version:
     """Return the version in the output of ``rqlited -version``; the oldest one if it has none."""
-    found = re.search(rb"rqlited v?(\d+(\.\d+)*)", output)
-    return tuple(map(int, found[1].split(b"."))) if found else (SUPPORTED[0],)
+    version_match = re.search(rb"rqlited v?(\d+(\.\d+)*)", output)
+    return tuple(map(int, version_match[1].split(b"."))) if version_match else (SUPPORTED[0],)
 
 
 def election_flags(version: Version) -> tuple[str, ...]:

@@ -26,8 +26,8 @@ def with_entry(
         answer = operation(sql)
         # As a statement: this ends the previous one, whose changes are only counted then.
         if sql.execute(CHANGES).get != untouched:
-            for one in targets_of(entry, answer):
-                _append(sql, one)
+            for target_entry in targets_of(entry, answer):
+                _append(sql, target_entry)
         return answer
 
     return both
@@ -61,11 +61,11 @@ def list_audit(
         if value is not None:
             terms.append(term)
             values.append(value)
-    found = sql.execute(
+    audit_rows = sql.execute(
         f"SELECT id, {rows.AUDIT} FROM audit WHERE {' AND '.join(terms)} ORDER BY id DESC LIMIT ?",
         (*values, limit),
     ).fetchall()
-    return [rows.audit_entry(row) for row in found]
+    return [rows.audit_entry(row) for row in audit_rows]
 
 
 def purge_audit(sql: apsw.Cursor, before_us: int) -> int:

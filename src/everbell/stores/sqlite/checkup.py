@@ -149,7 +149,7 @@ def processes_using(path: Path) -> Iterator[int]:
     wanted = str(path.resolve())
     for entry in Path("/proc").glob("[0-9]*"):
         try:
-            opened = {str(one.readlink()) for one in (entry / "fd").iterdir()}
+            opened = {str(descriptor.readlink()) for descriptor in (entry / "fd").iterdir()}
         except OSError:
             continue  # it ended, or belongs to another user
         if wanted in opened and int(entry.name) != os.getpid():

@@ -62,12 +62,12 @@ def compact(path: Path, report: Callable[[int], None]) -> None:
             message = f"{path} is in use: a node runs, or another program has it open"
             raise ConflictError(message, hint="stop every node with `everbell stop`") from None
         done = last_id = 0
-        while found := _jobs_after(db, last_id, BATCH):
-            shorter = [(job_id, short) for job_id, text, _ in found if (short := _short(text))]
+        while job_rows := _jobs_after(db, last_id, BATCH):
+            shorter = [(job_id, short) for job_id, text, _ in job_rows if (short := _short(text))]
             with db:
                 db.executemany("UPDATE definitions SET definition = ?2 WHERE job_id = ?1", shorter)
                 db.executemany(_CURRENT_VERSION, [(job_id, CURRENT) for job_id, _ in shorter])
-            done = done + len(found)
-            last_id = found[-1][0]
+            done = done + len(job_rows)
+            last_id = job_rows[-1][0]
             report(done)
         db.execute("VACUUM")

@@ -37,12 +37,12 @@ _SYNCHRONOUS = {"off": 0, "normal": 1, "full": 2, "extra": 3}
 @functools.cache
 def migrations() -> tuple[tuple[int, str], ...]:
     """Return the numbered migrations, in order. Read once: an upgrade may replace the files."""
-    found: list[tuple[int, str]] = []
+    scripts: list[tuple[int, str]] = []
     for item in Path(__file__).with_name("migrations").iterdir():
         match = re.fullmatch(r"(\d{4})_\w+\.sql", item.name)
         if match:
-            found.append((int(match[1]), item.read_text(encoding="utf-8")))
-    return tuple(sorted(found))
+            scripts.append((int(match[1]), item.read_text(encoding="utf-8")))
+    return tuple(sorted(scripts))
 
 
 def connect(path: str, flags: int = _READ_WRITE_CREATE) -> apsw.Connection:
@@ -263,9 +263,9 @@ def _check_pages(db: apsw.Connection, path: str) -> None:
     """Read the whole file, unless it is large. Raises StoreCorrupt if it is damaged."""
     size = db.pragma("page_count") * db.pragma("page_size")
     if size <= QUICK_CHECK_MAX_BYTES:
-        found = db.execute("PRAGMA quick_check(1)").get
-        if found != "ok":
-            what = str(found).removeprefix("*** in database main ***").strip()
+        check_result = db.execute("PRAGMA quick_check(1)").get
+        if check_result != "ok":
+            what = str(check_result).removeprefix("*** in database main ***").strip()
             raise StoreCorrupt(f"{path} is damaged: {what}", hint=RESTORE)
 
 

@@ -69,7 +69,7 @@ def finish(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Fi
 
 def finish_singly(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
     """Store ends of any kind, one by one."""
-    answers = [_finish(sql, it, now_us) for it in finishes]
+    answers = [_finish(sql, end, now_us) for end in finishes]
     list_failures(sql, finishes)
     return answers
 
@@ -79,11 +79,11 @@ def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished]
 
     Return None, and do nothing, if some need the full path; these must be stored one by one.
     """
-    if any(it.next_due_us is not None or it.started_us is None or it.then for it in finishes):
+    if any(end.next_due_us is not None or end.started_us is None or end.then for end in finishes):
         return None
     runs = [
-        ended(it, it.started_us, it.reason or it.run.reason, it.error and clean(it.error))
-        for it in finishes
+        ended(end, end.started_us, end.reason or end.run.reason, end.error and clean(end.error))
+        for end in finishes
     ]
     count = sql.connection.total_changes
     before = count()
@@ -117,10 +117,10 @@ def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished]
         return None
     sql.execute("RELEASE plain")
     failing = sql.execute("SELECT 1 FROM jobs WHERE failures > 0 LIMIT 1").get is not None
-    for it in finishes:
-        if it.failures == "count" or (failing and it.failures == "reset"):
+    for end in finishes:
+        if end.failures == "count" or (failing and end.failures == "reset"):
             failing = True
-            _count(sql, it, it.run.key.job_id)
+            _count(sql, end, end.run.key.job_id)
     list_failures(sql, finishes)
     return [Finished(outcome="stored", run=run) for run in runs]
 
@@ -212,9 +212,9 @@ def _retry(sql: apsw.Cursor, it: Finish, now_us: int) -> Run | None:
     ).fetchone()
     if row is None:
         return None
-    found = rows.run(row)
-    started_us = it.started_us if it.started_us is not None else found.started_us
-    _keep_attempt(sql, found, (it.state, started_us, it.finished_us, it.code, clean(it.error)))
+    stored_run = rows.run(row)
+    started_us = it.started_us if it.started_us is not None else stored_run.started_us
+    _keep_attempt(sql, stored_run, (it.state, started_us, it.finished_us, it.code, clean(it.error)))
     # Read only here: on rqlite, a claim of any node makes an operation that read it start again.
     tokens = Tokens(sql)
     row = sql.execute(
@@ -259,13 +259,15 @@ def _repeated_finish(sql: apsw.Cursor, it: Finish) -> Finished:
 
 def _count(sql: apsw.Cursor, it: Finish, job_id: int) -> None:
     """Count a failure of the job or reset the count; park the job after too many failures."""
-    found: Any = sql.execute("SELECT failures, parked FROM jobs WHERE id = ?", (job_id,)).fetchone()
-    if found is None:
+    job_row: Any = sql.execute(
+        "SELECT failures, parked FROM jobs WHERE id = ?", (job_id,)
+    ).fetchone()
+    if job_row is None:
         return
-    failures, parked = after_end(found[0], found[1], it.failures, it.park_after)
-    if failures != found[0]:
+    failures, parked = after_end(job_row[0], job_row[1], it.failures, it.park_after)
+    if failures != job_row[0]:
         sql.execute("UPDATE jobs SET failures = ? WHERE id = ?", (failures, job_id))
-    if parked != found[1]:
+    if parked != job_row[1]:
         sql.execute(
             "UPDATE jobs SET parked = ?, updated_us = ? WHERE id = ?",
             (parked, it.finished_us, job_id),
@@ -282,11 +284,11 @@ def get(sql: apsw.Cursor, key: RunKey) -> Run | None:
 
 def get_run(sql: apsw.Cursor, key: RunKey) -> Run:
     """See RunStore.get_run."""
-    found = get(sql, key)
-    if found is None:
+    stored_run = get(sql, key)
+    if stored_run is None:
         message = f"no run {key.id!r}"
         raise NotFoundError(message, hint="it may be older than what is kept; see `run list`")
-    return found
+    return stored_run
 
 
 def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int) -> Run:
@@ -318,13 +320,13 @@ def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey
 
 def orphans(sql: apsw.Cursor, now_us: int, limit: int) -> list[Run]:
     """See RunStore.orphans."""
-    found = sql.execute(
+    run_rows = sql.execute(
         f"SELECT {rows.RUN} FROM runs INDEXED BY runs_active WHERE {_ACTIVE} AND node NOT IN"
         f" (SELECT id FROM nodes WHERE lease_until_us >= ? AND {rows.IS_LIVING})"
         " ORDER BY slot_us, job_id, trigger_id LIMIT ?",
         (now_us, limit),
     ).fetchall()
-    return [rows.run(row) for row in found]
+    return [rows.run(row) for row in run_rows]
 
 
 def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
@@ -332,31 +334,31 @@ def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
     active = sql.execute(
         f"SELECT {rows.RUN} FROM runs WHERE ({rows.KEY}) IN"
         f" (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?)) AND {_ACTIVE}",
-        (rows.json_list(key_of(it.run) for it in verdicts),),
+        (rows.json_list(key_of(verdict.run) for verdict in verdicts),),
     )
     current = {run.key: run for run in map(rows.run, active)}
     count = 0
-    for it in verdicts:
-        run = it.run
-        reason = it.reason
-        found = current.pop(it.run.key, None)
+    for verdict in verdicts:
+        run = verdict.run
+        reason = verdict.reason
+        stored_run = current.pop(verdict.run.key, None)
         guard = (run.attempt, run.token, run.state)
-        if found is None or (found.attempt, found.token, found.state) != guard:
+        if stored_run is None or (stored_run.attempt, stored_run.token, stored_run.state) != guard:
             continue
         count += 1
-        if it.state == "lost":
+        if verdict.state == "lost":
             sql.execute(
                 f"UPDATE runs SET state = 'lost', reason = ?, finished_us = ? WHERE {_KEY}",
                 (reason, now_us, *key_of(run)),
             )
-            follow(sql, it.then, now_us)
+            follow(sql, verdict.then, now_us)
             continue
         requeue = f"{_REQUEUE}, waited_for = NULL"  # from now on, it waits for another node
-        if it.has_only_waited:
+        if verdict.has_only_waited:
             sql.execute(f"{requeue} WHERE {_KEY}", (reason, *key_of(run)))
             marks.skip_of_disabled(sql, run.key.job_id, now_us)
             continue
-        _keep_attempt(sql, found, ("lost", found.started_us, now_us, None, reason))
+        _keep_attempt(sql, stored_run, ("lost", stored_run.started_us, now_us, None, reason))
         sql.execute(
             f"{requeue}, attempt = attempt + 1, crashes = crashes + 1 WHERE {_KEY}",
             (reason, *key_of(run)),
@@ -367,20 +369,24 @@ def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
 
 def still_claimed(sql: apsw.Cursor, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
     """See RunStore.still_claimed."""
-    found: list[Any] = sql.execute(
+    place_rows: list[Any] = sql.execute(
         "SELECT place FROM (SELECT key AS place, value AS claim FROM json_each(?)) CROSS JOIN runs"
         " ON slot_us = claim ->> 0 AND job_id = claim ->> 1 AND trigger_id = claim ->> 2"
         f" AND token = claim ->> 3 WHERE {_ACTIVE}",
-        (rows.json_list((it.slot_us, it.job_id, it.trigger_id, token) for it, token in claims),),
+        (
+            rows.json_list(
+                (key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims
+            ),
+        ),
     ).fetchall()
-    return [claims[place][0] for (place,) in found]
+    return [claims[place][0] for (place,) in place_rows]
 
 
 def cancel_flags(sql: apsw.Cursor, node: str) -> list[RunKey]:
     """See RunStore.cancel_flags."""
-    found = sql.execute(
+    key_rows = sql.execute(
         "SELECT slot_us, job_id, trigger_id FROM runs WHERE cancel_requested = 1 AND node = ?"
         f" AND {_ACTIVE} ORDER BY slot_us, job_id, trigger_id",
         (node,),
     ).fetchall()
-    return [rows.key(row) for row in found]
+    return [rows.key(row) for row in key_rows]

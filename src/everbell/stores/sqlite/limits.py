@@ -59,8 +59,8 @@ def delete_limit(sql: apsw.Cursor, project_id: int, name: str) -> None:
 def list_limits(sql: apsw.Cursor, project_ids: tuple[int, ...] | None) -> list[Limit]:
     """See LimitStore.list_limits."""
     where = rows.of_projects(project_ids)
-    found = sql.execute(f"{_LIST}{where} ORDER BY project_id, name", project_ids or ())
-    return [rows.limit(row) for row in found.fetchall()]
+    limit_rows = sql.execute(f"{_LIST}{where} ORDER BY project_id, name", project_ids or ())
+    return [rows.limit(row) for row in limit_rows.fetchall()]
 
 
 def name_limits(sql: apsw.Cursor, job_id: int, project_id: int, names: Sequence[str]) -> None:
@@ -98,8 +98,8 @@ class SharedLimits:
     def take(self, job_id: int) -> bool:
         """Reserve capacity under every limit of the job, or none; return whether it worked."""
         named = self._named.get(job_id, ())
-        if any(self._remaining[one] <= 0 for one in named):
+        if any(self._remaining[limit_key] <= 0 for limit_key in named):
             return False
-        for one in named:
-            self._remaining[one] -= 1
+        for limit_key in named:
+            self._remaining[limit_key] -= 1
         return True

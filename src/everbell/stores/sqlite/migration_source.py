@@ -61,8 +61,8 @@ def inspect(path: Path, now_us: int) -> Source:
     Raises NotFoundError, StoreCorrupt, StoreUnavailable.
     """
     with closing(_connected(path)) as db, translated(str(path)):
-        found = describe(db.cursor(), f"sqlite:///{path}", now_us, Presence(str(path)))
-    return replace(found, users=tuple(processes_using(path)))
+        inspection = describe(db.cursor(), f"sqlite:///{path}", now_us, Presence(str(path)))
+    return replace(inspection, users=tuple(processes_using(path)))
 
 
 def _connected(path: Path) -> apsw.Connection:

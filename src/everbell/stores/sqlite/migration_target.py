@@ -37,8 +37,10 @@ class SqliteMigrationTarget:
         if path.is_dir():
             raise ConflictError(f"{path} is a directory", hint="name a new file in it")
         if path.exists():
-            found = inspect(path, now_us)
-            return TargetState(schema=found.schema, newest=newest, rows=found.rows, move=found.move)
+            inspection = inspect(path, now_us)
+            return TargetState(
+                schema=inspection.schema, newest=newest, rows=inspection.rows, move=inspection.move
+            )
         if path.with_name(f"{path.name}-wal").exists():
             # SQLite would apply it to the new file.
             message = f"{path}-wal is the log of another database"

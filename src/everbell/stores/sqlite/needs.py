@@ -48,13 +48,13 @@ def waiting_runs(
     sql: apsw.Cursor, now_us: int, limit: int, after: WaitingRun | None = None
 ) -> list[WaitingRun]:
     """See NeedsStore.waiting_runs."""
-    found = sql.execute(_WAITING, (limit, *needs.position(now_us, after)))
-    return [needs.waiting_run(row) for row in found]
+    waiting_rows = sql.execute(_WAITING, (limit, *needs.position(now_us, after)))
+    return [needs.waiting_run(row) for row in waiting_rows]
 
 
 def advance(sql: apsw.Cursor, keys: Sequence[RunKey], now_us: int) -> int:
     """See NeedsStore.advance."""
-    wanted = rows.json_list((it.slot_us, it.job_id, it.trigger_id) for it in keys)
+    wanted = rows.json_list((key.slot_us, key.job_id, key.trigger_id) for key in keys)
     sql.execute(_ADVANCE, (wanted, now_us))
     return sql.connection.changes()
 

@@ -23,7 +23,8 @@ _APPEND = (
 def append_output(sql: apsw.Cursor, chunks: Sequence[OutputChunk]) -> None:
     """See OutputStore.append_output."""
     values = [
-        (*astuple(it.key), it.attempt, it.offset, it.stream, it.at_us, it.data) for it in chunks
+        (*astuple(chunk.key), chunk.attempt, chunk.offset, chunk.stream, chunk.at_us, chunk.data)
+        for chunk in chunks
     ]
     insert_rows(sql, _APPEND, "(?, ?, ?, ?, ?, ?, ?, ?)", values)
 
@@ -50,7 +51,7 @@ def read_output(
         f"SELECT max(start) FROM output WHERE {_KEY} AND attempt = ? AND start <= ?",
         (*which, offset),
     ).get
-    found = sql.execute(
+    chunk_rows = sql.execute(
         f"SELECT start, stream, at_us, data FROM output WHERE {_KEY} AND attempt = ?"
         " AND start >= ? ORDER BY start",
         (*which, offset if first is None else first),
@@ -59,6 +60,6 @@ def read_output(
         OutputChunk(
             key=key, attempt=attempt, offset=start, stream=stream, at_us=at_us, data=bytes(data)
         )
-        for start, stream, at_us, data in found
+        for start, stream, at_us, data in chunk_rows
     )
     return window(chunks, offset, limit_bytes)

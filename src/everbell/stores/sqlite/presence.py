@@ -107,8 +107,8 @@ class Presence:
 
 def _in_child() -> None:
     """Close the parent's locks in a child process, where they would outlive the parent."""
-    for one in list(_ALL):
-        one.close()
+    for presence in list(_ALL):
+        presence.close()
 
 
 os.register_at_fork(after_in_child=_in_child)

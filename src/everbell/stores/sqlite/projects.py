@@ -32,14 +32,14 @@ def _find(
     build: Callable[[Any], T],
 ) -> T | None:
     """Return the row with this id, or else the one with ``key`` in one of the columns."""
-    found = None
+    row = None
     row_id = rows.possible_id(key)
     if row_id is not None:
-        found = sql.execute(f"{query} WHERE id = ?", (row_id,)).fetchone()
+        row = sql.execute(f"{query} WHERE id = ?", (row_id,)).fetchone()
     for column in columns if isinstance(key, str) else ():
-        if found is None:
-            found = sql.execute(f"{query} WHERE {column} = ?", (key,)).fetchone()
-    return None if found is None else build(found)
+        if row is None:
+            row = sql.execute(f"{query} WHERE {column} = ?", (key,)).fetchone()
+    return None if row is None else build(row)
 
 
 def add_project(sql: apsw.Cursor, project: Project) -> Project:
@@ -65,10 +65,10 @@ def add_project(sql: apsw.Cursor, project: Project) -> Project:
 def get_project(sql: apsw.Cursor, key: int | str) -> Project:
     """See DefinitionStore.get_project."""
     query = f"SELECT {rows.PROJECT} FROM projects"
-    found = _find(sql, query, key, ("uuid", "name"), rows.project)
-    if found is None:
+    project = _find(sql, query, key, ("uuid", "name"), rows.project)
+    if project is None:
         raise no_such("project", key)
-    return found
+    return project
 
 
 def list_projects(
@@ -79,12 +79,12 @@ def list_projects(
         "" if ids is None else f" AND id IN ({rows.question_marks(len(ids))})"
     )
     values = (page.after_id, *(ids or ()))
-    found = sql.execute(
+    project_rows = sql.execute(
         f"SELECT {rows.PROJECT} FROM projects{where} ORDER BY id LIMIT ? OFFSET ?",
         (*values, page.limit, page.offset),
     ).fetchall()
     total = sql.execute(f"SELECT count(*) FROM projects{where}", values).get
-    return [rows.project(row) for row in found], total
+    return [rows.project(row) for row in project_rows], total
 
 
 def change_project(sql: apsw.Cursor, project: Project, expected_us: int | None = None) -> Project:
@@ -148,10 +148,10 @@ def find_credential(sql: apsw.Cursor, api_key: str) -> Credential | None:
 def get_credential(sql: apsw.Cursor, key: int | str) -> Credential:
     """See DefinitionStore.get_credential."""
     query = f"SELECT {rows.CREDENTIAL} FROM credentials"
-    found = _find(sql, query, key, ("uuid", "api_key"), rows.credential)
-    if found is None:
+    credential = _find(sql, query, key, ("uuid", "api_key"), rows.credential)
+    if credential is None:
         raise no_such("credential", key)
-    return found
+    return credential
 
 
 def list_credentials(
@@ -159,12 +159,12 @@ def list_credentials(
 ) -> tuple[list[Credential], int]:
     """See DefinitionStore.list_credentials."""
     where = "FROM credentials WHERE kind = ? AND id > ?"
-    found = sql.execute(
+    credential_rows = sql.execute(
         f"SELECT {rows.CREDENTIAL} {where} ORDER BY id LIMIT ? OFFSET ?",
         (kind, page.after_id, page.limit, page.offset),
     ).fetchall()
     total = sql.execute(f"SELECT count(*) {where}", (kind, page.after_id)).get
-    return [rows.credential(row) for row in found], total
+    return [rows.credential(row) for row in credential_rows], total
 
 
 def purge_credentials(sql: apsw.Cursor, before_us: int) -> int:
@@ -214,12 +214,12 @@ def recall(
 ) -> list[tuple[str, str, bytes]]:
     """See DefinitionStore.recall."""
     term, keys = ("", ()) if key is None else (" AND key = ?", (key,))
-    found: list[Any] = sql.execute(
+    remembered_rows: list[Any] = sql.execute(
         "SELECT scope, key, value FROM remembered WHERE scope IN"
         f" ({rows.question_marks(len(scopes))}) AND +at_us >= ?{term} ORDER BY scope, key",
         (*scopes, since_us, *keys),
     ).fetchall()
-    return [(scope, key, bytes(value)) for scope, key, value in found]
+    return [(scope, key, bytes(value)) for scope, key, value in remembered_rows]
 
 
 def meta(sql: apsw.Cursor, key: str, value: str | None = None, *, overwrite: bool = False) -> str:

@@ -112,11 +112,11 @@ class RunSelector:
         return first_due_us
 
     def _by_keys(self, keys: Iterable[RunKey]) -> Iterator[ProjectQueue[Key]]:
-        wanted = rows.json_list((it.slot_us, it.job_id, it.trigger_id) for it in keys)
+        wanted = rows.json_list((key.slot_us, key.job_id, key.trigger_id) for key in keys)
         of_project: dict[int, list[Any]] = {}
-        found: list[Any] = self._sql.execute(_WANTED, (self._now_us, wanted)).fetchall()
-        self._load_capacity(found)
-        for row in found:
+        queued_rows: list[Any] = self._sql.execute(_WANTED, (self._now_us, wanted)).fetchall()
+        self._load_capacity(queued_rows)
+        for row in queued_rows:
             of_project.setdefault(row[4], []).append(row)
         for project_id, queued in of_project.items():
             yield ProjectQueue(project_id, queued[0][0], self._taking(project_id, queued))

@@ -94,20 +94,29 @@ def rewind(
     """See RunStore.rewind."""
     after_us = now_us + AHEAD_US
     count = 0
-    found: list[Any] = sql.execute(
+    job_rows: list[Any] = sql.execute(
         "SELECT id, version, next_slot_us FROM jobs WHERE id IN (SELECT value FROM json_each(?))",
-        (rows.json_list(it.job_id for it in rewinds),),
+        (rows.json_list(job_rewind.job_id for job_rewind in rewinds),),
     ).fetchall()
-    current = {job_id: (version, cursor_us) for job_id, version, cursor_us in found}
-    for it in rewinds:
-        if current.get(it.job_id) != (it.version, it.cursor_us):
+    current = {job_id: (version, cursor_us) for job_id, version, cursor_us in job_rows}
+    for job_rewind in rewinds:
+        if current.get(job_rewind.job_id) != (job_rewind.version, job_rewind.cursor_us):
             continue
-        for part in it.kept:
-            sql.execute(_KEEP, (it.job_id, *part))
-        sql.execute(_FORGET, (after_us, it.job_id, it.since_us))
-        sql.execute(_VERSIONS, (after_us, it.job_id, it.since_us))
-        sql.execute(_NEW_VERSION, (it.job_id, it.since_us, it.created_us))
-        sql.execute(_JOB, (it.job_id, it.next_slot_us, it.since_us, now_us, it.created_us))
+        for part in job_rewind.kept:
+            sql.execute(_KEEP, (job_rewind.job_id, *part))
+        sql.execute(_FORGET, (after_us, job_rewind.job_id, job_rewind.since_us))
+        sql.execute(_VERSIONS, (after_us, job_rewind.job_id, job_rewind.since_us))
+        sql.execute(_NEW_VERSION, (job_rewind.job_id, job_rewind.since_us, job_rewind.created_us))
+        sql.execute(
+            _JOB,
+            (
+                job_rewind.job_id,
+                job_rewind.next_slot_us,
+                job_rewind.since_us,
+                now_us,
+                job_rewind.created_us,
+            ),
+        )
         count += 1
     for statement in (_RAN_EARLY, _REQUESTED, _RELEASES):
         sql.execute(statement, (after_us, now_us))

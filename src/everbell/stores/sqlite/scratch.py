@@ -59,11 +59,11 @@ def _is_own(path: Path) -> bool:
 
 def _is_abandoned_copy(path: Path) -> bool:
     """Return whether a file is an Everbell database with a temporary name of an ended process."""
-    if not (found := _OF_1_0.fullmatch(path.name)):
+    if not (name_match := _OF_1_0.fullmatch(path.name)):
         return False
     import psutil  # such files are rare
 
-    if psutil.pid_exists(int(found[1])) or not (_is_own(path) and path.is_file()):
+    if psutil.pid_exists(int(name_match[1])) or not (_is_own(path) and path.is_file()):
         return False
     with path.open("rb") as file:
         header = file.read(72)

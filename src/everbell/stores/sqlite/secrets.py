@@ -45,21 +45,21 @@ def set_secret(sql: apsw.Cursor, secret: Secret, most: int) -> Secret:
 
 def read_secrets(sql: apsw.Cursor, project_id: int, names: Collection[str]) -> list[Secret]:
     """See SecretStore.read_secrets."""
-    found = sql.execute(
+    secret_rows = sql.execute(
         f"SELECT {rows.SECRETS}, sealed FROM secrets WHERE project_id = ?"
         f" AND name IN ({rows.question_marks(len(names))}) ORDER BY name",
         (project_id, *names),
     )
-    return [rows.secret(row) for row in found.fetchall()]
+    return [rows.secret(row) for row in secret_rows.fetchall()]
 
 
 def list_secrets(sql: apsw.Cursor, project_ids: tuple[int, ...] | None) -> list[Secret]:
     """See SecretStore.list_secrets."""
     where = rows.of_projects(project_ids)
-    found = sql.execute(
+    secret_rows = sql.execute(
         f"SELECT {rows.SECRETS} FROM secrets{where} ORDER BY project_id, name", project_ids or ()
     )
-    return [rows.secret(row) for row in found.fetchall()]
+    return [rows.secret(row) for row in secret_rows.fetchall()]
 
 
 def delete_secret(sql: apsw.Cursor, project_id: int, name: str) -> None:
@@ -80,8 +80,10 @@ def keep_action(sql: apsw.Cursor, action: EarlierAction) -> None:
 def earlier_actions(sql: apsw.Cursor, job_id: int) -> list[EarlierAction]:
     """See SecretStore.earlier_actions."""
     query = f"SELECT {rows.EARLIER} FROM earlier_actions WHERE job_id = ? ORDER BY version"
-    found: list[Any] = sql.execute(query, (job_id,)).fetchall()
-    return [EarlierAction(job, version, key, sealed or b"") for job, version, key, sealed in found]
+    action_rows: list[Any] = sql.execute(query, (job_id,)).fetchall()
+    return [
+        EarlierAction(job, version, key, sealed or b"") for job, version, key, sealed in action_rows
+    ]
 
 
 def erase_actions(sql: apsw.Cursor, job_id: int, kept: int = 0) -> None:
@@ -92,8 +94,8 @@ def erase_actions(sql: apsw.Cursor, job_id: int, kept: int = 0) -> None:
 
 def jobs_with_earlier_actions(sql: apsw.Cursor, except_key_id: str) -> list[int]:
     """See SecretStore.jobs_with_earlier_actions."""
-    found: list[Any] = sql.execute(rows.OTHER_KEY.format(key="?"), (except_key_id,)).fetchall()
-    return [row[0] for row in found]
+    job_rows: list[Any] = sql.execute(rows.OTHER_KEY.format(key="?"), (except_key_id,)).fetchall()
+    return [row[0] for row in job_rows]
 
 
 def reseal_action(sql: apsw.Cursor, action: EarlierAction) -> None:

@@ -101,12 +101,12 @@ class SqliteSnapshot:
     def days(self, until_us: int) -> list[int]:
         """See Snapshot."""
         with translated(self._path):
-            found = self._db.execute(
+            day_rows = self._db.execute(
                 f"SELECT DISTINCT slot_us / {DAY_US} FROM runs WHERE slot_us BETWEEN ? AND ?"
                 " ORDER BY 1 DESC LIMIT ?",
                 (0, until_us, DAYS),
             ).fetchall()
-            days: list[Any] = [day for (day,) in found]
+            days: list[Any] = [day for (day,) in day_rows]
             return sorted(days)
 
     def numbers(self) -> Sequences:
@@ -119,18 +119,19 @@ class SqliteSnapshot:
 
     def shapes(self) -> list[Shape]:
         """See Snapshot."""
-        found: list[Shape] = []
+        table_shapes: list[Shape] = []
         for part in PARTS:
             with translated(self._path):
                 columns = self._db.execute(_COLUMNS, (part.table,)).fetchall()
             names = tuple(str(name) for name, _ in columns)
-            found.append(Shape(part, names, tuple(str(kind) for _, kind in columns)))
-        return found
+            table_shapes.append(Shape(part, names, tuple(str(kind) for _, kind in columns)))
+        return table_shapes
 
     def digests(self) -> dict[str, Digest]:
         """See Snapshot."""
         return {
-            one.part.name: reduce(digester(one), self.rows(one), Digest()) for one in self.shapes()
+            shape.part.name: reduce(digester(shape), self.rows(shape), Digest())
+            for shape in self.shapes()
         }
 
     def save(self, path: Path) -> None:

@@ -41,10 +41,10 @@ GROUP_MAX = 64
 def file_identity(path: str) -> tuple[int, int] | None:
     """Return device and inode of the file with this name; None = no such file."""
     try:
-        found = os.stat(path)  # noqa: PTH116 - ten times a second, a Path costs more than the call
+        status = os.stat(path)  # noqa: PTH116 - ten times a second, a Path costs more than the call
     except FileNotFoundError:
         return None
-    return found.st_dev, found.st_ino
+    return status.st_dev, status.st_ino
 
 
 class Transaction:
