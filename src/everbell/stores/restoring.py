@@ -25,7 +25,7 @@ than a table normally uses between two backups. It is far less than ``UNKNOWN_TO
 people type ids, and ``execution.project_uids`` adds the id of a project to a 32-bit user ID."""
 
 NAMED = 20
-"""How many jobs with missed runs are named."""
+"""How many jobs with missed runs ``LATE_JOBS`` returns by name. The others are only counted."""
 
 _BEGUN = (
     "UPDATE runs SET state = 'running' WHERE state = 'claimed' AND job_id IN"
@@ -42,18 +42,28 @@ ACTIVE_JOBS = (
     "SELECT id, name, definition FROM jobs JOIN definitions ON job_id = id"
     f" WHERE id IN (SELECT r.job_id FROM runs r WHERE state IN {rows.ACTIVE_STATES}) ORDER BY id"
 )
+"""The jobs that had a claimed or running run when the backup was made."""
 LATE_JOBS = (
     "SELECT id, name, count(*) OVER () FROM jobs JOIN definitions ON job_id = id"
     " WHERE next_slot_us < {:d} AND enabled AND parked = '' AND quarantined = ''"
     f" ORDER BY id LIMIT {NAMED}"
 )
+"""The first jobs that have missed a run; format it with the current time in microseconds.
+
+The third column is the number of all such jobs.
+"""
 
 
 class Restarts(Record, frozen=True):
-    """The jobs that a node would start in a restored database; each is names by id.
+    """The jobs that a node would start in a restored database.
 
-    ``active`` had a run when the backup was made, and ``makers`` are those among them that made
-    the backup. ``late`` are the first of ``late_count`` jobs that have missed a run since.
+    Each dictionary maps the ids of jobs to their names.
+
+    - ``active``: the jobs that had an active run when the backup was made.
+    - ``makers``: the active jobs that were making this backup. A restore skips them, so that the
+      backup is neither repeated nor caught up.
+    - ``late``: the first ``NAMED`` jobs that have missed a run since the backup.
+    - ``late_count``: how many jobs have missed a run in total.
     """
 
     makers: dict[int, str]
@@ -65,8 +75,9 @@ class Restarts(Record, frozen=True):
 def restarts(active: list[Any], late: Iterable[Any], command: str, noted_id: int = 0) -> Restarts:
     """Build the record from the rows of ACTIVE_JOBS and LATE_JOBS.
 
-    ``noted_id``: the job that the backup names as its maker. Backups of earlier releases and of
-    other programs name none, so there it is any active job whose action matches ``command``.
+    ``noted_id`` is the id of the job that made the backup, if the backup records it. Backups of
+    earlier releases and of other programs don't. In that case ``noted_id`` is 0, and every active
+    job whose action matches the regular expression ``command`` counts as a maker.
     """
 
     def is_maker(job_id: int, name: str, text: str) -> bool:

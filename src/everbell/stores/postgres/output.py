@@ -1,4 +1,8 @@
-"""The output and the input of runs."""
+"""Stores and reads the output of runs, and reads their input.
+
+Output is stored in chunks, one in each row. The column ``start`` is the offset of a chunk's first
+byte in the output of its attempt.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +24,25 @@ _APPEND = (
     " JOIN jobs j ON j.id = a.job {} ON CONFLICT DO NOTHING RETURNING 1)"
     " SELECT count(*) FROM given"
 )
-# Deleting a job waits for this, and then deletes this output too.
+# Locks the row of each job, so a deletion of the job waits, and then deletes this output too.
+# Chunks are left out if another transaction has locked their job, as a deletion does.
 _APPEND_SHARED = _APPEND.format("FOR KEY SHARE OF j SKIP LOCKED")
+# Takes no lock, so it also stores the chunks of jobs that are locked.
 _APPEND_ANYWAY = _APPEND.format("")
 _END = (
     f"SELECT start + octet_length(data) FROM output WHERE {_KEY} AND attempt = $4"
     " ORDER BY start DESC LIMIT 1"
 )
 DELETED_S = 0.2
-"""If a job's row is still locked after this time, it isn't being deleted: store its output."""
-# One chunk more than the limit, which `window` removes.
+"""How long to wait for the deletion of a locked job to finish.
+
+If the job's row is still locked after this time, the job isn't being deleted, so its output is
+stored.
+"""
+# Reads from the chunk that contains the offset ($5). `ahead` is the size of the selected chunks in
+# front of a row. It includes the bytes of the first chunk that are in front of the offset, which
+# don't count for the limit ($6). The extra 1048576 bytes (1 MiB) make up for them, as executors
+# write chunks of at most 64 KiB. `window` then removes the chunks beyond the limit.
 _READ = (
     "SELECT start, stream, at_us, data FROM (SELECT start, stream, at_us, data,"
     " sum(octet_length(data)) OVER (ORDER BY start) - octet_length(data) AS ahead FROM output"
@@ -54,6 +67,8 @@ async def append_output(session: Session, chunks: Sequence[OutputChunk]) -> None
     )
     columns = arrays.columns(values, 8)
     if (await session.fetch_one(_APPEND_SHARED, *columns))[0] < len(chunks):
+        # Some chunks were stored before, or their job is gone or locked. If a locked job is being
+        # deleted, it is gone after the pause, and the second insert leaves out its chunks.
         await session.fetch_one("SELECT pg_sleep($1)", DELETED_S)
         await session.fetch_one(_APPEND_ANYWAY, *columns)
 

@@ -1,7 +1,14 @@
 """The frequent operations on runs: each stores a whole batch with one request.
 
-The statements of a batch share their values, which are JSON lists. The first one checks every item
-by the conditions that ``stores.sqlite`` checks one by one; the others leave out what it refused.
+A *batch* is one transaction. It has a row with a unique id in the table ``batches``, so it is
+stored only once, even if it is sent again. That row also keeps the answer: the last fencing
+``token`` before the batch, the items that were ``refused`` and why, and the claims that were
+``lost`` because their slot already had a row.
+
+The statements of a batch share their values, which are JSON lists. An item's ``place`` is its
+position in its list. The first statement *judges* all items, by the conditions that
+``stores.sqlite`` checks one by one. The other statements leave out the items that it refused.
+``stores.sqlite.claims`` explains decisions, marks and cursors, and ``replay`` explains guards.
 """
 
 from __future__ import annotations
@@ -31,7 +38,7 @@ _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 
 
 def _table(name: str, columns: str) -> str:
-    """Return the rows of a JSON list of lists, as a table."""
+    """Return a subquery that reads the parameter ``name``, a JSON list of lists, as a table."""
     fields = ", ".join(f"value ->> {at} AS {column}" for at, column in enumerate(columns.split()))
     return f"(SELECT {fields} FROM json_each(:{name}))"
 
@@ -43,14 +50,16 @@ class Changed(Exception):
 async def store(
     client: Client, texts: Sequence[str], values: dict[str, Any], *reads: str
 ) -> list[Result]:
-    """Execute statements with named values in one transaction, once, and return the ``reads``.
+    """Execute the statements ``texts`` with named values in one transaction, at most once.
 
+    Return the results of the queries ``reads``, which run after the statements.
     Raises Changed, StoreUnavailable, StoreUnknownOutcome.
     """
     values = values | {"batch": client.new_id()}
     texts = ("INSERT INTO batches (id, token) SELECT :batch, token FROM fence", *texts)
-    # As one text, so that long values are sent once. rqlite's driver counts the names of each
-    # statement, and wants that many values in total.
+    # The statements are sent as one text, so that long values are sent only once. rqlite's driver
+    # counts the parameter names of each statement and expects that many values in total, so unused
+    # values are added as padding.
     count = sum(len(set(_NAME.findall(text))) for text in texts)
     padding = {f"unused{number}": None for number in range(count)}
     queries = [[text, {name: values[name] for name in _NAME.findall(text)}] for text in reads]
@@ -71,6 +80,7 @@ _ALLOWED = (
     "{} NOT IN (SELECT CAST(key AS INTEGER) FROM batches CROSS JOIN json_each(refused)"
     " WHERE batches.id = :batch)"
 )
+# The fencing token of an item; format it with the place of the item.
 _NUMBER = "(SELECT token + 1 FROM batches WHERE id = :batch) + {}"
 _USE_TOKENS = "UPDATE fence SET token = token + :count"
 
@@ -86,6 +96,9 @@ def _refused(text: str) -> dict[int, str]:
 
 # --- decide --------------------------------------------------------------------------------------
 
+# `next` is the new cursor, and `ranged` is the end of the last range of slots among the marks.
+# In claims and marks, `decision` is the place of their decision. `most` is `Claim.max_active`, and
+# `is_new` is false if a mark or an earlier claim of the same decision has the slot.
 _DECISIONS = _table("decisions", "place job version cursor next quarantine ranged")
 _CLAIMS = _table("claims", "place decision job slot cause due most is_new project version")
 _MARKS = _table(
@@ -258,6 +271,8 @@ async def take_queued(
 
 # --- mark_running --------------------------------------------------------------------------------
 
+# Whether a run is still the active attempt that the item `e` refers to; format it with the alias of
+# the run's row. In an item, `number` is the number of the attempt, and `fence` is its token.
 _FENCE = (
     "{0}.slot_us = e.slot AND {0}.job_id = e.job AND {0}.trigger_id = e.trigger"
     " AND {0}.attempt = e.number AND {0}.token = e.fence AND {0}.token > 0"
@@ -339,9 +354,10 @@ _END = (
 
 
 def independent(finishes: Sequence[Finish]) -> Iterator[list[Finish]]:
-    """Split ends into batches in which each run, and the failures of each job, change only once.
+    """Split the ends of attempts into batches whose items don't depend on each other.
 
-    Otherwise a token, or the number of failures in a row, would depend on the order in the batch.
+    In one batch, each run and the failure count of each job change only once. Otherwise a token,
+    or the number of failures in a row, would depend on the order in the batch.
     """
     batch: list[Finish] = []
     counts: dict[int, bool] = {}
@@ -364,7 +380,7 @@ def independent(finishes: Sequence[Finish]) -> Iterator[list[Finish]]:
 async def finish(client: Client, finishes: Sequence[Finish], now_us: int) -> list[Finished | None]:
     """Store the ends of attempts that started and weren't cancelled; return None for others.
 
-    The ends must be ``independent``.
+    ``finishes`` must be one of the batches that ``independent`` yields.
     """
     ends = []
     then = []

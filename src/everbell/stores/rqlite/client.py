@@ -125,7 +125,7 @@ def statement(sql: str, values: Iterable[Any]) -> Statement:
 
 
 class Client:
-    """Connections to a cluster. ``patience_s``: how long to try before a call fails."""
+    """Connections to a cluster. ``patience_s`` is how long to retry before a call fails."""
 
     def __init__(
         self,
@@ -177,9 +177,12 @@ class Client:
         await self._session.close()
 
     async def query(self, statements: Sequence[Statement], *, level: str = "weak") -> list[Result]:
-        """Read. Level ``weak`` may miss the latest changes for a moment after a change of leader;
-        ``strong`` never does, but costs as much as a write. Level ``none`` is like ``weak``, but if
-        too few nodes are running, one answers with what it knows.
+        """Run queries at a read level, and return one result for each.
+
+        - ``weak`` may miss the latest changes for a moment after a change of leader.
+        - ``strong`` never misses a change, but costs as much as a write.
+        - ``none`` is like ``weak``, but if too few nodes are running, one node answers from its
+          own copy of the database.
         """
         try:
             if level == "strong":
@@ -223,7 +226,8 @@ class Client:
             async with self._call("GET", "/status?key=store.leader", timeout=_SHORT) as reply:
                 body = await reply.read()
         except StoreUnavailable as error:
-            # A refusal has no cause, and is an answer: the login may lack the right to /status.
+            # An error without `__cause__` is an HTTP refusal, so the node did answer. The login may
+            # lack the right to read /status.
             if error.__cause__ is not None:
                 self._silent.add(node)
                 self._answering = None
@@ -258,7 +262,8 @@ class Client:
     ) -> list[Result]:
         """Write and read in one transaction; an error undoes all of it.
 
-        It may be executed several times. ``stores``: False if the last statement always fails.
+        The transaction may be executed several times, because it is sent again if a reply is lost.
+        Pass ``stores=False`` if the last statement always fails, so that nothing can be stored.
         Raises StoreUnavailable (nothing was done), StoreUnknownOutcome.
         """
         path = f"/db/request?transaction&timeout={LEADER_S}s"
@@ -300,7 +305,7 @@ class Client:
     async def _call(
         self, method: str, path: str, **options: Any
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Call another function of a node. Raises StoreUnavailable."""
+        """Send one HTTP request to the current node, without retries. Raises StoreUnavailable."""
         url = self._nodes[self._node] + path
         try:
             async with self._session.request(method, url, **options) as reply:
@@ -317,7 +322,7 @@ class Client:
     ) -> list[Result]:
         """Send statements to one node after another until there is a clear reply.
 
-        If the previous call got none, this one doesn't wait either.
+        If the previous call got no clear reply, this call tries each node only once.
         """
         with translated(self.where):
             body = msgspec.json.encode(statements)
@@ -356,9 +361,9 @@ class Client:
         raise StoreUnavailable(message, hint=self._hint)
 
     async def _post_to_leader(self, node: int, path: str, body: bytes) -> list[Result]:
-        """Wait for the reply only until the leader or the node is replaced.
+        """Send a request, and stop waiting for its reply if the leader or the node is replaced.
 
-        A lost machine never answers.
+        A machine that has failed never answers, so the request would wait for its whole time limit.
         """
         leader = self._leader
         answer = asyncio.create_task(self._post(self._nodes[node] + path, body))

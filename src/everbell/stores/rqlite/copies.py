@@ -83,7 +83,10 @@ async def is_empty(client: Client) -> bool:
 
 
 async def last_marks(client: Client) -> Marks | None:
-    """Return numbers of the current database that must not be used again; None = there is none."""
+    """Return the fencing token and the ids up to which a restored database must not reuse any.
+
+    Return None if the cluster has no database.
+    """
     if await is_empty(client):
         return None
     token, *_ = await _numbers(client)
@@ -103,10 +106,11 @@ async def _numbers(client: Client) -> list[int]:
 
 
 async def upload(client: Client, source: Path) -> None:
-    """Replace the database by a file of the current schema, which is changed for that.
+    """Replace the database with ``source``, a file of the current schema. This modifies the file.
 
-    Running nodes continue with it. So jobs get versions, and the assignment an epoch, that these
-    nodes don't know, and the nodes keep their rows. Raises StoreUnavailable, StoreUnknownOutcome.
+    Running nodes continue with the new database, so they keep their rows. The jobs get versions,
+    and the assignment of shards gets an epoch, that these nodes haven't seen.
+    Raises StoreUnavailable, StoreUnknownOutcome.
     """
     nodes = Result()
     if not await is_empty(client):

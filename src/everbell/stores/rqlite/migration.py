@@ -1,7 +1,11 @@
 """A cluster as the source or target of a migration.
 
-rqlite has no locks. Instead, the source is marked only if it is unchanged, and triggers refuse all
-writes while nodes must not use a database: a node that was suspended doesn't read the mark.
+A migration moves all data to another database. Its *mark* is a stored ``Move`` record that says how
+far the migration has come.
+
+rqlite has no locks. Instead, the source is marked as moved only if it is unchanged since it was
+copied. While nodes must not use a database, it is *frozen*: triggers refuse all writes. The mark
+alone isn't enough, because a node that was suspended doesn't read it.
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ from everbell.stores.sqlite.errors import MOVED
 from everbell.stores.sqlite.migration_source import describe, inspect
 from everbell.stores.sqlite.snapshot import SqliteSnapshot, digests_of
 
-# Every change is a batch or a heartbeat.
+# Every change either inserts a row into `batches` or is a heartbeat, so three triggers are enough.
 _TRIGGERS = {
     "frozen_batches": "INSERT ON batches",
     "frozen_new_nodes": "INSERT ON nodes",
@@ -52,7 +56,7 @@ _MARK_IS_NOT = f"{GUARD}coalesce(({moved.READ_MARK}), '') NOT IN (?, ?)"
 
 
 class _Side:
-    """A cluster, and a ``directory`` for temporary files. It closes the client."""
+    """What source and target share. ``directory`` is for temporary files. It closes the client."""
 
     def __init__(self, client: Client, where: str, directory: Path) -> None:
         self._client = client

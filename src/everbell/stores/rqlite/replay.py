@@ -1,10 +1,15 @@
 """Runs the operations of the SQLite store on rqlite, which has no interactive transactions.
 
-An operation is a function of a cursor. It runs until it needs a result that isn't known yet. Then
-it is stopped, the result is fetched, and it runs again from its beginning with all known results.
-Results of reads after writes come from a transaction that is always undone. At the end, one
-transaction contains all writes and, for each read, a guard: it fails if the read would give another
-answer now. Then nothing is stored, and everything starts again.
+An *operation* is a function that takes a cursor. It runs until it needs a result that isn't known
+yet. Then it is stopped, the result is fetched, and the operation is *replayed*: it runs again from
+its beginning with all known results. A read that follows a write gets its result from a transaction
+that repeats the writes and is always rolled back.
+
+At the end, one transaction (a *batch*) contains all writes and a *guard* for each read. A guard is
+a statement that fails if the read would return something else by then. If a guard fails, nothing is
+stored, and the operation starts again without any known results.
+
+``Client.query`` explains the read levels ``none``, ``weak`` and ``strong``.
 """
 
 from __future__ import annotations
@@ -27,6 +32,7 @@ TRIES = 100
 GUARD = "INSERT INTO guard SELECT 0 WHERE "
 """Fails the transaction if the condition after it is true; see ``schema``."""
 UNDO: Statement = [GUARD + "1"]
+"""Always fails, so it rolls back the transaction that it ends."""
 NEW_BATCH = "INSERT INTO batches (id) VALUES (?)"
 SENT_BEFORE = "batches.id"
 """Part of the error if a batch was stored at an earlier attempt whose reply was lost."""
@@ -38,7 +44,7 @@ class _Pending(BaseException):
 
 
 class _Step:
-    """A statement of an operation. ``guards``: conditions on which its result depends."""
+    """One statement of an operation. Its ``guards`` fail if its result is no longer the same."""
 
     __slots__ = ("error", "guards", "is_write", "result", "sql", "statement")
 
@@ -88,7 +94,7 @@ class Recording:
         return self
 
     def cursor(self) -> Recording:
-        """Return another cursor: results are independent anyway."""
+        """Return this recording as another cursor; each result has its own ``Rows`` anyway."""
         return self
 
     def rewind(self) -> None:
@@ -100,7 +106,10 @@ class Recording:
         return any(step.is_write for step in self.steps)
 
     def parts(self, last: _Step | None = None) -> list[tuple[Statement, _Step | None]]:
-        """Return the writes with their steps, and the guards, in order; and ``last``, if given."""
+        """Return the statements of a transaction in order: the writes, the guards and ``last``.
+
+        Each statement comes with its step. A guard comes with None.
+        """
         parts: list[tuple[Statement, _Step | None]] = []
         for step in self.steps:
             parts += [(step.statement, step)] if step.is_write or step is last else []
@@ -108,9 +117,11 @@ class Recording:
         return parts
 
     def fail(self, step: _Step | None, error: str) -> None:
-        """Let the operation continue at a write that fails; or start again if a guard failed.
+        """Prepare the next replay after a statement has failed.
 
-        Raises SQLError for other errors.
+        If a guard failed (``step`` is None), forget all steps. If a write violated a constraint,
+        forget the later steps; the replay raises ConstraintError at that write. Raises SQLError for
+        other errors.
         """
         if step is None:
             self.steps.clear()

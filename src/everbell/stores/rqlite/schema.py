@@ -1,4 +1,10 @@
-"""Creates and updates the tables in a cluster: those of SQLite's store, and three more."""
+"""Creates and updates the tables in a cluster: those of SQLite's store, and three more.
+
+- ``guard`` stays empty. Inserting 0 violates its check, which is how ``replay.GUARD`` fails a
+  transaction.
+- ``batches`` has the ids of recent transactions, so that none is stored twice (see ``batches``).
+- ``changes`` has the number that ``change_counter`` returns.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +17,7 @@ from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.connection import APPLICATION_ID, migrations
 
 BATCHES_KEPT = 50_000
-"""How many batches are remembered. One is sent again for a few seconds, if its reply was lost."""
+"""How many batches are remembered. A batch whose reply was lost is resent for a few seconds."""
 OWN_TABLES = ("guard", "batches", "changes")
 OWN = f"""
 CREATE TABLE IF NOT EXISTS guard (ok INTEGER CONSTRAINT guard CHECK (ok)) STRICT;

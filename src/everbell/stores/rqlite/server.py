@@ -36,7 +36,7 @@ READY_S = 0.1
 RESTART_MIN_S = 0.5
 RESTART_MAX_S = 10.0
 LOG_BYTES = 8_388_608
-"""Maximum size of rqlite's log; then it starts again."""
+"""If rqlite's log is larger than this when rqlite is started, the log is emptied."""
 WAIT_LOG_S = 15.0
 """How often to log that the cluster isn't complete yet."""
 START_TRIES = 3
@@ -104,7 +104,7 @@ class Server:
         self._watcher = asyncio.get_running_loop().create_task(self._watch(program))
 
     async def _take_directory(self) -> None:
-        """Lock the directory. rqlite inherits the lock: it also holds while only that is running.
+        """Lock the directory. rqlite inherits the lock, so the lock lasts until both have ended.
 
         A second rqlite in a directory would wait forever, without a message.
         """
@@ -289,7 +289,7 @@ async def _check_version(program: str) -> versions.Version:
 
 
 def _die_with_parent() -> Callable[[], None]:
-    """Return what the new process calls first, so that it stops if this one is killed."""
+    """Return a function for the child to call first, so that it stops if its parent is killed."""
     libc = ctypes.CDLL(None)
     if not hasattr(libc, "prctl"):
         return lambda: None

@@ -40,6 +40,9 @@ class RqliteStore(SqlStore):
 
     Any number of processes on any machines may use a cluster, through any of its nodes. Frequent
     operations are one request each; the others run as on SQLite (``replay``).
+
+    Ordinary writes increase ``change_counter``, which wakes the nodes. Writes through
+    ``_uncounted`` don't. Reads through ``_strong`` never miss a change (``Client.query``).
     """
 
     unseen_s = 0.0
@@ -64,9 +67,9 @@ class RqliteStore(SqlStore):
     ) -> RqliteStore:
         """Check the database of a cluster and update its schema; with ``create``, create tables.
 
-        ``has_members``: each node has its own rqlite, with the node's name. The store closes the
-        client. Raises DatabaseMissing, ConfigError, StoreUnavailable, StoreCorrupt, and without
-        ``upgrade``, DatabaseOutdated.
+        ``has_members`` means that each Everbell node runs its own rqlite node (a *member*), which
+        has the same name. The store closes the client. Raises DatabaseMissing, ConfigError,
+        StoreUnavailable, StoreCorrupt, and without ``upgrade``, DatabaseOutdated.
         """
         try:
             await prepare(client, create=create, upgrade=upgrade)
@@ -146,7 +149,8 @@ class RqliteStore(SqlStore):
     async def _finish_one(self, it: Finish, now_us: int) -> list[Finished]:
         return await self._uncounted.call(lambda sql: ledger.finish_singly(sql, [it], now_us))
 
-    # These decide without writing, or shouldn't wake the nodes.
+    # The following operations either decide something without a write, so no guard would notice an
+    # outdated read, or they write something that shouldn't wake the nodes.
 
     async def still_claimed(self, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
         """See RunStore."""
