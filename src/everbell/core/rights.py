@@ -2,6 +2,13 @@
 
 A follower is a job that ``then`` starts after another job. Each entry of ``then`` is a link, and a
 chain is a job with all jobs that its links lead to.
+
+The rule: a follower receives the output of the job before it. So to control a job, such as to
+change it, a user needs the highest rights that any job in its chain takes.
+
+Each link has a limit, ``link_rights``: a follower that takes more rights doesn't start. A job's
+``then_rights`` stores these limits by follower name. They are the rights of the user who decided
+what the follower receives. A link without an entry has no limit (``Rights.ANY_USER``).
 """
 
 from __future__ import annotations
@@ -41,6 +48,7 @@ class Chains:
         self._store = store
         self._project_id = project_id
         self._found: dict[str, Definition | None] = {}
+        # The new definition of each edited job, by id; None = the edits delete the job.
         self._edited: dict[int, Definition | None] = {}
         self._lookups = 0
         for before, after in edits:
@@ -50,7 +58,11 @@ class Chains:
                 self._found[after.name] = after
 
     async def rights(self, definition: Definition, *, awaits: bool = True) -> Rights:
-        """Return the rights that it takes to control a job, as ``rights_for`` does."""
+        """Return the rights that it takes to control a job, as ``rights_for`` does.
+
+        ``awaits``: a follower that doesn't exist yet counts as a command (``Rights.EXEC``), if
+        ``then_rights`` shows that the author of the link could create one. False = it is ignored.
+        """
         return rights_for(definition, await self.followers(definition), awaits=awaits)
 
     async def followers(self, definition: Definition) -> Followers:
@@ -64,6 +76,8 @@ class Chains:
                 self._found[name] = await self._find(name)
             reached[name] = follower = self._found[name]
             if follower is not None:
+                # ``Rights.ORDINARY`` is 0, so it is false. A link with that limit can't raise the
+                # rights that the chain takes, so its follower isn't read.
                 names += [link.job for link in follower.then if link_rights(follower, link.job)]
         return reached
 
@@ -85,8 +99,11 @@ class Chains:
     async def _find(self, name: str) -> Definition | None:
         self._lookups += 1
         job = await find_job(self._store, self._project_id, name)
+        # The last condition means that the edits delete the job. The default ``job`` only keeps a
+        # job without an edit from giving None too.
         if job is not None and job.name == name and self._edited.get(job.id, job) is None:
-            # Without this job, its name may be the id of another one.
+            # A link can also name a job by id or uuid. Once the job named "12" is deleted, a link
+            # to "12" leads to the job with the id 12.
             job = await find_job(self._store, self._project_id, name, by_name=False)
         # A renamed job is found under its old name, because links get the new one.
         return None if job is None else self._edited.get(job.id, job.definition)

@@ -1,7 +1,12 @@
 """Notes which limits keep this node from starting runs, so that any process can name them.
 
 A *lane* has the runs of one project that call the same destination or function. A lane is *blocked*
-while a limit has no room for its next run.
+while a limit has no room for its next run. A ``Wait`` names that limit, such as the number of
+workers or the node's maximum memory.
+
+A lane's ``number`` is a hash of what its runs call, or ``ALERTS`` for messages to people. Two
+wildcards let one ``Lane`` stand for many: the number ``ANY_LANE`` and the project ``ANY_PROJECT``.
+``with_wider_lanes`` returns a lane, followed by the wildcard lanes that include it.
 """
 
 from __future__ import annotations
@@ -39,7 +44,10 @@ class _Seen(NamedTuple):
 
 
 class BlockedLanes:
-    """The blocked lanes of one node. ``overload`` returns the load that stops its claims."""
+    """The blocked lanes of one node.
+
+    ``overload`` returns the limit on memory or CPU that stops the node's claims; None = none does.
+    """
 
     def __init__(
         self, clock: Clock, store: Store, inflight: InFlight, overload: Callable[[], Wait | None]
@@ -88,7 +96,8 @@ class BlockedLanes:
         """Return the lanes that are blocked now, each with the limit that blocks it."""
         ready = self._inflight.ready
         capacity = ready.admission.capacity
-        # The search of the queue passes over full lanes, so this node may have none of their runs.
+        # ``ready.blocked`` only knows lanes whose runs this node has claimed. The node claims no
+        # runs of a full lane from the database's queue, so ``full_lanes`` adds those lanes.
         blocked = capacity.full_lanes() | ready.blocked()
         busy_projects = {attempt.run.project_id for attempt in self._inflight.running.values()}
         for kind_lane in _KINDS:

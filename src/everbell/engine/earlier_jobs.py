@@ -1,7 +1,11 @@
-"""Knows which jobs are from before version 1.0, whose processes end in another way.
+"""Knows which jobs are from before version 1.0, which have another default for ``leftovers``.
 
-The database stores the id of the last such job. The jobs themselves have no mark, because older
-nodes couldn't read it, and applying the files of these jobs would remove it.
+*Leftovers* are the processes that a job's program leaves running when it exits. The default is
+``wait``: the node waits while they work, and then stops them. For earlier jobs it is
+``stop_group``: the node kills those in the program's process group, and leaves daemons running.
+
+The database stores the id of the last earlier job. The jobs themselves have no mark, because
+older nodes couldn't read it, and applying the files of these jobs would remove it.
 """
 
 from __future__ import annotations

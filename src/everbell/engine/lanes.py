@@ -2,7 +2,11 @@
 
 A *lane* has the runs of one project that call the same destination or function. A run is *admitted*
 when all limits have room for its next step, which is its check or its action. The *permit* is the
-room that this step has taken.
+room that this step has taken. A *check* is an optional action that runs first: if it finds nothing
+to do, the run is skipped.
+
+There are two queues. The *database's queue* has the runs that no node has claimed. The *local
+queue*, ``WorkerQueue``, has the due runs that this node has claimed and not yet admitted.
 """
 
 from __future__ import annotations
@@ -96,7 +100,7 @@ class WorkerQueue:
         self._timer_at_s = math.inf
 
     def add(self, local: LocalRun) -> None:
-        """Queue a run in its lane."""
+        """Add a run to its lane in the local queue."""
         runs = self._lanes.get(local.lane)
         if runs is None:
             self._lanes[local.lane] = deque((local,))
@@ -175,7 +179,11 @@ class WorkerQueue:
         return sum(len(self._lanes.get(lane, ())) for lane in lanes)
 
     def why_crowded(self, lane: Lane) -> Wait | None:
-        """Return why the runs of a lane are left to other nodes; None = they aren't."""
+        """Return why the runs of a lane are left to other nodes; None = they aren't.
+
+        If no limit blocks a crowded lane right now, return the general cause ``Wait.NODE``: the
+        runs wait for "a node that has room".
+        """
         if lane not in self.crowded:
             return None
         return self._wait_of(self.crowded[lane], self._clock.monotonic()) or Wait.NODE
@@ -188,22 +196,31 @@ class WorkerQueue:
     def room(self, queue_space: int = 1 << 30) -> Capacity:
         """Return the capacity for runs that would start soon: what is free, and a little more.
 
-        Only that addition needs ``queue_space``: a run that starts at once is never in the queue.
+        The node claims runs from the database's queue with this copy of its capacity.
+
+        ``queue_space`` is how many more runs may wait on this node. It limits only the extra runs
+        (the prefetch), because a run that gets a free worker or connection doesn't wait.
         """
         now_s = self._clock.monotonic()
+        # Recent calls and answers decide who gets reserved connections, so forget the old ones.
         self.admission.capacity.recent.expire(now_s)
         capacity = self.admission.capacity.copy()
-        # Half of the space is for each kind of run. More runs of a crowded kind would only return.
+        # Half of the space is for runs that need a worker, half for those that need a connection.
+        # A kind with a crowded lane gets no prefetch: the extra runs would only wait here, and then
+        # go back to the database.
         prefetch_max = max(queue_space // 2, 0)
         if not any(lane.needs_worker for lane in self.crowded):
             capacity.free_workers += min(capacity.workers // PREFETCH_DIVISOR, prefetch_max)
         if all(lane.needs_worker for lane in self.crowded):
             capacity.free_connections += min(capacity.connections // PREFETCH_DIVISOR, prefetch_max)
+        # ``Capacity`` doesn't know all limits, such as threads, rate limits and breakers. So cap
+        # (``ration``) each waiting lane at the number of runs that those limits let start soon.
         for lane, steps in self._waiting_steps().items():
             startable = self.admission.startable_soon(steps, now_s)
             if startable is not None:
                 capacity.ration(lane, startable)
-        # Runs that can't start soon leave the places to other lanes.
+        # Subtract (``take``) the runs in the local queue, but only as many as have room
+        # (``fitting``). Runs that can't start soon leave the places to other lanes.
         for lane, runs in self._lanes.items():
             capacity.take(lane, capacity.fitting(lane, len(runs)))
         return capacity
@@ -211,8 +228,9 @@ class WorkerQueue:
     def late(self, now_us: int) -> list[LocalRun]:
         """Return the runs that another node should start, and mark their lanes as ``crowded``.
 
-        Call this regularly. A run whose check is done stays: its check might use up the rate limit
-        each time.
+        Call this regularly. A run whose check is done stays on this node. If it went back, the
+        next claim would repeat the check. Each repeat might use the request that the rate limit
+        allows, so that the action never starts.
         """
 
         def has_waited_long(local: LocalRun) -> bool:
@@ -238,8 +256,8 @@ class WorkerQueue:
     def clear_crowded(self, room: Capacity, served: set[Lane]) -> None:
         """Stop treating lanes as crowded if the database has no more runs for them.
 
-        The node has searched the queue with ``room``, and got runs of the lanes in ``served``. Any
-        other lane that had room is no longer crowded.
+        The node has searched the database's queue with ``room``, and got runs of the lanes in
+        ``served``. Any other lane that had room is no longer crowded.
         """
         for lane in list(self.crowded):
             if lane not in served and room.waits_for(lane) is None:

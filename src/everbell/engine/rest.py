@@ -23,7 +23,8 @@ AWAKE_S = 1.0
 EARLY_US = 2 * US
 """A rest ends this long before there is work: longer than a tick and the time to claim ahead."""
 TICK_S = 0.9
-"""How often a resting node compares its clocks, to notice a step or a resume within a second."""
+"""How often a resting node compares its own time (``NodeClock``) with the machine's clock. So it
+notices within a second that the machine's clock was set, or that the machine was suspended."""
 LONGEST_US = 600 * US
 """How far ahead a node searches for work before a rest, and so the limit of one rest."""
 
@@ -56,8 +57,12 @@ class Rest(Service):
         self._is_working = is_working
         self._polling = polling
         self._is_alone = False
+        # ``interrupt`` asks the rest to end: ``_interrupted`` wakes the loop in ``step``, and
+        # ``_is_over`` makes that loop stop.
         self._interrupted = Wakeup(clock)
         self._is_over = False
+        # Other loops wait for this event in ``ended()``. ``step`` sets it when the rest has ended,
+        # for any reason. None = the node is awake.
         self._ended: asyncio.Event | None = None
 
     @property
@@ -111,9 +116,10 @@ class Rest(Service):
         return AWAKE_S
 
     def _is_idle(self) -> bool:
-        is_steady = not self.clock.difference()
+        # ``difference`` describes how the machine's clock differs from the node's time; "" = none.
+        clocks_agree = not self.clock.difference()
         has_no_runs = self._run_loop.claims.is_settled()
-        return self._is_alone and is_steady and has_no_runs and self._is_working()
+        return self._is_alone and clocks_agree and has_no_runs and self._is_working()
 
     async def _next_work_us(self) -> int:
         """Return when the next run is due or a hold ends; 0 = something needs polls now."""

@@ -2,7 +2,11 @@
 
 An alert is a job that sends messages about the events of other jobs. It groups events into periods.
 A period has at most two messages: one for its first event, sent at once, and a summary of the other
-events at its end. A quiet period has only the summary.
+events at its end. A quiet period has only the summary. The runs that send the two messages have the
+trigger ids ``FIRST`` and ``REST`` (the rest of the events).
+
+Nodes agree through ``store.remember``, where the first write of a key wins. It returns None if it
+has stored the value. Otherwise it returns the value that was stored earlier, and keeps that one.
 """
 
 from __future__ import annotations
@@ -83,6 +87,7 @@ async def _previous_turn(store: Store, run: Run) -> list[Run]:
     if not is_later(run.key):
         return await runs_before(store, run, 1)
     where = RunFilter(job_id=run.key.job_id, triggers=("manual",), future=None)
+    # ``RESULTS`` limits how many earlier manual runs are read.
     return [
         other
         for other in await store.list_runs(where, RESULTS, run.key)
@@ -112,6 +117,7 @@ async def messages(
     definition = alert.definition
     assert isinstance(definition.action, NotifyAction)
     is_urgent = await _is_urgent(store, alert, definition.action, event, clock.now_us())
+    # Usually one pass. It repeats with the next period if the summary was closed without the event.
     while True:
         period = await _period(store, alert, definition.action, clock.now_us())
         if not period.is_quiet and urgent_per_hour(definition.action):
@@ -124,6 +130,8 @@ async def messages(
         scope = scope_of(RunKey(period.start_us, alert.id))
         event = await _in_order(store, alert, period, event, clock.now_us())
         await store.remember(scope, name_of(event), encode_event(event), clock.now_us())
+        # The summary is due ``MARGIN_US`` after the period's end at the earliest. Only half of that
+        # counts as safely in time, because the clock of the node that sends it may be ahead.
         if clock.now_us() < period.end_us + MARGIN_US // 2:
             break
         # The period ended meanwhile. If its summary is without this event, the next one reports it.
@@ -163,8 +171,8 @@ async def _in_order(
 ) -> AlertEvent:
     """Return the event with a time after that of its job's first event in the period.
 
-    The first event may have been sent already. Every release assumes that the earliest event of a
-    run is the one that was sent at once.
+    The first event may have been sent already. Every version of Everbell assumes that the earliest
+    event of a run is the one that was sent at once (``first_of``).
     """
     scope = topic("first", alert.id, period.start_us)
     encoded_us = str(event.at_us).encode()
@@ -219,7 +227,10 @@ async def _is_urgent(
 ) -> bool:
     """Remember an event; return whether it is a failure of a job that has worked for an hour.
 
-    So a job that keeps failing and recovering can't use up the reserved messages.
+    A part of the alert's ``per_hour`` messages is reserved for such failures (``urgent_per_hour``).
+    The hour keeps a job that fails and recovers again and again from using up that part.
+
+    Only the events in ``TURNS`` count: ``failure``, ``parked`` and ``recovered``.
     """
     if not urgent_per_hour(action) or event.on not in TURNS:
         return False

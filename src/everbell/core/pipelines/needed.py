@@ -3,6 +3,20 @@
 A need is the state of the slot that a run waits for, in one of the jobs that ``needs`` names. A
 job's cursor is its ``next_slot_us``, the first slot that no node has decided. A range is one row of
 the ledger that stands for several slots. A job with ``on_each`` has a copy for each machine.
+
+``needs_of`` (one run) and ``read_needs`` (many) work through these steps:
+
+1. ``_read`` makes a question of each name in ``needs``.
+2. ``_answer`` loads the named jobs and their rows. It calls ``_counting`` for a plain job,
+   ``_of_copy`` for each copy, and ``_absent`` if neither gives a need.
+3. ``_counting`` calls ``_need`` to choose the slot, and moves on if a later slot has replaced it.
+4. ``_of_slot`` turns the runs of the chosen slot into a ``Need``.
+
+``read_slots`` calls ``_need`` directly. ``needing`` looks the other way: which jobs need this one.
+
+There are two kinds of replacement. Under the misfire policy ``latest``, a later slot runs in place
+of a missed one (``replaced_until_us``). And with ``run-instead``, a person skips a slot and runs
+its work at another time (``with_replacements`` adds those runs).
 """
 
 from __future__ import annotations
@@ -50,7 +64,9 @@ async def needs_of(store: Store, job: Job, key: RunKey) -> list[Need]:
 async def read_needs(store: Store, runs: Sequence[tuple[Job, RunKey]]) -> list[list[Need]]:
     """Return what each run needs, usually with two queries for all. Raises StoreError."""
     answers = await _read(store, runs)
-    # A node also claims a run to let it give up. That one isn't running: it still waits.
+    # A needed run may have needs too. When its time to wait is over, a node claims it even if they
+    # are unmet, only to fail it ("gave up waiting"). A claimed run normally counts as running, so
+    # read the needs of such runs, and report those that still wait as queued.
     claimed = {
         need.run.key for needs in answers for need in needs if need.run and _may_give_up(need.run)
     }
@@ -145,6 +161,8 @@ async def _answer(store: Store, questions: list[_Question]) -> dict[_Question, l
 async def _counting(store: Store, job: Job, runs: list[Run], at_us: int) -> Need:
     """Return the slot that counts: the latest up to ``at_us``, or the one that replaced it."""
     need = await _need(store, job, runs, at_us)
+    # If the slot was missed under the policy ``latest``, ``later_us`` is when that was recorded,
+    # and else 0. The latest slot up to then replaces it, but may have been missed too, so repeat.
     while need.run and (later_us := replaced_until_us(need.run, job.definition) or 0) > at_us:
         at_us, [runs] = later_us, await store.slot_runs([(job.id, later_us)])
         if (slot_us := latest_slot(runs)) is not None and slot_us > (need.slot_us or 0):
@@ -228,10 +246,13 @@ async def _true_slot_us(store: Store, job: Job, runs: list[Run], at_us: int) -> 
         slot_us = max(slot_us or 0, last_us or 0)
     if slot_us is not None and job.updated_us <= slot_us:
         return slot_us
+    # The job has no row, or has changed since that slot. Its schedule may have a later slot.
     later_us = _scheduled_us(job, at_us)
     if later_us is None or later_us <= (slot_us or 0):
         return slot_us
     # Only a backfill runs slots that were never planned, and it follows the current schedule.
+    # A planned run has an empty ``trigger_id``. If all runs of the slot have one, they are
+    # backfills or their retries, so the slot was never planned.
     own = _own_runs(runs, slot_us)
     if later_us <= job.created_us or (own and all(run.key.trigger_id for run in own)):
         return later_us

@@ -26,6 +26,7 @@ output. Further lines are hidden where they are a whole line."""
 PATH_MIN = 6
 """A shorter path of a secret URL, such as /api, is not hidden."""
 TOKENS_MAX = 16
+"""How many tokens (``_TOKEN``) of one URL are hidden separately. The last ones are chosen."""
 PART_MIN = 6
 PART_MAX = 1024
 """A text that was cut may end with the beginning of a secret. That beginning is hidden if it has
@@ -71,7 +72,11 @@ def _encoded_forms(value: str) -> set[str]:
         return forms
     encoded = quote(value, safe="")
     # The HTTP client decodes some of the characters that were encoded for it.
+    # The dashes keep a "." or ".." at either end of the value from being resolved as a path
+    # segment. ``[2:-1]`` removes the "/-" and the "-" again.
     sent = URL(f"http://host/-{quote(value, safe=IN_PATH)}-?{encoded}")
+    # Encoding never shortens a value. A shorter form has lost a part, as the path "a/../b" does,
+    # and hiding the remainder could hide ordinary text.
     echoed = {
         form
         for form in (value, sent.raw_path[2:-1], sent.raw_query_string)
@@ -96,10 +101,13 @@ class Redaction:
     """
 
     def __init__(self, values: Iterable[str], urls: Iterable[str] = ()) -> None:
+        # The beginning of each one-line value, to recognize it at the end of a text that was cut.
         self._starts: list[bytes] = []
         texts = {value.strip() for value in values}
         texts |= {part for url in (*texts, *urls) for part in _secret_parts(url)}
         forms: set[str] = set()
+        # Of values with several lines: the first and last lines, and the lines between them. Only
+        # the inner lines count for ``LINES_MAX``.
         outer_lines: set[str] = set()
         inner_lines: set[str] = set()
         for value in texts:
@@ -111,10 +119,12 @@ class Redaction:
             else:
                 forms.add(value)
                 self._starts.append(value.encode()[:PART_MAX])
-        ordered = sorted(inner_lines, key=lambda line: (-len(line), line))
-        forms.update(outer_lines, ordered[:LINES_MAX])
-        self._lines = {line.encode() for line in ordered[LINES_MAX:]}
-        # The longest first: one secret may be part of another.
+        longest_first = sorted(inner_lines, key=lambda line: (-len(line), line))
+        forms.update(outer_lines, longest_first[:LINES_MAX])
+        # These are hidden only where they are a whole line of the output.
+        self._lines = {line.encode() for line in longest_first[LINES_MAX:]}
+        # These are hidden wherever they appear. The longest first, because one secret may be part
+        # of another.
         self._forms = sorted((form.encode() for form in forms), key=len, reverse=True)
         self.longest = max((len(form) for form in self._forms), default=0)
 
