@@ -31,8 +31,9 @@ class Attached(NamedTuple):
 class Link:
     """Uses the node of this process. A process without a node opens the database for each call.
 
-    ``wait_for_node`` blocks while a node is starting. It raises ConflictError if this process has
-    no node, and must not do without one.
+    ``wait_for_node`` blocks while a node is starting. It raises ConflictError if the node was never
+    started, has stopped, has failed, or takes too long to start. It raises no error in a process
+    that is not meant to run a node, such as a web server's master or a helper.
     """
 
     def __init__(
@@ -52,7 +53,10 @@ class Link:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether the test kit runs the program."""
+        """Whether the test kit runs the program, on a loop that stands still between calls.
+
+        The application then starts no node of its own.
+        """
         return self.node is not None and self.node.drive is not None
 
     @contextlib.asynccontextmanager

@@ -24,6 +24,10 @@ from everbell.core.libraries import loaded_module
 
 FORCE = "to run jobs here, call start_background(force=True)"
 RELOADER = "it only restarts Flask when the code changes, and its child runs them"
+"""Why Flask's reloader runs no jobs; "them" is the jobs.
+
+``background.py`` logs this text after "NAME runs no jobs in process PID: ".
+"""
 _SPAWNING_SERVERS = {"granian", "hypercorn", "uvicorn"}
 """Their workers are processes of ``multiprocessing``."""
 _FLASK_COMMANDS = {"db", "routes", "shell"}
@@ -35,8 +39,8 @@ Start = Callable[[], None]
 class Process(NamedTuple):
     """What a process is. An ``unknown`` one is a node, unless it forks at once, as masters do.
 
-    ``why`` a ``helper`` runs no jobs, and how to change that. ``in_workers`` makes each worker of
-    a ``master`` call a function.
+    For a ``helper``, ``why`` explains why it runs no jobs, and how to change that. For a
+    ``master``, ``in_workers`` makes each of its workers call a function.
     """
 
     role: Literal["worker", "master", "helper", "unknown"]
@@ -110,14 +114,19 @@ def _gunicorn_master() -> Process:
     if not hasattr(worker, "load_wsgi"):
         line = "def post_worker_init(worker): app.start_background(force=True)"
         return Process("helper", f"it is gunicorn's master; add `{line}` to gunicorn.conf.py")
-    # At the fork, gevent hasn't patched the worker yet. A hook in the settings is lost at SIGHUP.
+    # Start the node after the worker's `load_wsgi`. Two alternatives don't work:
+    # - Starting at the fork is too early, because gevent hasn't patched the worker yet.
+    # - A hook that we add to gunicorn's settings is lost at SIGHUP.
     return Process("master", in_workers=lambda start: _chain(worker, "load_wsgi", start))
 
 
 def _after_uwsgi_fork(start: Start) -> None:
     uwsgi = _uwsgi()
+    # Importing `uwsgidecorators` overwrites the three hooks below. Import it before we add our
+    # hook, unless one of the three is set: then it is imported already, or it would overwrite a
+    # hook of the application. The import fails if uWSGI has no master process.
     if uwsgi.masterpid() and not {"post_fork_hook", "spooler", "mule_msg_hook"} & set(vars(uwsgi)):
-        with contextlib.suppress(ImportError):  # a later import would replace the hook
+        with contextlib.suppress(ImportError):  # a later import would replace our hook
             importlib.import_module("uwsgidecorators")
     _chain(uwsgi, "post_fork_hook", lambda: start() if uwsgi.worker_id() else None)
 

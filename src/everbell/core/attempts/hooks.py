@@ -69,11 +69,19 @@ class _Around:
         self.result: Any = None
 
     def __enter__(self) -> _Around:
+        # Run the hook up to its `yield`. If the hook ends without one, the loop's body is skipped.
         for _ in self._steps:
             return self
         raise self._misuse()
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        """Resume the hook at its ``yield``, with the function's result or error.
+
+        Normally the hook then ends, which raises the StopIteration that is suppressed here. The
+        function's error continues to the caller even if the hook catches it, unless the hook
+        raises another error.
+        """
+        # Failure only carries the result of a failed call. The hook receives the actual error.
         if isinstance(error, Failure):
             error = error.__cause__ or error
         trace = None if error is None else error.__traceback__
@@ -83,7 +91,7 @@ class _Around:
                     self._steps.send(self.result)
                 else:
                     self._steps.throw(error)
-                raise self._misuse()
+                raise self._misuse()  # only reached if the hook yields a second time
         except BaseException as raised:
             if raised is not error:
                 raise

@@ -1,4 +1,9 @@
-"""Passes rows to PostgreSQL as arrays, one for each column."""
+"""Passes rows to PostgreSQL as arrays, one for each column.
+
+Two names come from ``stores.rows``. ``RUN`` is the column names of a run, as one string with
+commas. ``run_values`` returns the values of one run in that order, whereas ``runs_values`` in this
+module returns the arrays for many runs.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +17,16 @@ from everbell.stores.rows import RUN, key_of, run_values
 
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"'})
 _RUN = RUN.split(", ")
+"""The column names of ``RUN`` as a list."""
 _KINDS = dict.fromkeys(_RUN, "bigint")
 _KINDS |= dict.fromkeys(
     ("trigger_id", "state", "cause", "reason", "node", "error", "parent", "waited_for"), "text"
 )
 _KINDS |= dict.fromkeys(("truncated", "cancel_requested"), "boolean")
 RUN_OF = ", ".join(f"r.{name}" for name in _RUN)
+"""The columns of a run in the table with the alias ``r``: ``r.slot_us, r.job_id, ...``."""
 RUN_IN = ", ".join(f"(run).{name}" for name in _RUN)
-"""The columns of a row that a function returns as ``run``."""
+"""The columns of a row that a function returns as ``run``: ``(run).slot_us, ...``."""
 BY_KEY = (
     "r.slot_us = ANY (ARRAY[a.slot]) AND r.job_id = ANY (ARRAY[a.job]) AND r.trigger_id = a.trigger"
 )
@@ -29,11 +36,16 @@ Written so that the planner can only look up each row by its key. With plain equ
 the whole index for each row, if statistics are from a time when the table was nearly empty.
 """
 BY_FENCE = f"{BY_KEY} AND r.attempt = a.attempt AND r.token = a.token"
+"""Like ``BY_KEY``, but matches the whole fence of a run: its key, attempt and token.
+
+The token is a number that only increases for a job. A takeover gets a larger token, so a late
+write for the attempt that was taken over matches no row.
+"""
 LOWEST = (-(2**63), 0, "")
 """Sorts before the key of every run."""
 _NUMBERED = enumerate(_KINDS.values(), 1)
 RUNS_GIVEN = f"unnest({', '.join(f'${number}::{kind}[]' for number, kind in _NUMBERED)})"
-"""Rows in the format of ``runs_values``."""
+"""SQL that turns the arrays of ``runs_values``, passed as parameters, back into rows of runs."""
 
 
 def numbered(count: int) -> str:
@@ -47,7 +59,11 @@ def columns(rows: Iterable[Sequence[Any]], width: int) -> list[Sequence[Any]]:
 
 
 def from_literals(kinds: str, first: int = 1) -> str:
-    """Return the parameters for ``literals``: an array of each type in ``kinds``."""
+    """Return the SQL parameters that receive the strings of ``literals`` and cast them to arrays.
+
+    ``kinds`` has the SQL type of each column, and ``first`` is the number of the first parameter.
+    For example, ``"int8 text"`` returns ``$1::text::int8[], $2::text::text[]``.
+    """
     return ", ".join(f"${at}::text::{kind}[]" for at, kind in enumerate(kinds.split(), first))
 
 
@@ -55,6 +71,9 @@ def literals(rows: Iterable[Sequence[int | str | None]], width: int) -> list[str
     """Turn rows into columns in PostgreSQL's text format, for statements that every run needs.
 
     The driver inspects each element of an array, which took a tenth of a node's time.
+
+    A column must not mix strings and numbers: if one string needs escaping, all values of the
+    column are escaped as strings. Any column may contain None.
     """
     array_literals = []
     for column in columns(rows, width):
@@ -80,5 +99,5 @@ def fences(runs: Iterable[Run]) -> list[Sequence[Any]]:
 
 
 def runs_values(runs: Iterable[Run]) -> list[Sequence[Any]]:
-    """Return runs as the columns of RUNS_GIVEN."""
+    """Return the parameters of ``RUNS_GIVEN``: an array for each column, with an item per run."""
     return columns((list(map(clean, run_values(run))) for run in runs), len(_RUN))

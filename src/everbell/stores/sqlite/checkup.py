@@ -26,7 +26,11 @@ CHECKED_BYTES = 2 * 1024**3
 
 
 def check_up(path: Path, now_us: int) -> Checkup:
-    """Check a database. Raises ConfigError (it was migrated), StoreCorrupt, StoreUnavailable."""
+    """Check a database file.
+
+    Raises ConfigError if ``everbell migrate`` has moved the data to another database, or has not
+    finished a move into this file. Also raises StoreCorrupt and StoreUnavailable.
+    """
     with _reading(path) as db, translated(str(path)):
         if db.pragma("application_id") != APPLICATION_ID:
             raise StoreCorrupt(f"{path} is not an Everbell database", hint="check database.url")
@@ -56,6 +60,8 @@ def examine(sql: apsw.Cursor, now_us: int) -> Checkup:
     """Check the jobs and nodes in a database with the current schema."""
     newest = migrations()[-1][0]
     check = sql.execute("SELECT value FROM meta WHERE key = 'secret_check'").get
+    # `_names` always binds one value. A query that needs none uses `?1` as a condition and
+    # receives 1, which is true.
     return Checkup(
         schema=newest,
         newest=newest,
@@ -93,14 +99,20 @@ _NEVER = (
     " AND json_valid(d.definition) AND json_extract(d.definition, '$.schedule') IS NOT NULL"
     " AND NOT EXISTS (SELECT 1 FROM runs WHERE runs.job_id = jobs.id) AND ?1 ORDER BY jobs.id"
 )
+"""Enabled jobs that have never run, and whose schedule has no more slots."""
 _AHEAD = (
     "SELECT name FROM jobs WHERE id IN (SELECT job_id FROM runs"
     f" WHERE slot_us > ?1 AND {NEVER_RAN}) ORDER BY id"
 )
+"""Jobs with a slot after the time ``?1`` that is already missed, skipped or queued.
+
+A clock that was ahead recorded such a slot.
+"""
 _EARLY = (
     "SELECT name FROM jobs WHERE id IN (SELECT job_id FROM runs WHERE slot_us > ?1"
     " AND trigger_id = '' AND started_us < slot_us) ORDER BY id"
 )
+"""Jobs that ran early: a run for a slot after the time ``?1`` started before that slot."""
 _WITHOUT_EXEC = (
     "SELECT iif(c.name = '', c.api_key, c.name) FROM credentials c"
     " WHERE c.project_id IS NOT NULL AND c.archived = 0 AND coalesce(c.expires_us > ?1, 1)"
@@ -111,6 +123,11 @@ _WITHOUT_EXEC = (
     " AND (json_extract(d.definition, '$.action.kind') <> 'http'"
     " OR json_extract(d.definition, '$.check.kind') <> 'http')) ORDER BY c.id"
 )
+"""Credentials that lost the right to store some jobs when the scope ``exec`` was introduced.
+
+Each belongs to one project, is valid at the time ``?1``, and has ``write`` or ``admin`` but not
+``exec``. Its project has a job whose action or check is not an HTTP request.
+"""
 _INTERPRETERS = (
     "SELECT DISTINCT json_extract(definition, '$.action.interpreter') FROM definitions"
     " WHERE json_valid(definition) AND json_extract(definition, '$.action.kind') = 'script'"
@@ -118,6 +135,11 @@ _INTERPRETERS = (
 
 
 def _file_checkup(sizes: tuple[int, Path], schema: tuple[int, int], integrity: str) -> Checkup:
+    """Return a checkup of the file alone, without its jobs and nodes.
+
+    ``sizes`` is the size of the database in bytes, and the path of its write-ahead log.
+    ``schema`` is the schema version of the file, and the newest version that this release knows.
+    """
     size, wal = sizes
     return Checkup(
         size_bytes=size,
@@ -129,6 +151,7 @@ def _file_checkup(sizes: tuple[int, Path], schema: tuple[int, int], integrity: s
 
 
 def _names(sql: apsw.Cursor, query: str, value: int) -> Names:
+    """Run a query with ``value`` as ``?1``. Return the number of rows and the first few names."""
     count = int(sql.execute(f"SELECT count(*) FROM ({query})", (value,)).get)
     some = sql.execute(f"SELECT * FROM ({query}) LIMIT {NAMES}", (value,)).fetchall()
     return Names(count=count, names=tuple(str(name) for (name,) in some))

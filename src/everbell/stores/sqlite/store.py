@@ -49,9 +49,18 @@ class SqliteStore(SqlStore):
 
     All writes use one thread, and writes that wait together share one flush. Reads that decide
     nothing use a second connection. Other processes may use the file at the same time.
+
+    ``Presence`` detects a dead node before its lease expires. Each node locks a file next to the
+    database (``hold``), and the kernel releases that lock when the process ends. ``as_seen``
+    returns nodes with the lease cut short if their lock is free. ``forget`` removes the lock files
+    of nodes that left or were declared dead.
     """
 
     unseen_s = 0.0
+    """For how many seconds other nodes may have wrongly considered this process dead.
+
+    Always 0, because a process keeps its file lock while it lives: it has no connection to lose.
+    """
 
     def __init__(
         self,
@@ -63,6 +72,7 @@ class SqliteStore(SqlStore):
         super().__init__(writer, reader)
         self._readers = [reader]
         self._new_reader = new_reader
+        # For each project whose queue is too long for one `take_queued`: where to continue reading.
         self._queue_parts: dict[int, queue.Position] = {}
         self._presence = presence
         self._watch: WriteWatch | None = None
@@ -222,7 +232,8 @@ class SqliteStore(SqlStore):
             return reply
 
         if isinstance(self._writer, Worker) and not node.is_agent:
-            # A power loss ends all nodes of the file, so their last heartbeats may be lost.
+            # Don't flush to disk. It is acceptable that a power loss undoes the last heartbeats,
+            # because it also ends all nodes that use the file.
             reply = await self._writer.call(beat, flush=False)
         else:
             reply = await self._writer.call(beat)
@@ -265,6 +276,8 @@ class SqliteStore(SqlStore):
     async def change_counter(self) -> int:
         """See ClusterStore. Combines ``PRAGMA data_version`` of the writer with our own counter."""
         # Read both in the writing thread: a change that isn't committed yet must not count.
+        # `_own_changes[0]` counts this process's changes that may affect claims. It is in a list so
+        # that all copies of the store share it. `plain=True` reads without a transaction.
         return await self._writer.call(
             lambda sql: cluster.change_counter(sql) + self._own_changes[0], plain=True
         )
