@@ -24,7 +24,7 @@ def alerts(cli, monkeypatch):
 
 
 def test_all_rules_are_stored(cli, alerts):
-    assert cli("job", "create", "a", "--", "true") == 0
+    assert cli("job", "create", "a", "--tag", "nightly", "--", "true") == 0
     rules = ("--after", "3", "--job", "a", "--tag", "nightly", "--per-hour", "2", "--on", "late")
     action = alerts(*rules, "--quiet-hours", "22:00-07:00", "--tz", "Europe/Berlin")
     assert action == {
