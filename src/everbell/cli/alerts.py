@@ -13,7 +13,7 @@ from everbell.cli.base import LazyGroup, job_argument, project_option, state, ye
 from everbell.cli.connection import connect, get_job
 from everbell.cli.jobs.job import delete as delete_job
 from everbell.cli.jobs.job import show_changed
-from everbell.cli.messages import EXIT_OK, EXIT_RUN_FAILED, UsageError, note, say
+from everbell.cli.messages import EXIT_OK, EXIT_RUN_FAILED, UsageError, note, say, show_notes
 from everbell.cli.output import Column, print_answer
 from everbell.cli.values import default_help
 from everbell.client.errors import BadRequest, Conflict, Invalid
@@ -153,8 +153,7 @@ def create(name: str, project: str | None, **given: Any) -> None:
     body = {"name": name, **_body(**given), **({"project": project} if project else {})}
     answer = api.call("jobs_create", body=body) if given["on"] else _create_usual(api, body)
     _note_unknown_jobs(api, answer["data"])
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     if state().form != "table":
         print_answer(answer, COLUMNS)
         return
@@ -199,8 +198,7 @@ def test(key: str, project: str | None) -> int:
     api = connect(state(), changes=True)
     stored = _get_alert(api, key, project)
     started = api.call("jobs_run", stored["id"], body={})
-    for text in started.get("notes") or ():
-        note(text)
+    show_notes(started)
     run_id = started["data"]["id"]
     shown = ""
     while (run := api.call("runs_get", run_id)["data"])["state"] not in FINAL:

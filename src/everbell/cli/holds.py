@@ -10,7 +10,7 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import LazyGroup, job_argument, project_option, state
 from everbell.cli.connection import connect, get_job, get_project
-from everbell.cli.messages import UsageError, note, say
+from everbell.cli.messages import UsageError, say, show_notes
 from everbell.cli.output import Column, print_answer, print_record
 from everbell.cli.values import TIME, default_help
 from everbell.client.errors import ApiError
@@ -85,8 +85,7 @@ def _create(api: Api, body: dict[str, Any]) -> None:
         del body["pause_retries"]  # an older server refuses the field
     answer = api.call("holds_create", body=body)
     print_record(_shown(answer), COLUMNS)
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     say(f"release it with: everbell hold release {answer['data']['id']} --missed once|each|skip")
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import re
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -100,6 +101,12 @@ def say(text: str) -> None:
 def note(text: str) -> None:
     """Print something that a person should know, but that doesn't stop the command."""
     say(f"{_styled('note:', 'yellow')} {text}")
+
+
+def show_notes(answer: Mapping[str, Any]) -> None:
+    """Print the notes that a response of the API has, if any."""
+    for text in answer.get("notes") or ():
+        note(text)
 
 
 def can_ask() -> bool:

@@ -10,7 +10,7 @@ import click
 
 from everbell.cli.base import LazyGroup, project_option, state, yes_option
 from everbell.cli.connection import connect, get_project
-from everbell.cli.messages import confirm, note, say
+from everbell.cli.messages import confirm, note, say, show_notes
 from everbell.cli.output import Column, local_time, print_answer, print_record
 from everbell.cli.values import DURATION
 from everbell.domain.fields import MAX_SHARED_LIMIT
@@ -46,8 +46,7 @@ def create(name: str, description: str) -> None:
     """Create a project."""
     body = {"name": name, "description": description}
     answer = connect(state(), changes=True).call("projects_create", body=body)
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     print_record(answer, COLUMNS)
 
 
@@ -112,8 +111,7 @@ def _print_secret(answer: dict[str, Any]) -> None:
         click.echo(answer["data"]["webhook_secret"])
     else:
         print_answer(answer, [("SECRET", "webhook_secret")])
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     if until := answer["data"]["old_until"]:
         note(f"the old secret also signs callbacks until {local_time(until, None)}")
 

@@ -18,7 +18,15 @@ from everbell.cli.connection import connect, note_if_no_node
 from everbell.cli.files.apply_parts import apply_in_parts, with_pointers
 from everbell.cli.files.job_file.body import JobFile, read_job_file
 from everbell.cli.files.job_file.parts import divide
-from everbell.cli.messages import EXIT_PENDING, UsageError, confirm, note, plain, plain_json, say
+from everbell.cli.messages import (
+    EXIT_PENDING,
+    UsageError,
+    confirm,
+    plain,
+    plain_json,
+    say,
+    show_notes,
+)
 from everbell.cli.output import count, local_time, print_json, print_yaml
 from everbell.cli.progress import interruptible, progress
 from everbell.cli.runs.future_runs import count_future
@@ -188,8 +196,7 @@ def summary(data: dict[str, Any]) -> str:
 
 def _show_plan(answer: dict[str, Any]) -> None:
     data = answer["data"]
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     for step in data["steps"]:
         mark = {"add": "+", "change": "~", "remove": "-"}[step["what"]]
         click.echo(f"{mark} {step['project']}/{step['job']}")

@@ -13,7 +13,7 @@ import click
 from everbell.cli.api import Api
 from everbell.cli.base import state
 from everbell.cli.files.apply import send, summary
-from everbell.cli.messages import UsageError, note, plain_json, say
+from everbell.cli.messages import UsageError, note, plain_json, say, show_notes
 from everbell.cli.output import print_answer
 from everbell.client.errors import Conflict, NotFound
 from everbell.config.addresses import is_shared
@@ -28,8 +28,7 @@ def show_jobs(
     answer: dict[str, Any], bodies: Sequence[dict[str, Any]], *, fields: bool = False
 ) -> None:
     """Print one line for each job that was added, changed or removed, and a summary."""
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     schedules = {
         body["name"]: body["schedule"] or " ".join(body.get("tags", ())) for body in bodies
     }

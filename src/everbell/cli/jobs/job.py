@@ -25,7 +25,7 @@ from everbell.cli.base import (
 from everbell.cli.connection import connect, get_job
 from everbell.cli.input_files import JOBS, read_text
 from everbell.cli.jobs.holidays import CalendarFiles
-from everbell.cli.messages import UsageError, confirm, note, say
+from everbell.cli.messages import UsageError, confirm, say, show_notes
 from everbell.cli.output import Column, cell, count, local_time, print_answer, print_record
 from everbell.cli.runs.future_runs import count_future, jobs_with_future
 from everbell.cli.values import DURATION, read_data, read_json, read_pairs, time_in
@@ -128,8 +128,7 @@ def job() -> None:
 
 def show_changed(answer: dict[str, Any], verb: str, *, new_url: bool = False) -> None:
     """Print what was done with a job, its next run, and the command for a new ping or start URL."""
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     if state().form != "table":
         print_answer(answer, COLUMNS)
         return
@@ -400,8 +399,7 @@ def run(
             body["at"] = "now"  # by the server's clock
     answer = api.call("jobs_run", found["id"], body=body)
     run_id = str(answer["data"]["id"])
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     if wait:
         say(f"run {run_id}")
         return follow_run(api, run_id, report=state().form != "table")
@@ -463,8 +461,7 @@ def import_(file: str, project: str | None) -> None:
     if project:
         listed = [{"project": project, **one} for one in listed]
     answer = connect(state(), changes=True).call("jobs_create", body=listed)
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     print_answer(answer, COLUMNS)
 
 

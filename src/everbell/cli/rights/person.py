@@ -8,7 +8,7 @@ import click
 
 from everbell.cli.base import LazyGroup, state, yes_option
 from everbell.cli.connection import connect
-from everbell.cli.messages import confirm, note, say
+from everbell.cli.messages import confirm, note, say, show_notes
 from everbell.cli.output import Column, print_answer
 from everbell.cli.rights.sign_in import print_link
 from everbell.domain.rights.access import ROLES
@@ -31,15 +31,10 @@ def person() -> None:
     """Invite people who sign in to the dashboard with a password."""
 
 
-def _show_notes(answer: dict[str, Any]) -> None:
-    for text in answer.get("notes", ()):
-        note(text)
-
-
 def _show_link(api: Api, answer: dict[str, Any]) -> None:
     print_link(api, {"data": answer["data"]["link"]})
     note(f"send it to {answer['data']['name']}; it works once, for a day")
-    _show_notes(answer)
+    show_notes(answer)
 
 
 @person.command("invite")
@@ -73,7 +68,7 @@ def set_role(name: str, role: str) -> None:
     """Give NAME another role, which signs them out."""
     answer = connect(state(), changes=True).call("people_change", name, body={"role": role})
     print_answer(answer, COLUMNS)
-    _show_notes(answer)
+    show_notes(answer)
 
 
 @person.command("remove")
@@ -85,4 +80,4 @@ def remove(name: str, *, yes: bool) -> None:
     confirm(f"Remove `{name}`?", yes=yes)
     answer = api.call("people_remove", name)
     say(f"`{name}` removed")
-    _show_notes(answer)
+    show_notes(answer)

@@ -17,6 +17,7 @@ from everbell.cli.messages import (
     for_terminal,
     note,
     say,
+    show_notes,
 )
 from everbell.cli.output import Column, count, print_answer, print_record
 from everbell.cli.runs.future_runs import without_future
@@ -416,8 +417,7 @@ def retry(run_id: str, *, downstream: bool, yes: bool) -> None:
 
 
 def _show_run(answer: dict[str, Any], result: str) -> None:
-    for text in answer.get("notes") or ():
-        note(text)
+    show_notes(answer)
     if state().form == "table":
         click.echo(f"run {answer['data']['id']} {result}")
     else:
