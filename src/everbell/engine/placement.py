@@ -16,11 +16,12 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from everbell.domain.agents.agents import is_online
 from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.cluster.placement import SHARDS, NodeCapacity, place, places
 from everbell.domain.cluster.resources import NO_USES
 from everbell.domain.job import US
-from everbell.domain.records import LIVING, Node
+from everbell.domain.records import Node
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
@@ -110,7 +111,7 @@ class Placement(Service):
         schedulers_by_age = sorted(
             (node.started_us, node.id)
             for node in nodes
-            if node.state in LIVING and node.lease_until_us >= now_us and "scheduler" in node.roles
+            if is_online(node, now_us) and "scheduler" in node.roles
         )
         own_id = self._run_loop.node_id
         is_oldest = len(schedulers_by_age) > 1 and schedulers_by_age[0][1] == own_id

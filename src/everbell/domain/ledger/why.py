@@ -6,13 +6,13 @@ from collections.abc import Iterable, Sequence
 from shlex import quote
 from typing import NamedTuple
 
-from everbell.domain.agents.agents import is_session_id
+from everbell.domain.agents.agents import is_online, is_session_id
 from everbell.domain.job import US, Definition, Job, PythonAction
 from everbell.domain.ledger.marks import LATE_US, lateness_us, planned_us
 from everbell.domain.machines.takers import is_live_worker, missing_roles
 from everbell.domain.pipelines.needs import has_waited
 from everbell.domain.reasons import BY_HAND, NEEDS, NEEDS_MET, START_URL
-from everbell.domain.records import LIVING, Hold, Node
+from everbell.domain.records import Hold, Node
 from everbell.domain.run import PLANNED, UNFINISHED, Run
 from everbell.domain.runs.keys import is_later
 from everbell.domain.runs.waiting import WAIT_BY_CODE, WAIT_BY_REASON, Wait
@@ -227,8 +227,7 @@ def no_scheduler_text(nodes: Sequence[Node], now_us: int) -> str:
     """Return why slots stay undecided although nodes are up; "" = one of them decides slots."""
     if "scheduler" in missing_roles(nodes, now_us):
         return NO_SCHEDULER
-    alive = [node for node in nodes if node.state in LIVING and node.lease_until_us >= now_us]
-    schedulers = [node for node in alive if "scheduler" in node.roles]
+    schedulers = [node for node in nodes if is_online(node, now_us) and "scheduler" in node.roles]
     if schedulers and all(node.drained for node in schedulers):
         return "every node with the role `scheduler` is drained; see `everbell node resume`"
     return ""

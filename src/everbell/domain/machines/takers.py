@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from everbell.domain.records import LIVING, Node
+from everbell.domain.agents.agents import is_online
+from everbell.domain.records import Node
 
 UNBOUND = ""
 """The ``run_on`` of a job that any node runs, but no agent."""
@@ -23,11 +24,7 @@ def missing_roles(nodes: Iterable[Node], now_us: int) -> list[str]:
 
     A node that a person has drained keeps its roles, but one that is shutting down doesn't.
     """
-    alive = [
-        node
-        for node in nodes
-        if node.state in LIVING and node.lease_until_us >= now_us and not node.is_agent
-    ]
+    alive = [node for node in nodes if is_online(node, now_us) and not node.is_agent]
     staying = [node for node in alive if node.state != "draining" or node.drained]
     roles = {role for node in staying for role in node.roles}
     return [role for role in ("scheduler", "worker") if role not in roles] if staying else []

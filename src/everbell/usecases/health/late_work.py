@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from everbell.domain.agents.agents import is_online
 from everbell.domain.health.server import NO_ROLE, ServerProblem
 from everbell.domain.job import US
 from everbell.domain.machines.takers import is_live_worker, missing_roles
+from everbell.domain.records import Node
 from everbell.domain.times import time_text
 from everbell.ports.store import Store
 
@@ -18,7 +21,12 @@ async def role_problems(store: Store, now_us: int, name: str = "") -> list[Serve
 
     ``name`` is that of the node that asks.
     """
-    nodes = await store.current_nodes()
+    return await _role_problems(store, await store.current_nodes(), now_us, name)
+
+
+async def _role_problems(
+    store: Store, nodes: Sequence[Node], now_us: int, name: str = ""
+) -> list[ServerProblem]:
     problems = []
     for role in missing_roles(nodes, now_us):
         if role == "scheduler":
@@ -37,13 +45,14 @@ async def role_problems(store: Store, now_us: int, name: str = "") -> list[Serve
 async def is_on_time(store: Store, now_us: int) -> bool:
     """Return whether no work is late for want of a node. Raises StoreError.
 
-    While a worker is alive, a queued run waits for a limit, and that is no fault of the server.
+    While a worker is alive, a queued run waits for a limit, so it doesn't count as late.
     Jobs that are bound to machines don't count, because these may be off.
     """
-    has_worker = any(is_live_worker(node, now_us) for node in await store.current_nodes())
+    nodes = await store.current_nodes()
+    has_worker = any(is_live_worker(node, now_us) for node in nodes)
     if await _late_since_us(store, now_us, queued=not has_worker, labels=set()) is not None:
         return False
-    return not await role_problems(store, now_us)
+    return not await _role_problems(store, nodes, now_us)
 
 
 async def _late_since_us(
