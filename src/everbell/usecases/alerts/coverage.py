@@ -38,23 +38,24 @@ class Gap(NamedTuple):
 async def covered(services: Services, actor: Actor, alert: Job) -> int:
     """Return how many jobs an alert covers, up to ``COUNTED``. Raises ForbiddenError."""
     actor.require("read")
-    return await _count_covered(services.store, alert)
+    return await _count_covered(services.store, alert, COUNTED)
 
 
-async def _count_covered(store: Store, alert: Job) -> int:
-    """Return how many stored jobs an alert reports, up to ``COUNTED``. Raises StoreError."""
+async def _count_covered(store: Store, alert: Job, limit: int) -> int:
+    """Return how many stored jobs an alert reports, up to ``limit``. Raises StoreError."""
     job_ids: set[int] = set()
     async for job in _candidates(store, alert):
         if reports(alert, job):
             job_ids.add(job.id)
-        if len(job_ids) == COUNTED:
+        if len(job_ids) == limit:
             break
     return len(job_ids)
 
 
 async def _candidates(store: Store, alert: Job) -> AsyncIterator[Job]:
     """Yield the jobs that an alert may report, without reading all jobs of a large project."""
-    action, project_ids = alert.definition.action, (alert.project_id,)
+    action = alert.definition.action
+    project_ids = (alert.project_id,)
     if not isinstance(action, NotifyAction):
         return
     selected, excluded = split_tags(action.tags)
@@ -78,9 +79,8 @@ async def empty_alerts(store: Store, jobs: Iterable[Job], *, beside: Iterable[Jo
     warnings = []
     for alert in filter(is_alert, jobs):
         name = f"alert `{alert.name:.80}`"
-        if not any(reports(alert, job) for job in others) and not await _count_covered(
-            store, alert
-        ):
+        covers_other = any(reports(alert, job) for job in others)
+        if not covers_other and not await _count_covered(store, alert, limit=1):
             warnings.append(f"{name} covers no job, so it reports no job's failure")
         elif unused := await _unused_tags(store, alert, others):
             warnings.append(f"{name} names the tag `{unused[0]:.80}`, which no job has")
@@ -101,13 +101,8 @@ async def _unused_tags(store: Store, alert: Job, others: Iterable[Job]) -> list[
     return unused
 
 
-async def findings(services: Services) -> list[Gap]:
-    """Return why a failure on this server could go unheard. Raises StoreError."""
-    return await find_gaps(services.store, services.settings)
-
-
 async def find_gaps(store: Store, settings: Settings) -> list[Gap]:
-    """Like ``findings``, for a process without services."""
+    """Return why a failure on this server could go unheard. Raises StoreError."""
     alerts = await read_alerts(store, None)
     gaps = [await _uncovered_jobs(store, alerts), _only_local_mail(alerts, settings)]
     hint = "change its jobs or tags with `everbell alert edit`"
@@ -120,7 +115,8 @@ async def _uncovered_jobs(store: Store, alerts: Iterable[Job]) -> Gap | None:
     for alert in alerts:
         if has_event(alert, "failure"):
             of_project[alert.project_id].append(alert)
-    names, checked = [], 0
+    names = []
+    checked = 0
     async for job in all_jobs(store, JobFilter(enabled=True, without_alerts=True)):
         if not any(reports(alert, job) for alert in of_project[job.project_id]):
             names.append(job.name[:60])
