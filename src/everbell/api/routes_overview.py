@@ -255,7 +255,8 @@ async def get_slots(call: Call) -> Response:
 )
 async def get_next_runs(call: Call) -> Response:
     """List the slots and future runs of a period, for one job or for all."""
-    services, actor = call.services, call.actor
+    services = call.services
+    actor = call.actor
     key = call.typed("job")
     request = next_runs.Request(
         from_us=call.instant("from"),

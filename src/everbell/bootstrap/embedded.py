@@ -75,7 +75,8 @@ async def embedded(loaded: Loaded, secrets: Secrets, program: Program) -> AsyncI
         node = assemble(
             loaded.settings, secrets, outside, "", program, disk=loaded.database_directory
         )
-        engine, services = node.engine, node.services
+        engine = node.engine
+        services = node.services
         await program.prepare(services)
         await engine.start()
         until_stopped.enter_context(lease_kept(engine, loaded))

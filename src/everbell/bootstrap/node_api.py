@@ -31,8 +31,10 @@ FAILING = 200
 
 def create_api(node: AssembledNode) -> Starlette:
     """Return the API and the dashboard of a node, with ``/metrics`` if it is enabled."""
-    engine, services = node.engine, node.services
-    instruments, offload = node.instruments, node.offload
+    engine = node.engine
+    services = node.services
+    instruments = node.instruments
+    offload = node.offload
 
     def ready() -> str:
         return not_ready_reason(engine)
@@ -72,7 +74,8 @@ def create_api(node: AssembledNode) -> Starlette:
 
 async def _job_reading(engine: NodeEngine, services: Services, metrics: Metrics) -> JobReading:
     """Return the state of the jobs for ``/metrics``. Raises StoreError."""
-    store, now_us = services.store, services.clock.now_us()
+    store = services.store
+    now_us = services.clock.now_us()
     long = await long_runs(store, now_us, node=engine.node_id)
     attention = await job_health.search(store, now_us, limit=FAILING)
     failing, _ = await store.list_jobs(JobFilter(failing=True), Page(limit=FAILING))

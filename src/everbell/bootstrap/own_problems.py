@@ -143,7 +143,8 @@ class OwnAlerts:
             await self._clock.sleep(READ_S)
 
     async def _keep_role_problems(self) -> None:
-        store, heartbeat = self._engine.dependencies.store, self._engine.heartbeat
+        store = self._engine.dependencies.store
+        heartbeat = self._engine.heartbeat
         while True:
             # After an outage of the database, live nodes look dead until they have renewed a lease.
             if heartbeat.last_sent is not None and heartbeat.lease_checks_reliable():

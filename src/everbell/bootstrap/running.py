@@ -166,7 +166,8 @@ async def _serve_on(
             pid=member and member.supervisor_pid,
             disk=loaded.database_directory,
         )
-        engine, services = node.engine, node.services
+        engine = node.engine
+        services = node.services
         app = create_api(node)
         if program is not None:
             await program.prepare(services)

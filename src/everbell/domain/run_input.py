@@ -126,7 +126,8 @@ def data_problems(definition: Definition, given: RunInput) -> Iterator[FieldProb
 
 
 def _why_no_data(definition: Definition, data: Any) -> str:
-    action, kind = definition.action, kind_of(definition.action)
+    action = definition.action
+    kind = kind_of(definition.action)
     argv = getattr(action, "argv", None)
     if isinstance(action, HttpAction) and action.body is not None:
         return "the job sends its own body"

@@ -159,7 +159,8 @@ class Service:
                 if failures <= LOGGED or failures % 30 == 0:
                     text = "%s: database unavailable, retrying in %.2f s: %s"
                     log.warning(text, self.name, retry_pause_s, error)
-                delay_s, retry_pause_s = retry_pause_s, min(retry_pause_s * 2, self.retry_max_s)
+                delay_s = retry_pause_s
+                retry_pause_s = min(retry_pause_s * 2, self.retry_max_s)
             except Exception as error:  # service loop: every failure stops the node
                 self.healthy = False
                 log.exception("%s failed", self.name)

@@ -129,7 +129,8 @@ class Deployment:
         gone, maybe_declared = await self._undeclared(services, peers, is_node=is_node)
         for job in maybe_declared:
             log.info("job %s is not in this code, but another node may declare it", job.name)
-        self._seen, self._must_retire = {version for _, version in peers}, bool(maybe_declared)
+        self._seen = {version for _, version in peers}
+        self._must_retire = bool(maybe_declared)
         return await self._stored(services).store(self._app.drafts, gone)
 
     async def watch(self, engine: NodeEngine, services: Services) -> None:

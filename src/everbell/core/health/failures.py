@@ -31,7 +31,7 @@ _PROCESS = re.compile(r":\d+$")
 async def last_line(store: Store, run: Run | None) -> str:
     """Return the line of a failed run's output that shows the cause.
 
-    Return "" if there is no such line, or if the run's error already contains it. If a check has
+    Return "" if no line shows it, or if the run's error already contains it. If a check has
     skipped the run, return the check's last line, from either stream. Secrets were hidden before
     the output was stored. Raises StoreError.
     """

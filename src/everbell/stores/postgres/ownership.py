@@ -79,7 +79,7 @@ class Stray(Record, frozen=True):
 
 
 async def read_owner(con: Any) -> Owner | None:
-    """Return the owner; None = there is no schema."""
+    """Return the owner; None = the schema doesn't exist."""
     right = "SET" if con.get_server_version().major >= _SET_OPTION else "MEMBER"
     row = await con.fetchrow(_OWNER, right)
     return None if row is None else Owner(**row)
