@@ -1,23 +1,25 @@
-"""Encrypts the answers to requests that releases before 1.3 stored as plain text."""
+"""Encrypts the answers to requests that releases before 1.3 stored as plain text.
+
+An *answer* is the stored response to a request with an idempotency key. A client that repeats the
+request receives it again. Every node runs this service.
+"""
 
 from __future__ import annotations
 
 from everbell.core.secrets.answers import reseal_batch
-from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.secrets.answers import PLAIN
 from everbell.engine.dependencies import NodeDependencies
 from everbell.engine.service import Service
 from everbell.ports.clock import Clock
 
 BATCH_PAUSE_S = 0.1
-POLL_S = 10.0
 AGAIN_S = 86_400.0
 """The pause after all answers are encrypted. The search repeats because an old backup may be
 restored into a cluster whose nodes keep running."""
 
 
 class EarlierAnswers(Service):
-    """Waits until the last older node has stopped, because such a node needs the plain answers."""
+    """Encrypts the plain answers in batches, in the background."""
 
     name = "answers"
 
@@ -29,9 +31,5 @@ class EarlierAnswers(Service):
 
     async def step(self) -> float:
         """Encrypt one batch."""
-        if older_nodes(
-            await self._store.current_nodes(), self.clock.now_us(), Since.ENCRYPTED_ANSWERS
-        ):
-            return POLL_S
         count = await reseal_batch(self._store, self._keys, self._entropy, PLAIN)
         return BATCH_PAUSE_S if count else AGAIN_S

@@ -47,9 +47,6 @@ PURGE_MAX = 2000
 WRONG_CLOCK_S = 5.0
 """Pause while the clock is wrong."""
 DAY_US = 86_400 * US
-UNLINKED_S = 60.0
-"""The pause of ``Retention`` while an older node is alive. That node doesn't list its failed work,
-so this node does that for it soon."""
 
 
 class Recovery(Service):
@@ -314,7 +311,6 @@ class Retention(Service):
         self._store = store
         self._history_us = int(history_days * DAY_US)
         self._audit_us = int(audit_days * DAY_US)
-        self._has_unlinked_runs = False
         self._has_more_history = False
         self._last_work: RunKey | None = None
 
@@ -338,18 +334,15 @@ class Retention(Service):
         await self._store.prune_nodes(now_us - DAY_US)
         await self._store.purge_audit(now_us - self._audit_us)
         await self._store.purge_credentials(now_us)
-        return UNLINKED_S if self._has_unlinked_runs else self.period_s
+        return self.period_s
 
     async def _forget_settled_work(self) -> bool:
         """Check the next page of failed work, and return whether there is more."""
         store = self._store
         if self._last_work is None:
-            nodes = await store.list_nodes()  # also those that stopped within the last day
-            older = [
-                node for node in nodes if node.format < Since.LINKED_RUNS and not node.is_agent
-            ]
-            self._has_unlinked_runs = any(node.state in LIVING for node in older)
-            if older:
+            # The list has the nodes of the last day, so it shows a recent upgrade.
+            nodes = await store.list_nodes()
+            if any(node.format < Since.LINKED_RUNS and not node.is_agent for node in nodes):
                 await link_earlier_runs(store)
         page = await store.settled_work(PURGE_MAX, self._last_work)
         if settled := [key for key, is_settled in page.items() if is_settled]:

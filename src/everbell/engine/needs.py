@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from everbell.core.pipelines.needed import read_needs
-from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.job import Job
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.planner import QUEUE_MAX
@@ -157,16 +156,11 @@ class WaitingRuns(Service):
             if (entry := self._catalog.latest(key.job_id)) and not entry.job.quarantined
         ]
         ready: list[RunKey] = []
-        replaced: list[RunKey] = []
         for (job, key), needs in zip(runs, await read_needs(self._store, runs), strict=True):
             if not must_wait(needs):
-                is_replaced = any((need.slot_us or 0) > key.slot_us for need in needs)
-                (replaced if is_replaced else ready).append(key)
+                ready.append(key)
             elif (blocking_need := obstacle(needs)) is not None:
                 self._blocked.setdefault(blocking_need.job_id, {})[key] = job.version
                 self._poll_at_s = min(self._poll_at_s, self.clock.monotonic() + self.period_s)
-        # An older node that claimed one of these would let it give up at once.
-        nodes = await self._store.current_nodes() if replaced else []
-        ready += [] if older_nodes(nodes, self.clock.now_us(), Since.REPLACED_NEEDS) else replaced
         if ready and await self._store.advance(ready, self.clock.now_us()):
             self._on_advanced()

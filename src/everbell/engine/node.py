@@ -166,7 +166,7 @@ class NodeEngine:
     def services(self) -> tuple[Service, ...]:
         """Return the services in the order in which they start."""
         services: tuple[Service, ...] = (self.heartbeat, self.notifier, self.placement)
-        services += (self.dispatcher.hints, self.run_loop.earlier_jobs, self._earlier_answers)
+        services += (self.dispatcher.hints, self._earlier_answers)
         if self.run_loop.is_scheduler or self.run_loop.is_worker:
             services += (
                 self.finisher,
@@ -401,7 +401,6 @@ class NodeEngine:
         self.rest.on_nodes_seen(nodes)
         self.agents.on_nodes_seen(nodes)
         self.recovery.on_nodes_seen(nodes)
-        self.run_loop.quarantine.on_nodes_seen(nodes)
         self.run_loop.decided.on_nodes_seen(nodes, self.clock.now_us())
         own_node = next((node for node in nodes if node.id == self.node_id), None)
         if own_node is None:

@@ -17,9 +17,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from everbell.domain.agents.agents import is_online
-from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.cluster.placement import SHARDS, NodeCapacity, place, places
-from everbell.domain.cluster.resources import NO_USES
 from everbell.domain.job import US
 from everbell.domain.records import Node
 from everbell.engine.run_loop import RunLoop
@@ -171,8 +169,7 @@ class Placement(Service):
             self._reported_at = -REPORT_S
             await self._report()
         loads = await self._store.shard_loads() | self._own_loads()
-        has_older_nodes = older_nodes(nodes, self.clock.now_us(), Since.SHARD_USES)
-        uses = NO_USES if has_older_nodes else await self._store.shard_uses()
+        uses = await self._store.shard_uses()
         ended = await self._ended_owners(self._assignment, nodes)
         capacities = [*self._debounce_capacities(found), *ended]
         owners = self._assignment.owners

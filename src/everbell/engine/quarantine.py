@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -16,14 +16,12 @@ from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.health.health import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import AlertEvent, reports
-from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import NotFoundError, ScheduleError, StoreConflict
 from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.planner import PLANNING_ERRORS, PlannerOptions, plan, quarantine
 from everbell.domain.machines.machines import matches
-from everbell.domain.records import Node
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
 from everbell.engine.catalog import Catalog, Entry
@@ -81,14 +79,6 @@ class Quarantine(Service):
         self._due[due.id] = (due, entry)
         if self._noted.get(due.id) != due.version:
             self.wake()
-
-    def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
-        """Keep searching while older nodes are alive.
-
-        An older node quarantines a job without asking the other nodes.
-        """
-        if older_nodes(nodes, self.clock.now_us(), Since.SHARED_QUARANTINE):
-            self._searches_left = SEARCHES
 
     async def step(self) -> float:
         """Quarantine due jobs that no node can plan; from time to time, try to read jobs again."""

@@ -122,7 +122,7 @@ class RunLoop(Service):
         self._observer = dependencies.observer
         self._notifier = notifier
         self._events = events
-        self.earlier_jobs = EarlierJobs(clock, store)
+        self.earlier_jobs = EarlierJobs(store)
         self.catalog = Catalog(store, self.earlier_jobs.as_it_runs, dependencies.executors)
         self.loads = Loads(clock)
         self.successors = Successors(clock, store)

@@ -1,7 +1,7 @@
 """Moves the deadline of runs that wait for the jobs in their ``needs``.
 
 The deadline moves after an outage, and when a job's ``wait`` changes. It is stored as the run's
-``due_us``, so nodes of earlier releases follow it too.
+``due_us``.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ async def note_finishing(store: Store, node_id: str, now_us: int) -> None:
 async def _as_last_working(store: Store, node: Node) -> Node:
     """Return a node as if it had left when it stopped starting runs; see ``note_finishing``.
 
-    Nodes of release 1.1 don't record that time, so they are returned unchanged.
+    A node that release 1.1 has left in the database has no such time, and is returned unchanged.
     """
     notes = await store.recall([topic("finishing", node.id)]) if node.is_finishing else []
     return replace(node, heartbeat_us=int(notes[0][2]), state="left") if notes else node

@@ -170,19 +170,14 @@ def test_a_removed_machine_does_not_count_for_later_slots():
     story(tell)
 
 
-def test_a_replaced_slot_keeps_runs_waiting_while_an_older_node_could_claim_them():
+def test_a_later_slot_of_a_needed_job_counts_for_one_that_an_outage_missed():
     async def tell(small):
-        [node] = await small.store.list_nodes()
-        old = replace(node, id="old", name="old", format=1, roles=("worker",))
-        await small.store.heartbeat(replace(old, lease_until_us=SLOT + DAY_US))
         await small.job("sync", schedule="0 * * * * *")
         report = await small.job("report", schedule="0 3 8 * * *", needs=needs("sync"))
         small.cluster.crash(small.cluster.lives[0], "test")
         await passes(320)
         small.boot()
         await passes(30)
-        assert await states(small, report) == ["queued"]
-        await small.store.leave("old", small.clock.now_us())
-        assert [run.state for run in await small.ended(report, seconds=5)] == ["succeeded"]
+        assert await states(small, report) == ["succeeded"]
 
     story(tell)
