@@ -15,12 +15,10 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from everbell.api.call import LIMIT, OFFSET, Call, Param, answer
-from everbell.domain.cluster.formats import Since
 from everbell.domain.jobs.order import NO_SLOT, SortKey
 from everbell.ports.job_filter import Page
 from everbell.serving.problems import ParameterError
 from everbell.shapes.records import PageOut
-from everbell.usecases.cluster.formats import all_serve
 
 T = TypeVar("T")
 CURSOR = Param(
@@ -69,11 +67,7 @@ class Paging:
         if end < total:
             text = msgspec.json.encode((end, keys[-1] if keys else self.page.after))
             cursor = base64.urlsafe_b64encode(text).decode().rstrip("=")
-            # Without a cursor, clients continue by offset, which an older node understands too.
-            has_cursor = self._call.typed("cursor") or await all_serve(
-                self._call.services, Since.CURSORS
-            )
-            page = replace(page, limit=len(shown), next=cursor if has_cursor else msgspec.UNSET)
+            page = replace(page, limit=len(shown), next=cursor)
         return answer(shown, page=page, **extra)
 
     async def answer_part(

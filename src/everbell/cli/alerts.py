@@ -17,7 +17,6 @@ from everbell.cli.messages import EXIT_OK, EXIT_RUN_FAILED, UsageError, note, sa
 from everbell.cli.output import Column, print_answer
 from everbell.cli.values import default_help
 from everbell.client.errors import BadRequest, Conflict, Invalid
-from everbell.domain.errors import OLDER_NODE
 from everbell.domain.job import NEW_ALERT_ON, AlertOn, NotifyAction
 from everbell.domain.jobs.selectors import covered_text
 from everbell.domain.reasons import read_reason
@@ -129,15 +128,15 @@ def _get_alert(api: Api, key: str, project: str | None) -> dict[str, Any]:
 
 
 def _create_usual(api: Api, body: dict[str, Any]) -> Any:
-    """Create an alert with the usual events; without ``short`` if a node doesn't know it."""
+    """Create an alert with the usual events; without ``short`` if the server is older than 1.1."""
     action = body["action"] | {"on": NEW_ALERT_ON}
     try:
         return api.call("jobs_create", body=body | {"action": action})
-    except (Conflict, Invalid) as error:
-        if not any(it.code == OLDER_NODE or "/action/on" in it.pointer for it in error.fields):
+    except Invalid as error:
+        if not any("/action/on" in problem.pointer for problem in error.fields):
             raise
     answer = api.call("jobs_create", body=body)
-    note("it won't report short runs, because a node runs an older version of Everbell")
+    note("it won't report short runs, because the server runs an older version of Everbell")
     return answer
 
 

@@ -22,7 +22,6 @@ from everbell.domain.agents.agents import (
     latest_sessions,
     unsupported_kind,
 )
-from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import (
     AuthenticationError,
     ConflictError,
@@ -39,7 +38,6 @@ from everbell.domain.secrets.secrets import hash_secret
 from everbell.ports.observer import Change
 from everbell.ports.store import Page, Store
 from everbell.usecases.audit import audited_store
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, AgentDesk, Services, missing
 from everbell.usecases.ids import api_key, api_secret, uuid7
 from everbell.usecases.projects import projects
@@ -77,16 +75,11 @@ async def add(
     project_id = None
     if project is not None:
         project_id = (await projects.find(services, actor, project)).id
-        # An older node would show the credential to the project, and copy other projects' jobs.
-        await require_format(services, actor, "an agent of one project", Since.PROJECT_AGENTS)
     if container_jobs is not None:
         for_labels = (await projects.find(services, actor, container_jobs)).id
         if project_id not in {None, for_labels}:
             message, hint = "is not the project of the agent", "give the same one"
             raise ValidationError.of(FieldProblem("/container_jobs", message, hint=hint))
-        await require_format(
-            services, actor, "an agent with jobs from labels", Since.JOBS_FROM_LABELS
-        )
         labels = (*labels, f"{CONTAINER_JOBS_LABEL}={for_labels}")
     store, now_us = services.store, services.clock.now_us()
     existing = await _credentials(store)

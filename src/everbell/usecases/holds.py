@@ -7,7 +7,6 @@ from contextlib import suppress
 from typing import Literal, NamedTuple
 
 from everbell.core.runs import may_list_slots
-from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import (
     FieldProblem,
     ForbiddenError,
@@ -23,7 +22,6 @@ from everbell.domain.times import time_text
 from everbell.ports.observer import Change
 from everbell.ports.store import RunFilter, Store
 from everbell.usecases.audit import audited_store, keep_name
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services, missing
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
@@ -55,8 +53,7 @@ async def add(
     """Hold everything, a project or a job, until ``end`` or until ``release``.
 
     ``project`` is the project of a job given by name. Raises ForbiddenError, ValidationError,
-    NotFoundError, and ConflictError if this scope is held already, or an older node would ignore
-    ``pause_retries``.
+    NotFoundError, and ConflictError if this scope is held already.
     """
     actor.require("write")
     now_us = services.clock.now_us()
@@ -64,8 +61,6 @@ async def add(
         message = "is in the past" if end.until_us <= now_us else "is more than ten years ahead"
         raise ValidationError.of(FieldProblem("/until", message))
     target_id = await _target(services, actor, scope, target, project)
-    if pause_retries:
-        await require_format(services, actor, "a hold that pauses retries", Since.PAUSED_RETRIES)
     hold = Hold(
         id=0,
         scope=scope,

@@ -190,7 +190,8 @@ async def edit_job(visit: Visit) -> Response:
     if kind_of(job.definition.action).sends_messages:
         return visit.go(visit.url("alerts", job.id, "edit"))
     if visit.is_post and visit.text("do") != "preview":
-        if visit.text("seen"):  # a form from an older node has only the version
+        # A page that was opened before an upgrade from 1.1 has only the version to compare.
+        if visit.text("seen"):
             visit.form["version"] = str(job.version)
             if both := job_merge.merge(visit.form, _texts(visit, job)):
                 visit.errors |= {"": _CHANGED, **both}

@@ -6,7 +6,6 @@ import pytest
 
 from everbell.api.table import ENDPOINTS
 from everbell.domain.jobs.order import JobOrder
-from support.contracts.making import node
 
 HOOK = {"kind": "http", "url": "http://example.com/hook"}
 JOB = ("POST /jobs", {"action": HOOK, "schedule": "@daily"}, "/jobs/{id}")
@@ -60,16 +59,6 @@ async def test_pages_repeat_no_item_and_deleting_each_item_skips_none(world, pat
     assert (len(whole), seen) == (6, whole[1:])
     for cursor in ("x", "W10", "WzEsWyJhIiwiYiJdXQ", "WzEsWyJcdTAwMDAiLDFdXQ", "%C3%A4"):
         assert (await world.local.get(f"{path}&cursor={cursor}")).status == 400
-
-
-async def test_beside_an_older_node_clients_continue_by_offset(world):
-    for name in "ab":
-        await world.job(name=name)
-    older = node(lease=world.clock.us + 1, labels=("everbell.format=3",))
-    await world.store.heartbeat(older)
-    page = (await world.local.get("/jobs?limit=1")).json()["page"]
-    assert page == {"limit": 1, "offset": 0, "total": 2}
-    assert (await world.local.post("/projects/1/signing-secret/rotate")).status == 409
 
 
 async def test_more_stalled_jobs_than_one_search_examines(world, monkeypatch):

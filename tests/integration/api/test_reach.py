@@ -4,10 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.config.schema import Execution
-from everbell.domain.cluster.formats import new_for_agent, new_parts
+from everbell.domain.cluster.formats import new_for_agent
 from everbell.usecases.context import LOCAL
 from everbell.usecases.health import doctor
-from support.contracts import making
 from support.reach import (
     COMMAND,
     EXTERNAL,
@@ -265,18 +264,7 @@ async def test_a_url_that_1_0_removed_does_not_come_back(world):
     assert (await world.local.patch("/jobs/hook", body)).data["start_url"] != old
 
 
-# --- older nodes and stored jobs -----------------------------------------------------------------
-
-
-async def test_beside_an_older_node_chains_are_stored_as_it_reads_them(world, operator):
-    await world.store.heartbeat(making.node("old", lease=world.clock.us + 10**9, format=1))
-    await create(operator, "second", HOOK)
-    await create(operator, "first", HOOK, then=then("second"))
-    await create(world.local, "upload", EXTERNAL, then=then("later"))
-    for name in ("first", "upload"):
-        assert list(new_parts((await stored(world, name)).definition, 1)) == []
-    refused = await operator.post("/jobs", {"name": "x", "action": HOOK, "then": then("later")})
-    assert refused.status == 409 and "a follower that doesn't exist" in refused.text
+# --- older agents and stored jobs ----------------------------------------------------------------
 
 
 async def test_recorded_rights_do_not_keep_a_job_from_an_older_agent(world):

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from everbell.domain.errors import ConflictError
-from everbell.domain.job import US, Retry
+from everbell.domain.job import Retry
 from everbell.usecases import holds
 from everbell.usecases.context import LOCAL
-from support.contracts.making import node
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story
 
@@ -43,15 +41,5 @@ def test_without_the_option_a_hold_warns_about_its_pending_retries():
         assert text.startswith("1 retry is pending")
         await passes(10)
         assert ("a", "work", 2) in small.calls
-
-    story(tell)
-
-
-def test_the_option_is_refused_while_an_older_node_would_ignore_it():
-    async def tell(small):
-        await small.store.heartbeat(node("old", lease=small.clock.now_us() + 5 * US))
-        with pytest.raises(ConflictError, match="node old runs an older version"):
-            await holds.add(small.services, LOCAL, "all", pause_retries=True)
-        assert await small.store.list_holds() == []
 
     story(tell)

@@ -12,12 +12,11 @@ from everbell.cli.api import Api
 from everbell.cli.importing import importing
 from everbell.cli.messages import caret_lines, note, say
 from everbell.cli.values import field_type
-from everbell.client.errors import Conflict, Forbidden, Invalid
+from everbell.client.errors import Forbidden, Invalid
 from everbell.compat.crontab import Choices, Crontab, Finding, Owner, files, job_bodies
 from everbell.compat.crontab.environment import UNKNOWN, CronEnvironment, cron_environment
 from everbell.compat.crontab.model import Dialect
 from everbell.compat.crontab.moved import TAG
-from everbell.domain.errors import OLDER_NODE
 from everbell.domain.job import Definition, Misfire
 
 if TYPE_CHECKING:
@@ -100,21 +99,6 @@ def moved_jobs(
         for job in importing.stored_jobs(api, project, query)
         if "copy_of" not in job and not (job["id"] in here and job["name"] in names)
     ]
-
-
-def send_lines(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[str, Any]:
-    """Apply the jobs of a crontab, without the fields that a running older node can't read."""
-    from everbell.usecases.importing.crontab_jobs import OLDER_NODES, for_older_nodes
-
-    try:
-        return importing.send_imported(api, body, places)
-    except Conflict as error:
-        if not any(one.code == OLDER_NODE for one in error.fields):
-            raise
-    body["jobs"] = for_older_nodes(body["jobs"])
-    answer = importing.send_imported(api, body, places)
-    say_remarks(OLDER_NODES)
-    return answer
 
 
 def add_alerts(api: Api, alerts: Sequence[dict[str, Any]], body: Mapping[str, Any]) -> None:

@@ -186,7 +186,7 @@ def crontab(
     places = crontab_steps.places_of(read)
     if not dry_run:
         confirm_removals(api, request, places, yes=yes)
-    answer = crontab_steps.send_lines(api, request, places)
+    answer = send(api, request, places)
     crontab_steps.add_alerts(api, fitted.alerts, body)
     _show_import(answer, request["jobs"][: len(bodies)], read, skipped, "" if no_notes else file)
     return None

@@ -13,6 +13,7 @@ import click
 
 from everbell.cli.base import Command, project_option, state
 from everbell.cli.connection import connect
+from everbell.cli.files.apply import send
 from everbell.cli.importing import importing
 from everbell.cli.input_files import UNIT
 from everbell.cli.messages import EXIT_USAGE, UsageError, note, say
@@ -76,7 +77,7 @@ def systemd(timers: tuple[str, ...], project: str | None, **given: Any) -> int |
     places = [timer.name for timer, own in fitted.items() for _ in own]
     request = {"jobs": bodies, "owner": owner, "prune": False, "plan": given["dry_run"]}
     request |= {"project": project} if project else {}
-    answer = importing.send_imported(api, request, places)
+    answer = send(api, request, places)
     if state().form != "table":
         print_json({**answer, "data": {**answer["data"], "findings": findings}})
         return None

@@ -12,15 +12,14 @@ import click
 
 from everbell.cli.api import Api
 from everbell.cli.base import state
-from everbell.cli.files.apply import send, summary
+from everbell.cli.files.apply import summary
 from everbell.cli.messages import UsageError, note, plain_json, say, show_notes
 from everbell.cli.output import print_answer
-from everbell.client.errors import Conflict, NotFound
+from everbell.client.errors import NotFound
 from everbell.config.addresses import is_shared
 from everbell.config.agent_file import local_agent
 from everbell.config.service import USER, is_sandboxed
 from everbell.core.importing import binding, host_of
-from everbell.domain.errors import OLDER_NODE
 from everbell.domain.machines.machines import USER_LABEL, commands_user, is_isolated
 
 
@@ -74,21 +73,6 @@ def machine(run_on: str | None, *, watch: bool) -> tuple[str, bool]:
     if host != here:
         note("the home directories of other machines are unknown; if the jobs need one, add --cwd")
     return host, host != here
-
-
-def send_imported(api: Api, body: dict[str, Any], places: Sequence[str]) -> dict[str, Any]:
-    """Apply imported jobs, without ``expect`` if a running node can't read it. Raises ApiError."""
-    names = ", ".join(f"`{it['name']}`" for it in body["jobs"] if "expect" in it)
-    try:
-        return send(api, body, places)
-    except Conflict as error:
-        if not names or not any(one.code == OLDER_NODE for one in error.fields):
-            raise
-    jobs = [{key: it[key] for key in it if key != "expect"} for it in body["jobs"]]
-    answer = send(api, body | {"jobs": jobs}, places)
-    say(f"warning: an older node is running, so only exit code 0 is success for {names:.200}")
-    say("  hint: upgrade every node, then import again")
-    return answer
 
 
 def place(

@@ -46,11 +46,10 @@ class Past(NamedTuple):
     """What the store knows about the slots of a job. ``follows_days`` says when that matters.
 
     ``rows``: the slots from ``from_us`` on that a row has decided. Before ``complete_us``, rows
-    may have been deleted or merged. ``can_pin``: every node that needs the job can read pins.
+    may have been deleted or merged.
     ``skipped``: the coming slots that a person has skipped; it is always known.
     """
 
-    can_pin: bool = True
     from_us: int = 0
     rows: Collection[int] = ()
     versions: Sequence[JobVersion] = ()
@@ -85,10 +84,8 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
     ``ranges`` False = one row for each slot. Raises ScheduleError for an invalid new schedule, and
     LimitError if too many slots are due.
     """
-    first_day, notes = _first_day(old, new.definition), list[str]()
-    if not past.can_pin and first_day not in {None, old.definition.first_day}:
-        first_day = None
-        notes.append(f"{_the(new)} changes to the other weeks{_OLDER}; set its start again")
+    first_day = _first_day(old, new.definition)
+    notes: list[str] = []
     before = _readable(old)
     if before is None and not reschedules(old.definition, new.definition):
         return Carried(replace(new, next_slot_us=first_slot(new, now_us) if new.enabled else None))
@@ -114,7 +111,7 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
         fresh = [it for it in pins if it not in old.definition.pins or not old.enabled]
         notes += _limited(new, _pin_notes(new, calendar, fresh, moment))
         notes += _other_days(new, calendar, was, wanted, now_us)
-        new = _with(new, pins=pins if past.can_pin else ())
+        new = _with(new, pins=pins)
     elif old.definition.is_one_time and not (old.definition.on_each and new.definition.on_each):
         new, _, about_run = _with_its_run(old, new, past, now_us)
         notes += about_run
@@ -125,8 +122,6 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
     kept: list[int] = []
     if due and schedule is not None and new.enabled and not old.quarantined:
         kept, extra = _still_due(due, schedule, now_us)
-        if extra and not past.can_pin:
-            kept, extra = [], []
         new = _with(new, pins=(*new.definition.pins, *(Pin(calendar_us=it) for it in extra)))
     next_us = kept[0] if kept else schedule and schedule.next_us(after_us)
     new = replace(new, next_slot_us=next_us if new.enabled else None)
@@ -155,9 +150,6 @@ def carry_over(old: Job, new: Job, past: Past, now_us: int, *, ranges: bool = Tr
 def _with_its_run(old: Job, new: Job, past: Past, now_us: int) -> Carried:
     """Return a changed one-time job whose only run is where it belongs."""
     pins, note = keep_run(old, new, now_us, past.skipped)
-    if pins and not past.can_pin:
-        note = f"the only run of {_the(new)} is repeated or lost{_OLDER}; set its schedule again"
-        return Carried(new, notes=(note,))
     return Carried(_with(new, pins=pins), notes=(note,) if note else ())
 
 
@@ -314,8 +306,6 @@ def _still_due(due: Sequence[int], schedule: Schedule, now_us: int) -> tuple[lis
 
 # --- warnings ------------------------------------------------------------------------------------
 
-_OLDER = ", because a node of an earlier version is running"
-
 
 def _the(job: Job) -> str:
     return f"job `{job.name:.80}`"
@@ -330,7 +320,9 @@ def _limited(job: Job, notes: Iterable[str]) -> list[str]:
 
 def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Moment) -> Iterator[str]:
     """Yield a warning for each pin that changes which runs are still to come."""
-    zone, name, (_, past, now_us) = ZoneInfo(calendar.tz), quote(job.name), moment
+    zone = ZoneInfo(calendar.tz)
+    name = quote(job.name)
+    now_us = moment.now_us
     for it in pins:
         if it.at_us is None or it.calendar_us is None:
             continue
@@ -340,15 +332,9 @@ def _pin_notes(job: Job, calendar: Schedule, pins: Sequence[Pin], moment: _Momen
         if moment.is_decided(it.at_us):
             if it.calendar_us <= now_us or it.is_shared:
                 continue
-            if past.can_pin:
-                yield f"{_the(job)} doesn't run on {other}: that run was already decided on {stays}"
-            else:
-                skip = f"everbell job skip-next {name} --slot {time_text(it.calendar_us)}"
-                yield f"{_the(job)} repeats the run of {stays} on {other}{_OLDER}; see `{skip}`"
+            yield f"{_the(job)} doesn't run on {other}: that run was already decided on {stays}"
         elif not moment.is_open(it.at_us):
             continue  # it passed while the job was disabled
-        elif not past.can_pin:
-            yield f"{_the(job)} loses the run of {stays}{_OLDER}; see `everbell job run {name}`"
         else:
             now = f"everbell job run-instead {name} --slot {time_text(it.at_us)}"
             advice = f"; to run it now: `{now}`" if it.at_us > now_us else ""

@@ -64,7 +64,7 @@ def container_jobs_in(labels: Iterable[str]) -> int | None:
 
 
 def commands_user(labels: Collection[str]) -> str:
-    """Return the user that runs the commands of jobs; "" = unknown, on an older node."""
+    """Return the user that runs the commands of jobs; "" = unknown, in an older release."""
     return _value(COMMANDS_LABEL, labels) or _value(USER_LABEL, labels)
 
 

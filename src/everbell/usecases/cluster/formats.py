@@ -9,7 +9,6 @@ from everbell.domain.cluster.formats import (
     new_parts,
     older_nodes,
     oldest_format,
-    only_newer_serve,
 )
 from everbell.domain.errors import OLDER_NODE, ConflictError, FieldProblem
 from everbell.domain.job import Definition
@@ -51,8 +50,3 @@ async def refuse_new_parts(
         if part := next((it for it in new_parts(wanted, known) if it not in used), ""):
             await require_format(services, actor, f"job {wanted.name!r:.80}: {part}", known + 1)
             return
-
-
-async def all_serve(services: Services, needed: int) -> bool:
-    """Return whether every node that may get the next request has at least this format."""
-    return only_newer_serve(await services.store.current_nodes(), services.clock.now_us(), needed)

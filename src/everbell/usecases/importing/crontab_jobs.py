@@ -43,13 +43,6 @@ class Remark(NamedTuple):
     option: str = ""
 
 
-OLDER_NODES = Remark(
-    "warning",
-    "an older node is running, so jobs get its umask and background programs stop",
-    "upgrade every node, then import again",
-)
-
-
 class Fitted(NamedTuple):
     """A job for each line, and the missing ``alerts``. ``take_over``: some jobs change owners."""
 
@@ -118,12 +111,6 @@ def about_variables(cron: CronEnvironment, *, is_here: bool) -> Iterator[Remark]
     for file in cron.unread:
         said = f"cron also sets the variables of {file}, which the jobs will lack"
         yield Remark("warning", said, "set those that they need in the crontab")
-
-
-def for_older_nodes(bodies: Sequence[Body]) -> list[Body]:
-    """Return the jobs without the fields that nodes before 1.0.0 can't read."""
-    without = {"umask": None, "keep_background": False}
-    return [body | {"action": body["action"] | without} for body in bodies]
 
 
 def new_alert(alert: Body, *, dry_run: bool) -> Remark:

@@ -19,10 +19,7 @@ from everbell.config.addresses import is_shared
 from everbell.config.service import HOME
 from everbell.core.importing import binding, host_of
 from everbell.core.lookup import all_jobs
-from everbell.domain.cluster.formats import older_nodes
 from everbell.domain.errors import (
-    OLDER_NODE,
-    ConflictError,
     FieldProblem,
     ForbiddenError,
     NotFoundError,
@@ -162,10 +159,6 @@ async def preview(services: Services, actor: Actor, paste: Paste) -> Preview:
     bodies = [body | {"owner": str(it.owner)} for body in it.fitted.bodies]
     remarks = list(it.fitted.remarks)
     remarks += await services.offload.run(_advice, it.fitted.bodies)
-    older = older_nodes(await services.store.current_nodes(), services.clock.now_us())
-    if any(not node.format for node in older):
-        bodies = crontab_jobs.for_older_nodes(bodies)
-        remarks.append(crontab_jobs.OLDER_NODES)
     for alert in it.fitted.alerts:
         try:
             problems = job_problems(services, to_draft(alert)[0].definition)
@@ -231,13 +224,7 @@ async def perform(services: Services, actor: Actor, it: Prepared, *, dry_run: bo
         )
         return await (apply.plan if dry_run else apply.apply)(services, actor, wanted)
 
-    try:
-        planned = await send(fitted.bodies, str(it.owner))
-    except ConflictError as error:
-        if not any(one.code == OLDER_NODE for one in error.problems):
-            raise
-        planned = await send(crontab_jobs.for_older_nodes(fitted.bodies), str(it.owner))
-        remarks.append(crontab_jobs.OLDER_NODES)
+    planned = await send(fitted.bodies, str(it.owner))
     for alert in fitted.alerts:
         try:
             await send([alert])

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import read_alerts
 from everbell.domain.alerts.alerts import is_alert
-from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.job import Definition, HttpAction, Job
 from everbell.domain.jobs.carry_over import (
     DAY_US,
@@ -22,8 +21,7 @@ from everbell.domain.jobs.carry_over import (
 from everbell.domain.jobs.edits import first_slot, restarted, with_stored_parts
 from everbell.domain.jobs.kinds import kind_of
 from everbell.domain.jobs.tags import removed_tags, tag_notes
-from everbell.domain.records import Node
-from everbell.domain.run import ACTIVE, PLANNED, UNFINISHED
+from everbell.domain.run import PLANNED, UNFINISHED
 from everbell.domain.runs.keys import is_of_slot
 from everbell.domain.schedule.occurrences import REACH_US
 from everbell.domain.times import time_text
@@ -110,11 +108,8 @@ def _url_of(job: Job) -> str | None:
 async def _replanned(
     services: Services, old: Job, new: Job, now_us: int, *, ranges: bool
 ) -> Carried:
-    older = older_nodes(await services.store.current_nodes(), now_us, Since.PINS)
-
     async def one(old: Job, new: Job) -> Carried:
-        can_pin = not await _needs_job(services, older, old)
-        past = await _past(services, old, new, now_us, can_pin=can_pin)
+        past = await _past(services, old, new, now_us)
         past = past._replace(skipped=await _skipped(services, old, now_us))
         return await services.offload.run(lambda: carry_over(old, new, past, now_us, ranges=ranges))
 
@@ -146,14 +141,6 @@ async def preview(services: Services, job: Job, wanted: Definition, *, enabled: 
     return await carried(services, job, new, now_us)
 
 
-async def _needs_job(services: Services, nodes: Sequence[Node], job: Job) -> bool:
-    """Return whether one of the nodes must read a job. One that finishes only needs its own."""
-    if not nodes or not all(it.is_finishing for it in nodes):
-        return bool(nodes)
-    where = RunFilter(job_id=job.id, states=ACTIVE, nodes=tuple(it.id for it in nodes))
-    return bool(await services.store.list_runs(where, 1))
-
-
 async def _skipped(services: Services, job: Job, now_us: int) -> set[int]:
     """Return the coming slots of a job that a person has skipped."""
     where = RunFilter(job_id=job.id, states=("skipped",), triggers=("schedule",), from_us=now_us)
@@ -161,9 +148,9 @@ async def _skipped(services: Services, job: Job, now_us: int) -> set[int]:
     return {run.key.slot_us for run in runs if run.skip_note is not None}
 
 
-async def _past(services: Services, old: Job, new: Job, now_us: int, *, can_pin: bool) -> Past:
+async def _past(services: Services, old: Job, new: Job, now_us: int) -> Past:
     if not follows_days(old.definition, new.definition):
-        return Past(can_pin)
+        return Past()
     kept_us = int(min(services.settings.engine.history_days, _BACK_DAYS_MAX) * DAY_US)
     from_us = min(now_us, old.next_slot_us or now_us) - max(REACH_US, kept_us)
     where = RunFilter(job_id=old.id, triggers=(*PLANNED, "backfill"), from_us=from_us)
@@ -172,4 +159,4 @@ async def _past(services: Services, old: Job, new: Job, now_us: int, *, can_pin:
     rows = {it.key.slot_us for it in runs if (it.state, it.reason) != ("skipped", "rescheduled")}
     unread_us = runs[-1].key.slot_us if len(runs) == _ROWS else 0
     complete_us = max(now_us - kept_us, old.ranged_until_us, unread_us)
-    return Past(can_pin, from_us, rows, await services.store.job_versions(old.id), complete_us)
+    return Past(from_us, rows, await services.store.job_versions(old.id), complete_us)

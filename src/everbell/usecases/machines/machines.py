@@ -15,7 +15,6 @@ import msgspec
 
 from everbell.core.lookup import all_jobs
 from everbell.domain.agents.agents import node_runs
-from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.database.stored import is_readable
 from everbell.domain.errors import (
     ConflictError,
@@ -80,14 +79,12 @@ async def update_copies(
     versions = {job.id: job.version for job in bound}
     is_settled = versions == settled
     nodes = await _nodes_for(services.store, bound, is_settled=is_settled) if templates else []
-    # An older node makes copies for all agents, and would enable those that this one disables.
-    is_exact = not older_nodes(nodes, services.clock.now_us(), Since.PROJECT_AGENTS)
     latest = _machines(nodes)
     for template in templates.values():
         machines = {
             host: node.labels
             for host, node in latest.items()
-            if not is_exact or node_runs(node, template.definition, template.project_id)
+            if node_runs(node, template.definition, template.project_id)
         }
         for host, definition in wanted_copies(template, machines).items():
             copy = left.pop((template.id, definition.run_on), None)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import DatabaseOutdated
 from everbell.domain.job import US
 from everbell.domain.secrets.secrets import webhook_secret_text
@@ -11,7 +10,6 @@ from everbell.ports.observer import Change
 from everbell.shapes.records import SigningSecretOut
 from everbell.shapes.times import iso
 from everbell.usecases.audit import audited_store
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.projects import projects
 
@@ -38,11 +36,10 @@ async def rotate(
 ) -> SigningSecretOut:
     """Return a new secret. The one that it replaces signs callbacks too, for ``grace_s`` more.
 
-    Raises as ``get``, and ConflictError while an older node is alive.
+    Raises as ``get``.
     """
     before = await get(services, actor, key)
     project = await projects.find(services, actor, before.uuid)
-    await require_format(services, actor, "a new signing secret", Since.NEW_SIGNING_SECRET)
     salt = 1 + int.from_bytes(services.entropy.token_bytes(SALT_BYTES))
     until_us = services.clock.now_us() + int(grace_s * US) if grace_s else 0
     store = audited_store(

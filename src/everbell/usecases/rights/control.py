@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from everbell.core.lookup import all_jobs
 from everbell.core.rights import Chains, Edit
-from everbell.domain.cluster.formats import Since, older_nodes
 from everbell.domain.errors import ConflictError, ForbiddenError
 from everbell.domain.job import Definition, Job, Rights
 from everbell.domain.jobs.job_rules import UUID
@@ -34,7 +33,6 @@ from everbell.domain.runs.keys import comes_from_later, is_later
 from everbell.domain.urls.job_urls import kind_of_url, with_new_url
 from everbell.domain.urls.pings import scope_of
 from everbell.ports.store import JobFilter, RunFilter, Store
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.rights.users import User, limited_users
 
@@ -231,7 +229,9 @@ class _Change:
                     _require(self._actor, old, await self._before.rights(old))
                 _require(self._actor, after, await chains.rights(after))
             if after is not None and after.then and self._is_recorded(old, after):
-                after = await self._with_rights(after, old, chains)
+                followers = await chains.followers(after)
+                rights = recorded_rights(after, self._actor.rights, followers)
+                after = replace(after, then_rights=rights)
             approved.append(Edit(edit.before, after))
         return approved
 
@@ -240,23 +240,6 @@ class _Change:
         if old is None or changes_output(old, new):
             return True
         return self._actor.rights < Rights.ANY_USER and reaches_followers(old, new)
-
-    async def _with_rights(
-        self, new: Definition, old: Definition | None, chains: Chains
-    ) -> Definition:
-        services, actor, followers = self._services, self._actor, await chains.followers(new)
-        rights = recorded_rights(new, actor.rights, followers)
-        if not rights or (old is not None and old.then_rights):
-            return replace(new, then_rights=rights)
-        nodes = await services.store.list_nodes()
-        if not older_nodes(nodes, services.clock.now_us(), Since.THEN_RIGHTS):
-            return replace(new, then_rights=rights)
-        # An older node can't read the record. Without it, every follower must be checked now.
-        missing = [name for name in rights if followers.get(name) is None]
-        if missing and actor.rights < Rights.ANY_USER:
-            what = f"job {new.name!r:.80}: a follower that doesn't exist ({missing[0]!r:.80})"
-            await require_format(services, actor, what, Since.THEN_RIGHTS)
-        return new
 
     async def raised(self, causes: Sequence[Edit], edits: Sequence[Edit]) -> list[_Raised]:
         """Return the jobs that some user can control now, but not after the edits.

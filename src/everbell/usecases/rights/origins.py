@@ -17,7 +17,7 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Or an access ``rule``, and the ``person`` that an ``issuer`` has identified: the URL of a
     provider, or ``PROXY``. With the issuer ``PASSWORD``, ``key`` is one of ``people``, and
-    ``secret_hash`` their stamp; older nodes find no rule for that issuer, and give no rights.
+    ``secret_hash`` their stamp.
     """
 
     key: int = 0

@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import (
     AuthenticationError,
     ConflictError,
@@ -32,7 +31,6 @@ from everbell.domain.rights.access import ROLES
 from everbell.domain.secrets.secrets import derive_cluster_secret, hash_secret
 from everbell.ports.store import Page
 from everbell.usecases.audit import audited_store, keep_name
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import LOCAL, MACHINES, Actor, Services, as_key
 from everbell.usecases.ids import api_secret, uuid7
 from everbell.usecases.projects import projects
@@ -65,7 +63,7 @@ def key_of(services: Services, name: str) -> str:
 
 
 def _keyed(services: Services, purpose: str, text: str) -> str:
-    # Not the key of API secrets: to older nodes, a person looks like an API key.
+    # Not the key of API secrets, so that a person's secret can never pass as that of an API key.
     return hash_secret(derive_cluster_secret(services.secret_key, f"person/{purpose}"), text)
 
 
@@ -81,8 +79,6 @@ def _require_administrator(actor: Actor) -> None:
 async def _scopes(services: Services, role: str, project_id: int | None) -> tuple[Scope, ...]:
     if role not in ROLES:
         raise ValidationError.of(FieldProblem("/role", f"is not one of {', '.join(ROLES)}"))
-    if role == "runner":  # older nodes can't list people if one has a role that they don't know
-        await require_format(services, LOCAL, "the role `runner`", Since.RUNNER_ROLE)
     if "exec" in ROLES[role] and project_id is not None:
         await credentials.require_separate_users(services)
     return ROLES[role]

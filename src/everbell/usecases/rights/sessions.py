@@ -44,7 +44,7 @@ class Session(NamedTuple):
 
 
 def _hash(services: Services, secret: str) -> str:
-    # With another key than API secrets: older nodes can't tell a session from an API key.
+    # Not the key of API secrets, so that a session's secret can never pass as that of an API key.
     return hash_secret(derive_cluster_secret(services.secret_key, "session"), secret)
 
 

@@ -17,7 +17,6 @@ from msgspec.structs import asdict, replace
 
 from everbell.core.rights import Chains
 from everbell.core.runs import link_earlier_runs, may_list_slots, work_key
-from everbell.domain.cluster.formats import Since
 from everbell.domain.database.stored import fitting, is_readable
 from everbell.domain.errors import FieldProblem, NotFoundError, ValidationError
 from everbell.domain.job import Job
@@ -37,7 +36,6 @@ from everbell.ports.store import RunFilter, Store
 from everbell.ports.work import Place, WorkFilter
 from everbell.shapes.failed_work import ExpiredWorkOut, FailedCountOut
 from everbell.usecases.audit import audited_store
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.health.job_health import CURRENT_S
 from everbell.usecases.ids import short_id
@@ -151,11 +149,10 @@ async def retry(
 ) -> Handled:
     """Retry a page of failed work. ``include``: the risks that the caller accepts.
 
-    Raises as ``count``, and ConflictError while an older node is alive.
+    Raises as ``count``.
     """
     actor.require("run")
     store, where = services.store, await _filter(services, actor, selection)
-    await require_format(services, actor, "retrying all failed work", Since.LINKED_RUNS)
     if cursor.after is None:
         await link_earlier_runs(store)
     page, following = await _page(store, where, cursor, PAGE, PAGE_BYTES)

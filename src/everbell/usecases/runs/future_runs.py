@@ -7,7 +7,6 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import FieldProblem, LimitError, NotFoundError, ValidationError
 from everbell.domain.job import US, Job, Rights
 from everbell.domain.jobs.kinds import kind_of
@@ -17,7 +16,6 @@ from everbell.domain.runs.keys import later_key
 from everbell.domain.times import parse_time
 from everbell.ports.store import RunFilter
 from everbell.shapes.times import zone_of
-from everbell.usecases.cluster.formats import require_format
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.idempotency import Plan
 from everbell.usecases.ids import long_id
@@ -50,8 +48,7 @@ async def run_at(
 ) -> Run:
     """Queue a run for a time; one in the past means now. The same ``plan`` queues only one run.
 
-    Raises what ``runs.trigger`` does, ValidationError, LimitError, and ConflictError while an older
-    node is alive.
+    Raises what ``runs.trigger`` does, ValidationError and LimitError.
     """
     actor.require("run")
     now_us = services.clock.now_us() if plan is None else plan.slot_us
@@ -67,7 +64,6 @@ async def run_at(
     for key in keys.values() if plan is not None and plan.replayed else ():
         with suppress(NotFoundError):
             return await services.store.get_run(key)
-    await require_format(services, actor, "a run at a later time", Since.FUTURE_RUNS)
     most = services.settings.api.max_future_runs
     where = RunFilter(project_ids=(job.project_id,), future=True, now_us=now_us)
     if at_us > now_us and await services.store.count_future_runs(where) >= most:

@@ -6,7 +6,6 @@ from everbell.domain.run import NewRun
 from everbell.domain.runs.keys import retry_key
 from everbell.usecases.runs import failed_work
 from everbell.web import failed_work as pages
-from support.contracts.making import node
 from support.failing import end_queued
 
 RETRY, DISMISS = "/failed-work/retry", "/failed-work/dismiss"
@@ -106,9 +105,6 @@ async def test_work_that_an_earlier_release_has_retried_is_not_sent_again(world,
         scans = [(await world.local.post("/failed-work/scan", {})).data["count"] for _ in range(2)]
         assert scans == [1, 0]
 
-    await world.store.heartbeat(node("old", lease=now_us + 1, format=3))
-    assert "older version" in (await world.local.post(RETRY, {})).text
-    world.clock.us += 2
     assert (await world.local.post(RETRY, {})).data["count"] == 1
     queued = (await world.local.get("/runs?state=queued&include=work")).data
     assert [run["work"]["id"] for run in queued] == [other.id]

@@ -193,15 +193,6 @@ def test_a_line_that_cannot_be_read_has_the_same_error(ways, imported):
     assert stored(ways, "page") == stored(ways, "command")
 
 
-def test_an_older_node_has_the_same_effect(ways, imported):
-    ways.start_node(format=0)
-    assert imported("@daily date\n") == 0
-    assert "an older node is running" in ways.cli.err
-    pasted(ways, "@daily date\n")
-    assert "an older node is running" in ways.person.page.text
-    assert stored(ways, "page") == stored(ways, "command")
-
-
 def test_a_line_is_stored_once_for_each_machine(ways):
     for host in ("web1", "web2"):
         pasted(ways, "@daily backup\n", run_on=f"host={host}")

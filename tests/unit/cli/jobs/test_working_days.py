@@ -102,32 +102,7 @@ def test_a_job_for_each_machine_warns_for_its_copies_which_keep_their_own_pins(r
         assert (copy["version"], copy["next_run"]) == (2, "2026-12-24T09:00:00Z")
 
 
-@pytest.mark.parametrize(("roles", "said"), [((), "loses the run"), (("finishing",), "stays on")])
-def test_an_older_node_prevents_pins_unless_it_only_finishes_other_jobs(ready, roles, said):
-    with Interfaces(ready, ()) as ways:
-        assert ready("job", "create", "pay", *PAYDAY, "--", "true") == 0
-        ways.start_node(format=2, roles=("scheduler", "worker", *roles))
-        assert ready("job", "edit", "pay", "--exclude=--12-24..--12-25") == 0
-        assert said in ready.err
-
-
 def test_the_start_of_every_two_weeks_is_a_date_in_the_zone_of_the_schedule(ready):
     text, start = "CRON_TZ=America/Los_Angeles every 2 weeks on Sunday at 08:00", "2027-03-15"
     assert ready("job", "create", "a", "--schedule", text, "--start-at", start, "--", "true") == 0
     assert get(ready, "a")["next_run"].startswith("2027-03-21")
-
-
-@pytest.mark.parametrize(
-    "when",
-    [
-        PAYDAY,
-        ("--schedule", "the last Working  Day of the month at 18:00"),
-        ("--schedule", "every 2 weeks on Monday at 09:00", "--start-at", "2026-12-21"),
-    ],
-)
-def test_a_node_of_1_0_gets_no_such_job(ready, when):
-    with Interfaces(ready, ()) as ways:
-        ways.start_node(format=1)
-        assert ready("job", "create", "pay", *when, "--", "true") != 0
-        assert "older version" in ready.err
-        assert ready("job", "create", "old", "--schedule", "every 2 weeks", "--", "true") == 0

@@ -89,13 +89,6 @@ def test_other_bad_input(ways):
     assert "missing" in ways.press("Run later").html
 
 
-def test_a_node_of_1_0_would_start_it_although_the_job_is_disabled(ways):
-    ways.start_node(format=1)
-    assert ways.cli("job", "run", "remind", "--at", "2h") != 0
-    assert "older version" in ways.cli.err
-    assert ways.cli("job", "run", "remind") == 0
-
-
 def test_a_backup_keeps_it_with_its_data(ready):
     assert ready("job", "create", "remind", "--", "true") == 0
     run = later(ready, "400d", "--data", '{"user": 7}')

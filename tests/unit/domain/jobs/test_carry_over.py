@@ -1,6 +1,5 @@
 """Each occurrence is decided once, however the calendar of its job changes."""
 
-import copy
 import random
 from datetime import date, datetime, timedelta
 from itertools import permutations
@@ -45,7 +44,9 @@ class Model:
     """A job, and a ledger in which every due slot gets its row unless the job is held."""
 
     def __init__(self, schedule, at="2027-01-10T00:00", **fields):
-        self.now, self.rows, self.is_held, self.can_pin = us(at), {}, False, True
+        self.now = us(at)
+        self.rows = {}
+        self.is_held = False
         definition = making.definition("pay", schedule=schedule, **fields)
         job = Job(1, "u", 1, definition, 1, True, self.now, self.now, None)
         self.job, self.versions = job, [JobVersion(1, 1, self.now, True, definition)]
@@ -76,9 +77,9 @@ class Model:
             return ()
         decided = {at for at, why in self.rows.items() if why != "rescheduled"}
         from_us = min(self.now, old.next_slot_us or self.now) - REACH_US
-        past = Past(self.can_pin, from_us, decided, self.versions)
+        past = Past(from_us, decided, self.versions)
         if not follows_days(old.definition, new.definition):
-            past = Past(self.can_pin)
+            past = Past()
         self.job, left, notes = carry_over(old, new, past, self.now, ranges=False)
         for mark in left.marks if left else ():
             assert mark.slot_us not in self.rows or self.rows[mark.slot_us] == "by hand"
@@ -293,35 +294,11 @@ def test_a_new_time_zone_keeps_the_weeks(start):
     moved = replace(each, definition=replace(each.definition, timezone="Europe/London"))
     kept = carry_over(each, moved, Past(), it.now).job.definition.first_day
     assert kept == (start_us // DAY_US + 1 if start == 7 else None)
-    beside_older = carry_over(each, moved, Past(can_pin=False), it.now)
-    assert (beside_older.job.definition.first_day, len(beside_older.notes)) == (None, start == 7)
     days = [at // DAY_US for at in it.schedule.slots_us(it.now, 3)]
     for zone in ("Europe/London", "America/New_York", "Europe/Berlin"):
         assert it.change(timezone=zone) == ()
         assert [at // DAY_US for at in it.schedule.slots_us(it.now, 3)] == days
     assert it.job.definition.first_day is None
-
-
-@pytest.mark.parametrize(
-    ("at", "way", "said"),
-    [
-        ("2027-03-24T12:00", "next", "repeats the run"),
-        ("2027-03-23T12:00", "previous", "loses the"),
-    ],
-)
-def test_beside_an_older_node_a_change_has_no_pins_and_says_what_that_does(at, way, said):
-    it = payday(at, on_day_off=way)
-    it.can_pin = False
-    [note] = it.change(exclude=("2027-03-24",))
-    assert said in note
-    assert "a node of an earlier version is running" in note
-    assert it.job.definition.pins == ()
-    twin = copy.deepcopy(it)
-    assert len(it.advance("2027-04-01T00:00").ran) == (2 if way == "next" else 0)
-    # Once that node is gone, the ledger decides, so an undo puts the month right.
-    twin.can_pin = True
-    assert twin.change(exclude=()) == ()
-    assert twin.advance("2027-04-01T00:00").ran == ["03-24T09:00"]
 
 
 def test_a_run_stays_decided_when_its_row_is_deleted():
@@ -339,5 +316,5 @@ def test_a_calendar_edit_names_its_cursor_so_that_a_claim_meanwhile_refuses_it(
     old = model.job
     now_us = old.next_slot_us - US // 4  # not due yet, but a node can claim it
     new = replace(old, definition=replace(old.definition, timezone="America/New_York"))
-    carried = carry_over(old, new, Past(True, now_us - REACH_US, set(), model.versions), now_us)
+    carried = carry_over(old, new, Past(now_us - REACH_US, set(), model.versions), now_us)
     assert (carried.undecided.cursor_us, carried.undecided.marks) == (old.next_slot_us, ())

@@ -165,15 +165,10 @@ def test_a_reader_gets_the_choices_that_it_knows_and_loses_no_others(kind, field
         assert formats.with_hidden_choices(PLAIN, stored, known).action == PLAIN.action
 
 
-async def test_a_runner_reruns_but_cannot_delete_and_needs_new_nodes(services):
+async def test_a_runner_reruns_but_cannot_delete(services):
     ann = (await people.invite(services, LOCAL, "ann", "runner")).person
     runner = Actor(name="ann", scopes=ann.scopes)
     [job] = await jobs.create(services, LOCAL, [Draft(definition=PLAIN)])
     assert (await runs.trigger(services, job, actor=runner)).state == "queued"
     with pytest.raises(ForbiddenError):
         await jobs.delete(services, runner, job.id)
-    await join(services, "old", 3)
-    await people.set_role(services, LOCAL, "ann", "viewer")
-    for change, name in ((people.invite, "bob"), (people.set_role, "ann")):
-        with pytest.raises(ConflictError, match="the role `runner` can't be used yet"):
-            await change(services, LOCAL, name, "runner")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec.structs import replace
 
 from everbell.cli.api import Api
+from everbell.cli.files.apply import send
 from everbell.cli.importing import crontab_steps, import_systemd, importing
 from everbell.cli.importing.import_systemd import Timer
 from everbell.cli.importing.moving import originals, sources
@@ -80,7 +81,7 @@ class Plan:
             jobs = _waiting(batch) if moving else batch.bodies
             request = {"jobs": jobs, "owner": batch.owner, "take_over": batch.take_over}
             request |= common | {"prune": False}
-            answer = crontab_steps.send_lines(self._api, request, batch.places)
+            answer = send(self._api, request, batch.places)
             notes += answer.get("notes") or ()
             for name in total.keys() - {"applied"}:
                 total[name] += answer["data"][name]
