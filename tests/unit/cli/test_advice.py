@@ -4,6 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+pytestmark = pytest.mark.usefixtures("ready")  # `cli` runs in an initialized directory
+
 
 @pytest.mark.parametrize(
     ("trap", "safe", "advice"),
@@ -12,43 +14,43 @@ import pytest
         ("--external --every 3m", "--external --cron @hourly", "not from its last ping"),
     ],
 )
-def test_only_a_new_job_with_a_trap_gets_advice(ready, trap, safe, advice):
-    assert ready("job", "create", "trap", *trap.split()) == 0
-    assert advice in ready.err
+def test_only_a_new_job_with_a_trap_gets_advice(cli, trap, safe, advice):
+    assert cli("job", "create", "trap", *trap.split()) == 0
+    assert advice in cli.err
     for words in (f"job create safe {safe}", "job edit trap --description x"):
-        assert ready(*words.split()) == 0
-        assert advice not in ready.err
+        assert cli(*words.split()) == 0
+        assert advice not in cli.err
 
 
-def test_commands_say_in_which_zone_they_read_a_time(ready, monkeypatch):
-    ready("job", "create", "a", "--", "true")
+def test_commands_say_in_which_zone_they_read_a_time(cli, monkeypatch):
+    cli("job", "create", "a", "--", "true")
     monkeypatch.setenv("TZ", "Europe/Berlin")
-    assert ready("job", "run", "a", "--at", "friday 18:00") == 0
-    assert "`friday 18:00` was read in UTC, not in this machine's Europe/Berlin" in ready.err
-    assert ready("hold", "job", "a", "--until", "friday 18:00") == 0
-    assert "`friday 18:00` was read in Europe/Berlin" in ready.err
-    assert ready("job", "run", "a", "--at", "2h") == 0
-    assert "was read in" not in ready.err
-    assert ready("schedule", "next", "friday 18:00") == 2
-    assert "write friday at 18:00" in ready.err
+    assert cli("job", "run", "a", "--at", "friday 18:00") == 0
+    assert "`friday 18:00` was read in UTC, not in this machine's Europe/Berlin" in cli.err
+    assert cli("hold", "job", "a", "--until", "friday 18:00") == 0
+    assert "`friday 18:00` was read in Europe/Berlin" in cli.err
+    assert cli("job", "run", "a", "--at", "2h") == 0
+    assert "was read in" not in cli.err
+    assert cli("schedule", "next", "friday 18:00") == 2
+    assert "write friday at 18:00" in cli.err
 
 
-def test_status_names_a_full_disk_even_without_a_node(ready, monkeypatch):
+def test_status_names_a_full_disk_even_without_a_node(cli, monkeypatch):
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=9e9, free=3e6))
-    assert ready("status") == 0
-    assert "running out of disk space: 3 MB are free" in ready.out
+    assert cli("status") == 0
+    assert "running out of disk space: 3 MB are free" in cli.out
 
 
-def test_a_change_through_sudo_names_the_person(ready, monkeypatch):
+def test_a_change_through_sudo_names_the_person(cli, monkeypatch):
     monkeypatch.setenv("SUDO_USER", "ann")
-    assert ready("hold", "all") == 0
-    assert "local (ann)" in ready.out
+    assert cli("hold", "all") == 0
+    assert "local (ann)" in cli.out
 
 
-def test_a_list_at_80_columns_keeps_a_long_name(ready, monkeypatch):
+def test_a_list_at_80_columns_keeps_a_long_name(cli, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     name = "nightly-backup-of-the-shop"
-    ready("job", "create", name, "--cron", "0,10,20,30,40,50 1-5 * jan-dec mon-fri", "--", "true")
-    ready("job", "list")
-    assert name in ready.out
+    cli("job", "create", name, "--cron", "0,10,20,30,40,50 1-5 * jan-dec mon-fri", "--", "true")
+    cli("job", "list")
+    assert name in cli.out

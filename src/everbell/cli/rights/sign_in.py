@@ -15,7 +15,7 @@ from everbell.cli.output import Column, count, print_answer
 from everbell.domain.errors import ForbiddenError, NotFoundError
 from everbell.domain.records import LIVING
 from everbell.domain.rights.access import ROLES, Person, rules_for
-from everbell.domain.rights.creators import remaining_keys_note
+from everbell.domain.rights.creators import remaining_keys_note, with_descendants
 from everbell.domain.times import parse_time
 from everbell.telemetry.clock import SystemClock
 
@@ -157,18 +157,22 @@ def _note_keys_by_name(api: Api, name: str) -> None:
 
     A person who has left usually has no session anymore, and then only the name is known.
     """
-    now_us = SystemClock().now_us()
-    descendants: set[int] = set()
-    names_by_id: dict[int, str] = {}
-    for key in api.pages("credentials_list", {})["data"]:  # by id, so creators come first
+    keys = {key["id"]: key for key in api.pages("credentials_list", {})["data"]}
+    own_ids: set[int] = set()
+    creator_ids: dict[int, int | None] = {}
+    for key_id, key in keys.items():
         creator = key.get("created_by", {})  # older servers don't send it
-        is_own = creator.get("kind") == "person" and name.lower() in _spellings(creator["name"])
-        if not is_own and creator.get("key_id") not in descendants:
-            continue
-        descendants.add(key["id"])
+        creator_ids[key_id] = creator.get("key_id")
+        if creator.get("kind") == "person" and name.lower() in _spellings(creator["name"]):
+            own_ids.add(key_id)
+
+    now_us = SystemClock().now_us()
+    names_by_id: dict[int, str] = {}
+    for key_id in with_descendants(own_ids, creator_ids):
+        key = keys[key_id]
         has_expired = key["expires_at"] and parse_time(key["expires_at"], now_us, None) <= now_us
         if not key["archived"] and not has_expired:
-            names_by_id[key["id"]] = key["name"] or key["api_key"]
+            names_by_id[key_id] = key["name"] or key["api_key"]
     if names_by_id:
         note(remaining_keys_note(name, names_by_id))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from everbell.domain.amounts import count
 from everbell.domain.records import Creator, Credential
@@ -16,12 +16,23 @@ def keys_from(source: Creator, keys: Iterable[Credential]) -> list[Credential]:
 
     Revoked keys are included, because the keys that they created may still work.
     """
-    descendants: dict[int, Credential] = {}
+    keys_by_id = {key.id: key for key in keys}
+    own_ids = {key.id for key in keys_by_id.values() if _is_same(key.creator, source)}
+    creator_ids = {key.id: key.creator.key_id for key in keys_by_id.values()}
+    return [keys_by_id[key_id] for key_id in with_descendants(own_ids, creator_ids)]
+
+
+def with_descendants(key_ids: Collection[int], creator_ids: Mapping[int, int | None]) -> list[int]:
+    """Return ``key_ids`` and the ids of all keys that come from those keys, in ascending order.
+
+    ``creator_ids`` has each key's id, with the id of the key that created it; None = no key did.
+    """
+    family: set[int] = set()
     # A key has a higher id than the key that created it, so one pass finds whole chains.
-    for key in sorted(keys, key=lambda key: key.id):
-        if _is_same(key.creator, source) or key.creator.key_id in descendants:
-            descendants[key.id] = key
-    return list(descendants.values())
+    for key_id in sorted(creator_ids):
+        if key_id in key_ids or creator_ids[key_id] in family:
+            family.add(key_id)
+    return sorted(family)
 
 
 def _is_same(creator: Creator, source: Creator) -> bool:

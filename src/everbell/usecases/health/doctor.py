@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from everbell.config.schema import Settings
 from everbell.core.lookup import all_jobs
-from everbell.domain.agents.agents import latest_sessions
+from everbell.domain.agents.agents import is_online, latest_sessions
 from everbell.domain.cluster.cluster_warnings import WITHOUT_ROLE
 from everbell.domain.health.long_run import long_run_text
 from everbell.domain.health.server import ServerProblem
@@ -115,7 +115,7 @@ def _some(names: Sequence[str], total: int) -> str:
 
 def is_alive(node: Node, now_us: int) -> bool:
     """Return whether a node has neither ended nor lost its lease."""
-    return node.state not in {"dead", "left"} and node.lease_until_us >= now_us
+    return is_online(node, now_us)
 
 
 def check_nodes(

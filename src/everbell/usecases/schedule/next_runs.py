@@ -18,7 +18,7 @@ from everbell.usecases.context import Actor, Services
 from everbell.usecases.jobs import jobs
 from everbell.usecases.ledger.timeline import hold_at, schedule_of
 from everbell.usecases.runs import future_runs
-from everbell.usecases.schedule.outlook import PAGE
+from everbell.usecases.schedule.outlook import job_pages
 from everbell.usecases.schedule.preview import skipped_note
 
 DAY_US = 86_400 * US
@@ -122,12 +122,9 @@ async def _scheduled(services: Services, search: _Search) -> list[NextRun]:
         return await services.offload.run(_merge, [], [search.job], search)
     soonest: list[NextRun] = []
     where = JobFilter(project_ids=search.project_ids, enabled=True, without_alerts=True)
-    while True:
-        page, total = await services.store.list_jobs(where, PAGE)
+    async for page in job_pages(services.store, where):
         soonest = await services.offload.run(_merge, soonest, page, search)
-        if not page or len(page) >= total:
-            return soonest
-        where = replace(where, after=page[-1].id)
+    return soonest
 
 
 def _merge(soonest: list[NextRun], page: Sequence[Job], search: _Search) -> list[NextRun]:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
+
+from msgspec.structs import replace
 
 from everbell.domain.job import US, Job
 from everbell.domain.records import Hold
-from everbell.ports.store import PAGE_BYTES, JobFilter, Page
+from everbell.ports.store import PAGE_BYTES, JobFilter, Page, Store
 from everbell.usecases.context import Actor, Services
 from everbell.usecases.ledger.timeline import count_slots, schedule_of
 from everbell.usecases.recent import Pause
@@ -77,15 +79,28 @@ async def outlook(
     Slots that the ``holds`` cover are left out.
     """
     actor.require("read")
-    found, after = Outlook(step_us), 0
+    counted = Outlook(step_us)
+    where = JobFilter(project_ids=actor.project_ids, enabled=True, parked=False)
+    async for jobs in job_pages(services.store, where, pause):
+        await services.background().run(counted.add, jobs, *times, holds)
+    return counted
+
+
+async def job_pages(
+    store: Store, where: JobFilter, pause: Pause | None = None
+) -> AsyncIterator[Sequence[Job]]:
+    """Yield the jobs that match in pages of limited size, with a ``pause`` between two pages.
+
+    Unlike ``all_jobs``, it lets the caller hand a whole page to a thread.
+    """
     while True:
-        where = JobFilter(project_ids=actor.project_ids, enabled=True, parked=False, after=after)
-        jobs, total = await services.store.list_jobs(where, PAGE)
-        await services.background().run(found.add, jobs, *times, holds)
-        if len(jobs) >= total:
-            return found
-        after = jobs[-1].id
-        await pause()
+        jobs, remaining = await store.list_jobs(where, PAGE)
+        yield jobs
+        if not jobs or len(jobs) >= remaining:
+            return
+        where = replace(where, after=jobs[-1].id)
+        if pause is not None:
+            await pause()
 
 
 @dataclass(frozen=True, slots=True)
