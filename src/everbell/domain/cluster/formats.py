@@ -91,6 +91,9 @@ VERSIONS = ("0.", "1.0.", "1.1.", "1.2.", "1.3.")
 
 FORMAT = len(_FIELDS)
 """The format of this version."""
+OLDEST_NODE_FORMAT = FORMAT - 1
+"""Only nodes of the previous release may run beside this one; ``domain.database.upgrade`` checks
+that. Agents and clients may be older."""
 FIRST_AGENT_FORMAT = 1
 """The format of agents that announce none."""
 IN_EVERY_ANSWER = 1

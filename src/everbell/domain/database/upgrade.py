@@ -1,10 +1,16 @@
-"""When the tables of an older version are upgraded: only for a caller that says so."""
+"""Decides whether the tables of an older version may be upgraded now.
+
+That needs a caller that allows it, and no live node that is too old to run beside this version.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
-from everbell.domain.errors import DatabaseOutdated
+from everbell.domain.agents.agents import is_session_id
+from everbell.domain.cluster.formats import OLDEST_NODE_FORMAT, VERSIONS
+from everbell.domain.errors import ConflictError, DatabaseOutdated
 
 Announce = Callable[[str], object]
 """Shows a person that an upgrade begins. Where it is optional, None = don't upgrade."""
@@ -15,20 +21,65 @@ _HINT = (
 )
 
 
-def announce_upgrade(upgrade: Announce | None, where: str, found: int, newest: int) -> None:
-    """Announce the upgrade of a database whose schema version is ``found``, if it needs one.
+class LiveNode(NamedTuple):
+    """A node or agent with a valid lease, in the columns that the tables of every release have."""
 
-    Raises DatabaseOutdated instead if ``upgrade`` is None. A database without tables needs none.
+    id: str
+    name: str
+    host: str
+    version: str
+
+
+def needs_upgrade(schema: int, newest: int) -> bool:
+    """Return whether a database has older tables. Schema version 0 has no tables at all."""
+    return 0 < schema < newest
+
+
+def announce_upgrade(
+    upgrade: Announce | None,
+    where: str,
+    schema: int,
+    newest: int,
+    live_nodes: Iterable[LiveNode] = (),
+) -> None:
+    """Announce the upgrade of a database from the version ``schema``, if it needs one.
+
+    Instead, raises DatabaseOutdated if ``upgrade`` is None, and ConflictError if one of
+    ``live_nodes`` must stop first.
     """
-    if not 0 < found < newest:
+    if not needs_upgrade(schema, newest):
         return
     if upgrade is None:
-        message = f"{where} has schema version {found}, and this needs version {newest}"
+        message = f"{where} has schema version {schema}, and this needs version {newest}"
         raise DatabaseOutdated(message, hint=_HINT)
+    _refuse_older_nodes(where, live_nodes)
     upgrade(
-        f"upgrading {where} from schema version {found} to {newest};"
+        f"upgrading {where} from schema version {schema} to {newest};"
         " older versions of Everbell can't open it afterwards"
     )
+
+
+def _refuse_older_nodes(where: str, live_nodes: Iterable[LiveNode]) -> None:
+    """Raise ConflictError if a node can't run beside this version. Agents of any version can.
+
+    A node can't start on newer tables, so after the upgrade no such node appears.
+    """
+    too_old = VERSIONS[:OLDEST_NODE_FORMAT]
+    names = [
+        f"node {node.name} (version {node.version}, on {node.host})"
+        for node in live_nodes
+        if node.version.startswith(too_old) and not is_session_id(node.id)
+    ]
+    if not names:
+        return
+    oldest = VERSIONS[OLDEST_NODE_FORMAT].rstrip(".")
+    message = f"{where} can't be upgraded while it is used by {', '.join(sorted(names))}"
+    hint = (
+        f"stop every node that is older than {oldest}, with `systemctl stop everbell` or"
+        " `everbell stop`, and try again; a node that was killed counts until its lease ends"
+    )
+    # Not a ConfigError: the system service retries this, while the old node finishes its runs.
+    raise ConflictError(message, hint=hint)
 
 
 def unannounced(_text: str) -> None:

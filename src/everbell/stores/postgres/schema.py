@@ -10,8 +10,9 @@ from typing import Any
 
 import asyncpg
 
-from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
+from everbell.domain.database.upgrade import Announce, LiveNode, announce_upgrade, needs_upgrade, unannounced
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
+from everbell.stores import rows
 from everbell.stores.postgres import ownership
 
 MIGRATION_S = 3600.0
@@ -24,6 +25,7 @@ TRIES = 60
 OLDEST = 14
 _OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for")
 _MIGRATING = 0x45564231
+_LIVE_NODES = rows.LIVE_NODES + "extract(epoch FROM clock_timestamp()) * 1000000"
 _CREATED = re.compile(
     r"(?:CREATE (?:OR REPLACE |UNLOGGED )?(?:TABLE|VIEW|SEQUENCE|FUNCTION)|RENAME TO) (\w+)"
 )
@@ -96,24 +98,27 @@ async def prepare(
     If nothing needs to change, the role doesn't need the right to change tables. Raises
     DatabaseMissing (there are no tables, and ``create`` is not set), StoreUnavailable (a missing
     right), StoreCorrupt (the server is too old or not UTF-8, or the schema belongs to another
-    program or a newer version), DatabaseOutdated and errors of the driver.
+    program or a newer version), DatabaseOutdated, ConflictError (an older node must stop first)
+    and errors of the driver.
     """
     await _check_server(con, where)
     if await con.fetchval(
         "SELECT NOT has_schema_privilege(oid, 'USAGE') FROM pg_namespace WHERE nspname = 'everbell'"
     ):
         raise await _not_allowed(con, "the schema everbell", where)
-    known = migrations()
+    newest = migrations()[-1][0]
     version = await _version(con, where)
-    if version > known[-1][0]:
-        message = f"{where} has schema version {version}, this Everbell knows {known[-1][0]}"
+    if version > newest:
+        message = f"{where} has schema version {version}, this Everbell knows {newest}"
         hint = "use the newer everbell, or name another database in database.url (database.name)"
         raise StoreCorrupt(message, hint=hint)
     if not version and not create:
         message = f"no Everbell database at {where}: it has no tables yet"
         raise DatabaseMissing(message, hint="`everbell init` creates them")
-    announce_upgrade(upgrade, where, version, known[-1][0])
-    if version < known[-1][0]:
+    if needs_upgrade(version, newest):
+        live_nodes = [LiveNode(*row) for row in await con.fetch(_LIVE_NODES)]
+        announce_upgrade(upgrade, where, version, newest, live_nodes)
+    if version < newest:
         await _upgrade(con, where, version)
     await require_rights(con, where)
 

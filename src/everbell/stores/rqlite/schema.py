@@ -9,12 +9,12 @@
 from __future__ import annotations
 
 from everbell.domain.database.migration import decode_move, refuse_marked
-from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
+from everbell.domain.database.upgrade import Announce, LiveNode, announce_upgrade, needs_upgrade, unannounced
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreCorrupt
 from everbell.stores.rqlite.client import Client, Statement
 from everbell.stores.rqlite.replay import GUARD
 from everbell.stores.sqlite import moved
-from everbell.stores.sqlite.connection import APPLICATION_ID, migrations
+from everbell.stores.sqlite.connection import APPLICATION_ID, LIVE_NODES, migrations
 
 BATCHES_KEPT = 50_000
 """How many batches are remembered. A batch whose reply was lost is resent for a few seconds."""
@@ -42,7 +42,8 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
     """Check the database and apply missing migrations; with ``create``, also to an empty one.
 
     Raises DatabaseMissing, ConfigError (rqlited runs without ``-fk``, or the mark of a migration),
-    StoreCorrupt (another program's, or a newer version's), StoreUnavailable, DatabaseOutdated.
+    StoreCorrupt (another program's, or a newer version's), StoreUnavailable, DatabaseOutdated,
+    ConflictError (an older node must stop first).
     """
     [state] = await client.query([[_STATE]], level="strong")
     version, owner, foreign_keys, tables = state.rows()[0]
@@ -65,7 +66,10 @@ async def prepare(client: Client, *, create: bool, upgrade: Announce | None = un
         [mark] = await client.query([[moved.READ_MARK]], level="strong")
         for (text,) in mark.rows():
             refuse_marked(decode_move(text), f"the database in rqlite ({where})")
-    announce_upgrade(upgrade, f"the database in rqlite ({where})", version, newest)
+    if needs_upgrade(version, newest):
+        [nodes] = await client.query([[LIVE_NODES]], level="strong")
+        live_nodes = [LiveNode(*row) for row in nodes.rows()]
+        announce_upgrade(upgrade, f"the database in rqlite ({where})", version, newest, live_nodes)
     if version < newest:
         await _execute(client, [[OWN]])
     for number, sql in migrations():

@@ -14,8 +14,9 @@ from typing import Any
 import apsw
 
 from everbell.config.service import keep_owner
-from everbell.domain.database.upgrade import Announce, announce_upgrade, unannounced
+from everbell.domain.database.upgrade import Announce, LiveNode, announce_upgrade, needs_upgrade, unannounced
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
+from everbell.stores import rows
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.errors import RESTORE, translated
 from everbell.stores.sqlite.presence import Presence
@@ -26,6 +27,8 @@ APPLICATION_ID = 0x45564231
 QUICK_CHECK_MAX_BYTES = 256 * 1024 * 1024
 """Files up to this size are checked completely at every start (about 1 s). For larger files, only
 the header and the schema are checked; run ``PRAGMA integrity_check`` manually."""
+
+LIVE_NODES = rows.LIVE_NODES + "CAST(strftime('%s', 'now') AS integer) * 1000000"
 
 LOG_PAUSE_S = 0.02
 _READ_WRITE_CREATE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
@@ -69,7 +72,7 @@ def open_writer(
 
     Raises StoreUnavailable (no such directory, no right, locked), StoreCorrupt (damaged, another
     program's, or a newer version's), ConfigError (migrated to another database), DatabaseMissing,
-    DatabaseOutdated.
+    DatabaseOutdated, ConflictError (an older node must stop first).
     """
     _check_directory(path)
     if not create and not Path(path).exists():
@@ -211,7 +214,11 @@ def _prepare(
     if not _is_checked(db, path):
         _check_pages(db, path)
     moved.refuse(db, path)
-    announce_upgrade(upgrade, path, db.pragma("user_version"), migrations()[-1][0])
+    version = db.pragma("user_version")
+    newest = migrations()[-1][0]
+    if needs_upgrade(version, newest):
+        live_nodes = [LiveNode(*row) for row in db.execute(LIVE_NODES)]
+        announce_upgrade(upgrade, path, version, newest, live_nodes)
     db.execute("PRAGMA foreign_keys = ON")
     db.execute("PRAGMA trusted_schema = OFF")
     db.execute("PRAGMA temp_store = MEMORY")

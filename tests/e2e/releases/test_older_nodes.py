@@ -1,0 +1,62 @@
+"""The upgrade waits until no node is alive that is older than the previous release."""
+
+import contextlib
+import os
+
+import pytest
+
+from support.cli import everbell
+from support.nodes import free_port, until
+from support.releases import RELEASES, ReleasedNode
+
+pytestmark = [pytest.mark.e2e, pytest.mark.server]
+
+CONFLICT = 6
+*TOO_OLD, PREVIOUS = RELEASES
+CASES = [(release, "sqlite") for release in TOO_OLD]
+CASES += [(TOO_OLD[0], "postgres"), (TOO_OLD[-1], "postgres"), (TOO_OLD[-1], "rqlite")]
+
+
+def new_command(node, *words):
+    return everbell(node.directory, os.environ, *words)
+
+
+@pytest.mark.parametrize(("release", "database"), CASES, ids=str)
+def test_the_upgrade_changes_nothing_until_an_older_node_has_stopped(
+    release, database, url, tmp_path
+):
+    with contextlib.closing(ReleasedNode(release, tmp_path / "node", url)) as old:
+        old.commands("job create kept --every 1h -- true")
+        old.start()
+        [node] = old.call("GET", "/nodes")[1]["data"]
+
+        for words in (["init"], ["start", "--port", str(free_port())], ["job", "disable", "kept"]):
+            refused = new_command(old, *words)
+            assert refused.returncode == CONFLICT, refused.stderr
+            assert f"node {node['name']}" in refused.stderr
+            assert f"version {node['version']}" in refused.stderr
+            assert "upgrading" not in refused.stderr
+        # The release would refuse tables that are newer than its own.
+        assert "kept" in old.commands("job list")[0]
+
+        assert old.stop() == 0
+        upgraded = new_command(old, "job", "disable", "kept")
+        assert (upgraded.returncode, "upgrading" in upgraded.stderr) == (0, True), upgraded.stderr
+
+
+def test_a_killed_older_node_stops_the_upgrade_only_until_its_lease_ends(tmp_path):
+    with contextlib.closing(ReleasedNode(TOO_OLD[-1], tmp_path / "node")) as old:
+        config = old.directory / "everbell.toml"
+        config.write_text(config.read_text().replace("lease = 10", "lease = 3"))
+        old.start()
+        old.kill()
+        until(lambda: new_command(old, "init").returncode == 0, 30, "the lease has ended")
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres", "rqlite"])
+def test_a_node_of_the_previous_release_keeps_working_during_the_upgrade(database, url, tmp_path):
+    with contextlib.closing(ReleasedNode(PREVIOUS, tmp_path / "node", url)) as old:
+        old.start()
+        upgraded = new_command(old, "job", "create", "new", "--every", "1s", "--", "true")
+        assert (upgraded.returncode, "upgrading" in upgraded.stderr) == (0, True), upgraded.stderr
+        until(lambda: old.runs("&state=succeeded"), 20, "the older node has run the job")
