@@ -133,6 +133,7 @@ class Spells:
         results, resolved_us = await self._results(alert)
         if knows_failure(self.of(alert), self._job, await self._success_us(), resolved_us):
             return True
+        # Release 1.0 kept no spells. It remembered each failed run that an alert had covered.
         failed = failed_runs(self._job, results, resolved_us)
         scopes = [reported_scope(alert, "failure", run) for run in failed[:RESULTS]]
         return bool(scopes and await self._store.recall(scopes))
@@ -231,8 +232,6 @@ class Spells:
             return None
         is_repeated = spell is not None and (spell.on, spell.run) == ("failure", run.id)
         is_known = not is_repeated and await self.knows_failure(alert)
-        # Nodes of release 1.0 look for this.
-        await self._store.remember(reported_scope(alert, "failure", run), "", b"", self._now_us)
         if (
             is_known
             and spell is not None

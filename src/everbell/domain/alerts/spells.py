@@ -15,8 +15,9 @@ from everbell.domain.remembered import Topic, topic
 class Spell(Record, frozen=True):
     """The last event that an alert reported about a job's health, and the run that caused it.
 
-    ``is_counted``: the job's own count of failures is enough for the alert, so a node of release
-    1.0 reports the recovery too. ``is_lasting``: only the periodic check can end it.
+    ``is_counted``: the job's own count of failures is enough for the alert. The success that resets
+    the count then reports the recovery, even if it left the spell open, as release 1.0 did.
+    ``is_lasting``: only the periodic check can end it.
     ``is_recorded``: the run is a slot that is recorded as missed.
     """
 

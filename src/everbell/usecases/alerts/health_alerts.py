@@ -1,4 +1,4 @@
-"""Reports what no end of a run reports: overdue work, and what nodes of release 1.0 leave out.
+"""Reports what no end of a run has reported: overdue work, and problems from before an upgrade.
 
 The same check keeps the records of jobs that need attention.
 """
@@ -101,9 +101,6 @@ async def _send(services: Services, job: Job, news: _News) -> None:
         )
         reason = f"job {job.id} is stalled" if event.is_stall else f"after {spell.run}"
         await enqueue(store, clock, await messages(store, clock, alert, event, reason))
-    if spell.is_open:  # nodes of release 1.0 look for this
-        scope = reported_scope(alert, spell.on, RunKey.parse(spell.run))
-        await store.remember(scope, "", b"", spell.at_us)
 
 
 async def keep_stopped_in_view(store: Store, now_us: int) -> None:
@@ -196,7 +193,7 @@ async def _bad_news(
     if last.code in {"lost", "gave_up"} and last.run is not None and has_event(alert, "failure"):
         is_new = (last.run.finished_us or 0) > alert.created_us and not spells.is_open(alert)
         if is_new and (last.code == "gave_up" or last.failures >= after_of(alert)):
-            # Release 1.0 reports a run that gives up, but doesn't remember that.
+            # A run that gave up was reported at its end, even if release 1.0 left no spell for it.
             is_sent = last.code == "lost" and not await spells.knows_failure(alert)
             spell = Spell(on="failure", run=last.run.id, at_us=now_us)
             return [_News(alert, spell, last.failures, is_sent)]
@@ -205,9 +202,10 @@ async def _bad_news(
         return []
     if await spells.knows_stall(alert, stall.since_us):
         return []
+    # Release 1.0 kept no spells. It remembered the first slot of a stall that it had reported.
     is_sent = not await store.recall([reported_scope(alert, "missed", stall.first)])
     if stall.is_missed and stall.run is not None and not facts.record.has_unreported:
-        # Every release reports missed slots when it records them, but 1.0 doesn't remember that.
+        # Missed slots were reported when they were recorded, even if 1.0 left no spell for them.
         active_us = max(alert.created_us, await enabled_us(store, alert))
         is_sent &= active_us > (stall.run.finished_us or stall.since_us)
     is_lasting = stall.code == "no_contact"
