@@ -287,7 +287,7 @@ class Everbell:
         while True:
             try:
                 await self._choose_zones(services, [name])
-                self._deployment.on_added()
+                self._deployment.on_jobs_changed()
                 stored = StoredJobs(services, self.name, self.project)
                 await stored.store({name: self.jobs[name].draft})
             except StoreError as error:
@@ -297,7 +297,7 @@ class Everbell:
             except EverbellError:
                 log.exception("job %s can't be stored, so it doesn't run", name)
                 del self.jobs[name]  # it would keep the others from being stored again
-                self._deployment.on_added()
+                self._deployment.on_jobs_changed()
             return
 
     async def wait_until_stored(self) -> None:

@@ -1,43 +1,43 @@
 """Keeps the stored jobs right while several versions of a program run side by side.
 
-A start stores the jobs of its version. When the last node of some version has gone, the newest
-version stores its jobs again. A job is retired only while all nodes declare the same names.
+A version is the set of jobs that one process declares in its code, and a peer is a node that runs
+any version of the program. The newest version is that of the live peer that started last.
 
-A version is the set of jobs that one process declares in its code. Each node announces its version
-in a label. The newest version is that of the live node that started last. Peers are the nodes that
-may run this program.
+``Everbell`` calls ``start`` before its node starts, and the node then runs ``watch``. The rules:
 
-To retire a job is to disable it because it is no longer in the code. To restore it is to undo that.
-A schedule from run time is a job that ``JOB.schedules.set`` has added to a declared job, its
-parent. The schedule follows its parent: it gets the parent's options, and is retired and restored
-with it.
-
-The ``of`` of a schedule's action is the name of its parent, and that of a declared job is empty. So
-``StoredJobs.all(of="")`` yields only the declared jobs. ``all(of=None)`` doesn't filter: it yields
-the declared jobs and all their schedules.
+- A process that starts stores the jobs of its version.
+- When the last node of some version has gone, the newest version stores its jobs again.
+- A job that is no longer in the code is retired, which means disabled with a note. That only
+  happens while all peers declare the same names. To restore a job is to undo it.
+- A schedule from run time is a job that ``JOB.schedules.set`` has added to a declared job, its
+  parent. It follows its parent: it gets the parent's options, and is retired and restored with it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import logging
-import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from everbell.domain.cluster.formats import Since
 from everbell.domain.errors import NotFoundError, StoreError, UserError
 from everbell.domain.job import US, Job
-from everbell.domain.machines.machines import PROGRAM_LABEL, matches
-from everbell.domain.records import LIVING, Node
 from everbell.integrations.host import Host
 from everbell.integrations.schedules import following
 from everbell.integrations.sync import Report, StoredJobs, action_of, differs
+from everbell.integrations.versions import (
+    Peer,
+    Version,
+    label_of,
+    live_versions,
+    peers_among,
+    version_of,
+)
 from everbell.usecases.context import Services
 
 if TYPE_CHECKING:
@@ -51,18 +51,27 @@ TOGETHER = 8
 """How many schedules are updated at the same time."""
 
 
-class Version(NamedTuple):
-    """Hashes of the names, and of the definitions, of the jobs that a node declares."""
+class _Task(Enum):
+    """What ``watch`` may have to do after the peers have changed, in the order in which it does.
 
-    names: str
-    definitions: str
+    A task stays pending until it has succeeded, so it is tried again after an error.
+    """
+
+    STORE = auto()
+    """Store all jobs of this version. A version that has gone may have left its definitions."""
+    RESTORE = auto()
+    """Restore the declared jobs that a node has retired while it couldn't see this one."""
+    RETIRE = auto()
+    """Retire the jobs that no peer declares."""
+    FOLLOW = auto()
+    """Make the schedules from run time match their parents."""
 
 
-UNKNOWN = Version("", "")
-"""The version of a worker with an older Everbell, which may declare anything."""
+class _Undeclared(NamedTuple):
+    """The stored jobs that aren't in this code. Another peer may declare those ``to_keep``."""
 
-Peers = Sequence[tuple[Node, Version]]
-"""Nodes that may run the program, with the newest last."""
+    to_retire: list[Job]
+    to_keep: list[Job]
 
 
 class Deployment:
@@ -72,216 +81,212 @@ class Deployment:
         self._app = app
         self._may_retire = may_retire
         self._version: Version | None = None
-        self._seen: set[Version] = set()
-        self._seen_as = ""
-        self._seen_ids: set[str] = set()
+        self._pending: set[_Task] = set()
+        # What the last check has seen. The next one compares the peers with it.
         self._checked_us = 0
-        # What `_step` still has to do. A flag stays set if its step raises, so the step is retried.
-        # - `_must_store`: store all jobs of this version again. Set in the newest version when
-        #   another version has gone, because that one may have stored its own definitions.
-        # - `_must_restore`: store only the declared jobs that another node has retired. Set when
-        #   a version has come or gone, or the id of this node has changed.
-        # - `_must_retire`: retire the jobs that no node declares. Set when a version has gone, and
-        #   when `start` had to keep such jobs because another node may declare them.
-        # - `_must_follow`: make the schedules from run time match their parents. Set together with
-        #   `_must_restore`, and when retiring has finished.
-        self._must_store = self._must_restore = self._must_retire = self._must_follow = False
-
-    def on_added(self) -> None:
-        """Note that the program has declared another job."""
-        self._seen -= {self._version}
-        self._version = None
+        self._seen_versions: set[Version] = set()
+        self._seen_peer_ids: set[str] = set()
+        self._seen_own_id = ""
 
     @property
     def version(self) -> Version:
         """The version of this process."""
         if self._version is None:
-            drafts = sorted(self._app.drafts.items())
-            definitions = [draft.definition for _, draft in drafts]
-            self._version = Version(_hash([name for name, _ in drafts]), _hash(definitions))
+            self._version = version_of(self._app.drafts)
         return self._version
 
-    @property
-    def _prefix(self) -> str:
-        readable = re.sub(r"[^A-Za-z0-9_.-]", "_", self._app.name)[:60]
-        return f"{PROGRAM_LABEL}={readable}:{_hash((self._app.name, self._app.project))}/"
+    def on_jobs_changed(self) -> None:
+        """Note that the program has added or dropped a job, which gives it another version."""
+        # The previous version of this very process must not count as one that has gone.
+        self._seen_versions -= {self._version}
+        self._version = None
 
     def labels(self) -> tuple[str, ...]:
         """Return the label with which a node announces this version."""
-        return (self._prefix + "/".join(self.version),)
+        return (label_of(self._app.name, self._app.project, self.version),)
 
     async def compare(self, services: Services) -> Report:
         """Return what ``start`` would do, without doing it. Raises NameTaken."""
-        gone, _ = await self._undeclared(services, await self._peers(services), is_node=False)
+        versions = live_versions(await self._read_peers(services))
+        undeclared = await self._undeclared(services, versions, is_node=False)
         report = await self._stored(services).compare(self._app.drafts)
-        return msgspec.structs.replace(report, retired=tuple(job.name for job in gone))
+        retired = tuple(job.name for job in undeclared.to_retire)
+        return msgspec.structs.replace(report, retired=retired)
 
     async def start(self, services: Services, *, is_node: bool) -> Report:
         """Store the jobs of the code. Raises as ``StoredJobs.store``.
 
-        Schedules from run time are left to ``watch``, so that their number doesn't delay a start.
+        ``is_node``: this process will run ``watch``. Schedules from run time are left to ``watch``,
+        so that their number doesn't delay a start.
         """
         self._version = None
         self._checked_us = services.clock.now_us()
-        nodes = await self._nodes(services)
-        peers = _living(nodes)
-        self._seen_ids = {node.id for node, _ in nodes}
-        gone, maybe_declared = await self._undeclared(services, peers, is_node=is_node)
-        for job in maybe_declared:
+        peers = await self._read_peers(services)
+        versions = live_versions(peers)
+        self._seen_peer_ids = {peer.node_id for peer in peers}
+        undeclared = await self._undeclared(services, versions, is_node=is_node)
+        self._seen_versions = versions
+        self._pending.discard(_Task.RETIRE)
+        for job in undeclared.to_keep:
             log.info("job %s is not in this code, but another node may declare it", job.name)
-        self._seen = {version for _, version in peers}
-        self._must_retire = bool(maybe_declared)
-        return await self._stored(services).store(self._app.drafts, gone)
+            self._pending.add(_Task.RETIRE)
+        return await self._stored(services).store(self._app.drafts, undeclared.to_retire)
 
     async def watch(self, engine: NodeEngine, services: Services) -> None:
         """Follow the nodes that come and go, until cancelled."""
-        problem = ""
+        logged_problem = ""
         while True:
             await services.clock.sleep(services.settings.node.heartbeat)
             try:
-                await self._step(services, engine.node_id)
+                await self._check(services, engine.node_id)
             except (StoreError, UserError) as error:
-                if error.message != problem:
-                    problem = error.message
-                    log.warning(
-                        "can't update the jobs of %s, retrying: %s", self._app.name, problem
-                    )
+                if error.message != logged_problem:
+                    logged_problem = error.message
+                    text = "can't update the jobs of %s, retrying: %s"
+                    log.warning(text, self._app.name, error.message)
             else:
-                problem = ""
-                if not self._must_retire:
+                logged_problem = ""
+                # An idle single node rests from polling, unless it still has jobs to retire.
+                if _Task.RETIRE not in self._pending:
                     await engine.rest.ended()
 
-    async def _step(self, services: Services, node_id: str) -> None:
-        stored = self._stored(services)
+    async def _check(self, services: Services, own_id: str) -> None:
+        """Read the peers, add the tasks that their changes cause, and do the pending tasks."""
         now_us = services.clock.now_us()
-        nodes = await self._nodes(services)
-        peers = _living(nodes)
-        same_version_ids = [node.id for node, version in peers if version == self.version]
-        if node_id not in same_version_ids:
-            return
-        # 1. Note what has changed. A node may have come and gone since the last step.
-        arrived = {version for node, version in nodes if node.id not in self._seen_ids}
-        self._seen_ids = {node.id for node, _ in nodes}
+        peers = await self._read_peers(services)
+        live_peers = [peer for peer in peers if peer.is_alive]
+        same_version_ids = [peer.node_id for peer in live_peers if peer.version == self.version]
+        if own_id not in same_version_ids:
+            return  # the other nodes can't see this version yet
+        versions = live_versions(peers)
+        is_newest = live_peers[-1].version == self.version
+
         self._checked_us = now_us
-        versions = {version for _, version in peers}
-        is_newest = [version for _, version in peers if version != UNKNOWN][-1] == self.version
-        if (self._seen | arrived) - versions:
-            self._must_store |= is_newest
-            self._must_retire = self._must_restore = self._must_follow = True
-        if (versions, node_id) != (self._seen, self._seen_as):
-            self._must_restore = self._must_follow = True
-        self._seen = versions
-        self._seen_as = node_id
-        # 2. Store the jobs. Another node may have retired some while it couldn't see this one.
-        drafts = self._app.drafts
-        if self._must_store and is_newest:
-            await stored.store(drafts)
-        elif self._must_restore:
-            named = await stored.named(drafts)
-            retired = [name for name, job in named.items() if action_of(job).retired]
-            await stored.store({name: drafts[name] for name in retired})
-        self._must_store = self._must_restore = False
-        # 3. Retire what no node declares.
-        if self._must_retire and self._agree(versions - {UNKNOWN}):
-            gone, maybe_declared = await self._undeclared(services, peers, is_node=True)
-            await stored.store({}, gone)
-            self._must_retire = bool(maybe_declared) and UNKNOWN not in versions
-            self._must_follow |= not self._must_retire
-        # 4. One node of each version lets the schedules follow their jobs.
-        if self._must_follow and same_version_ids[-1] == node_id:
+        self._note_changes(peers, own_id, is_newest=is_newest)
+
+        if _Task.STORE in self._pending and is_newest:
+            await self._stored(services).store(self._app.drafts)
+        elif _Task.RESTORE in self._pending:
+            await self._restore(services)
+        self._pending -= {_Task.STORE, _Task.RESTORE}
+
+        if _Task.RETIRE in self._pending and self._have_same_names(versions):
+            await self._retire(services, versions)
+
+        # Of the nodes of one version, only the one that started last does this.
+        if _Task.FOLLOW in self._pending and same_version_ids[-1] == own_id:
             await self._follow_all(services, versions, is_newest=is_newest)
+
+    def _note_changes(self, peers: Sequence[Peer], own_id: str, *, is_newest: bool) -> None:
+        """Compare the peers with those of the last check, and add the tasks that follow."""
+        versions = live_versions(peers)
+        # A node may have come and gone between two checks, so dead peers count here.
+        arrived = {peer.version for peer in peers if peer.node_id not in self._seen_peer_ids}
+        gone = (self._seen_versions | arrived) - versions
+        if gone:
+            self._pending |= {_Task.RESTORE, _Task.RETIRE, _Task.FOLLOW}
+        if gone and is_newest:
+            self._pending.add(_Task.STORE)
+        if versions != self._seen_versions or own_id != self._seen_own_id:
+            self._pending |= {_Task.RESTORE, _Task.FOLLOW}
+        self._seen_versions = versions
+        self._seen_peer_ids = {peer.node_id for peer in peers}
+        self._seen_own_id = own_id
+
+    async def _read_peers(self, services: Services) -> list[Peer]:
+        """Return the live peers, and those that may have come and gone since the last check."""
+        since_us = (self._checked_us or services.clock.now_us()) - STARTING_US
+        nodes = await services.store.current_nodes(since_us)
+        return peers_among(nodes, self._app.name, self._app.project)
+
+    def _have_same_names(self, versions: set[Version]) -> bool:
+        """Return whether all these versions declare the same job names as this process."""
+        return all(version.names == self.version.names for version in versions)
+
+    def _stored(self, services: Services) -> StoredJobs:
+        return StoredJobs(services, self._app.name, self._app.project)
+
+    # --- declared jobs ---------------------------------------------------------------------------
+
+    async def _restore(self, services: Services) -> None:
+        stored = self._stored(services)
+        drafts = self._app.drafts
+        jobs = await stored.named(drafts)
+        retired_names = [name for name, job in jobs.items() if action_of(job).retired]
+        await stored.store({name: drafts[name] for name in retired_names})
+
+    async def _retire(self, services: Services, versions: set[Version]) -> None:
+        undeclared = await self._undeclared(services, versions, is_node=True)
+        await self._stored(services).store({}, undeclared.to_retire)
+        if not undeclared.to_keep:
+            self._pending.discard(_Task.RETIRE)
+            self._pending.add(_Task.FOLLOW)
+
+    async def _undeclared(
+        self, services: Services, versions: set[Version], *, is_node: bool
+    ) -> _Undeclared:
+        """Return the stored jobs that aren't in this code. ``versions`` are the live ones."""
+        undeclared = _Undeclared(to_retire=[], to_keep=[])
+        recent_us = services.clock.now_us() - services.settings.node.lease * US
+        drafts = self._app.drafts
+        async for job in self._stored(services).declared():
+            if job.name in drafts or action_of(job).retired or not self._may_retire(job.name):
+                continue
+            # A node stores its jobs just before it announces itself, so a job that was just stored
+            # may belong to a peer that isn't visible yet. Only a node can check that again later.
+            may_be_of_starting_peer = is_node and bool(versions) and job.updated_us > recent_us
+            if may_be_of_starting_peer or not self._have_same_names(versions):
+                undeclared.to_keep.append(job)
+            else:
+                undeclared.to_retire.append(job)
+        return undeclared
+
+    # --- schedules from run time -----------------------------------------------------------------
 
     async def _follow_all(
         self, services: Services, versions: set[Version], *, is_newest: bool
     ) -> None:
         stored = self._stored(services)
-        outdated = await self._outdated(stored, updates=is_newest, retires=self._agree(versions))
+        all_agree = self._have_same_names(versions)
+        outdated = await self._outdated_schedules(stored, updates=is_newest, retires=all_agree)
         for first in range(0, len(outdated), TOGETHER):
-            if {version for _, version in await self._peers(services)} != versions:
+            if live_versions(await self._read_peers(services)) != versions:
                 return  # thousands take a while, and a rollback may have begun
             batch = outdated[first : first + TOGETHER]
-            await asyncio.gather(*(self._follow(stored, job) for job in batch))
-        self._must_follow = False
+            await asyncio.gather(*(self._follow(stored, schedule) for schedule in batch))
+        self._pending.discard(_Task.FOLLOW)
 
-    def _stored(self, services: Services) -> StoredJobs:
-        return StoredJobs(services, self._app.name, self._app.project)
+    async def _outdated_schedules(
+        self, stored: StoredJobs, *, updates: bool, retires: bool
+    ) -> list[Job]:
+        """Return the schedules whose parent was restored.
 
-    def _agree(self, versions: Iterable[Version]) -> bool:
-        """Return whether all these versions declare the same job names as this process."""
-        return all(version.names == self.version.names for version in versions)
-
-    async def _peers(self, services: Services) -> Peers:
-        return _living(await self._nodes(services))
-
-    async def _nodes(self, services: Services) -> Peers:
-        """Return the live nodes, and those that may have come and gone since the last step."""
-        since_us = (self._checked_us or services.clock.now_us()) - STARTING_US
-        nodes = await services.store.current_nodes(since_us)
-        peers = []
-        prefix = self._prefix
-        for node in sorted(nodes, key=lambda node: (node.started_us, node.id)):
-            if node.is_agent:
-                continue
-            if node.format < Since.ANNOUNCED_PROGRAM and "worker" in node.roles:
-                peers.append((node, UNKNOWN))
-            for label in node.labels:
-                if label.startswith(prefix):
-                    names, _, definitions = label.removeprefix(prefix).partition("/")
-                    peers.append((node, Version(names, definitions)))
-        return peers
-
-    async def _undeclared(
-        self, services: Services, peers: Peers, *, is_node: bool
-    ) -> tuple[list[Job], list[Job]]:
-        """Return the jobs that aren't in this code: those to retire, and those to keep for now."""
-        to_retire: list[Job] = []
-        to_keep: list[Job] = []
-        # A node stores its jobs just before it announces itself. Only a node can check later.
-        recent_us = services.clock.now_us() - services.settings.node.lease * US
+        With ``updates``, add those whose parent has other options now. With ``retires``, add those
+        whose parent was retired or deleted.
+        """
         drafts = self._app.drafts
-        async for job in self._stored(services).all(of=""):
-            if job.name in drafts or action_of(job).retired or not self._may_retire(job.name):
-                continue
-            versions = [
-                version
-                for node, version in peers
-                if version != UNKNOWN or matches(job.definition.run_on, node.labels)
-            ]
-            is_recent = is_node and job.updated_us > recent_us
-            may_be_declared = not self._agree(versions) or (versions and is_recent)
-            (to_keep if may_be_declared else to_retire).append(job)
-        return to_retire, to_keep
-
-    async def _outdated(self, stored: StoredJobs, *, updates: bool, retires: bool) -> list[Job]:
-        """Return the schedules from run time whose job was changed, restored or retired."""
-        drafts = self._app.drafts
-        active = {job.name async for job in stored.all(of="") if not action_of(job).retired}
+        active_names = {job.name async for job in stored.declared() if not action_of(job).retired}
         outdated = []
-        async for job in stored.all(of=None):
+        async for job in stored.declared_and_schedules():
             parent = action_of(job).of
             is_retired = bool(action_of(job).retired)
             if parent in drafts:
                 if is_retired or (updates and differs(job, following(drafts[parent], job))):
                     outdated.append(job)
-            elif parent and retires and not is_retired and parent not in active:
-                outdated += [job] if self._may_retire(parent) else []
+            elif parent and retires and not is_retired:
+                is_parent_gone = parent not in active_names
+                if is_parent_gone and self._may_retire(parent):
+                    outdated.append(job)
         return outdated
 
-    async def _follow(self, stored: StoredJobs, job: Job) -> None:
+    async def _follow(self, stored: StoredJobs, schedule: Job) -> None:
+        """Give a schedule the options of its parent, or retire it if the code lacks the parent."""
+        parent = self._app.drafts.get(action_of(schedule).of)
         try:
-            if (parent := self._app.drafts.get(action_of(job).of)) is None:
-                await stored.retire(job)
+            if parent is None:
+                await stored.retire(schedule)
             else:
                 with contextlib.suppress(NotFoundError):
-                    await stored.update(job, partial(following, parent))
+                    await stored.update(schedule, partial(following, parent))
         except UserError as error:
-            log.warning("job %s keeps its earlier options: %s", job.name, error.message)
-
-
-def _living(nodes: Peers) -> Peers:
-    # The state decides, not the lease: after an outage, every lease has expired.
-    return [(node, version) for node, version in nodes if node.state in LIVING]
-
-
-def _hash(value: object) -> str:
-    return hashlib.sha256(msgspec.json.encode(value)).hexdigest()[:8]
+            log.warning("job %s keeps its earlier options: %s", schedule.name, error.message)

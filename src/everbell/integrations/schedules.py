@@ -86,7 +86,7 @@ class Schedules:
     @with_services
     async def list(self) -> builtins.list[JobSchedule]:
         """Return all schedules of the job, oldest first."""
-        return [_shown(job) async for job in self._stored().all(of=self._job)]
+        return [_shown(job) async for job in self._stored().schedules_of(self._job)]
 
     async def pause(self, key: Key, /) -> None:
         """Plan no runs until ``resume``. Raises NotFoundError."""

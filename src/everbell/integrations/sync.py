@@ -1,7 +1,13 @@
-"""Stores the jobs of a program's code.
+"""Reads and writes the stored jobs of one program, so that they match its code.
 
-A draft is a job as the code declares it. To retire a job is to disable it because it is no longer
-in the code. To restore a job is to undo that when the code declares the job again.
+``deployment`` decides when to do that, and ``StoredJobs`` does it through the ordinary use cases.
+
+A declared job is one in the program's code, and its draft is the job as the code wants it. A
+schedule is a job that ``JOB.schedules.set`` has added to a declared job, its parent. The action of
+a stored job names its program in ``app``, and its parent in ``of``.
+
+To retire a job is to disable it because it is no longer in the code. The ``retired`` of its action
+then holds the reason. To restore a job is to undo that when the code declares the job again.
 """
 
 from __future__ import annotations
@@ -36,8 +42,11 @@ log = logging.getLogger(__name__)
 
 TRIES = 10
 """How many times to try, because other processes of the program may store the same jobs."""
+RETRY_STEP_S = 0.02
+"""The pause before the next try grows by this much each time."""
 RETIRED = "the job is no longer in the code of its program"
 RETIRED_WHILE_DISABLED = f"{RETIRED}, and was disabled before"
+"""The two values of ``retired``. A job with the second stays disabled when it is restored."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -54,7 +63,7 @@ class NameTaken(ConflictError):
 
 
 class _Unchanged(Exception):
-    """Another process has made the same change."""
+    """Ends an edit without a write, for example because another process has made the change."""
 
 
 class StoredJobs:
@@ -83,13 +92,26 @@ class StoredJobs:
         named = await self._services.store.named_jobs(keys) if keys else []
         return {job.name: job for job in named if not job.copy_of}
 
-    async def all(self, of: str | None) -> AsyncIterator[Job]:
-        """Yield the schedules that were added to a job; "" = the declared jobs, None = both."""
-        if (project_id := await self._project_id()) is not None:
-            where = JobFilter(project_ids=(project_id,), of=of, without_copies=True)
-            async for job in all_jobs(self._services.store, where):
-                if action_of(job).app == self._app:
-                    yield job
+    def declared(self) -> AsyncIterator[Job]:
+        """Yield the jobs that some version of the code has declared, including retired ones."""
+        return self._matching(JobFilter(of=""))  # they have no parent
+
+    def schedules_of(self, parent: str) -> AsyncIterator[Job]:
+        """Yield the schedules that were added to a declared job."""
+        return self._matching(JobFilter(of=parent))
+
+    def declared_and_schedules(self) -> AsyncIterator[Job]:
+        """Yield all jobs of the program."""
+        return self._matching(JobFilter())
+
+    async def _matching(self, where: JobFilter) -> AsyncIterator[Job]:
+        project_id = await self._project_id()
+        if project_id is None:
+            return
+        where = replace(where, project_ids=(project_id,), without_copies=True)
+        async for job in all_jobs(self._services.store, where):
+            if action_of(job).app == self._app:
+                yield job
 
     async def compare(self, drafts: Mapping[str, Draft]) -> Report:
         """Return what ``store`` would do, without doing it. Raises NameTaken."""
@@ -97,19 +119,29 @@ class StoredJobs:
 
     def _compare(self, stored: Mapping[str, Job], drafts: Mapping[str, Draft]) -> Report:
         for name, job in stored.items():
-            if (action_of(job).app, action_of(job).of) != (self._app, action_of(drafts[name]).of):
-                why = "this program didn't create"
-                if action_of(job).app == self._app:
-                    why = "this program uses for something else"
-                raise NameTaken(
-                    f"project {self._project!r} has a job {name!r} that {why}",
-                    hint="rename the job in the code, or delete the other one",
-                )
-        created = tuple(name for name in drafts if name not in stored)
-        changed = tuple(
-            name for name in drafts if name in stored and differs(stored[name], drafts[name])
+            self._refuse_taken_name(job, drafts[name])
+        created = []
+        changed = []
+        for name, draft in drafts.items():
+            if name not in stored:
+                created.append(name)
+            elif differs(stored[name], draft):
+                changed.append(name)
+        unchanged = len(drafts) - len(created) - len(changed)
+        return Report(tuple(created), tuple(changed), unchanged=unchanged)
+
+    def _refuse_taken_name(self, job: Job, draft: Draft) -> None:
+        """Raise NameTaken unless the stored job with a draft's name is that draft's job."""
+        if action_of(job).app != self._app:
+            why = "this program didn't create"
+        elif action_of(job).of != action_of(draft).of:
+            why = "this program uses for something else"
+        else:
+            return
+        raise NameTaken(
+            f"project {self._project!r} has a job {job.name!r} that {why}",
+            hint="rename the job in the code, or delete the other one",
         )
-        return Report(created, changed, unchanged=len(drafts) - len(created) - len(changed))
 
     async def store(self, drafts: Mapping[str, Draft], gone: Sequence[Job] = ()) -> Report:
         """Create and update jobs, and retire those that are ``gone`` from the code.
@@ -120,33 +152,40 @@ class StoredJobs:
             try:
                 return await self._store_once(drafts, gone)
             except (ConflictError, NotFoundError, StoreConflict) as error:
-                codes = {problem.code for problem in getattr(error, "problems", ())}
-                if isinstance(error, NameTaken) or OLDER_NODE in codes:
+                if not _may_be_race(error):
                     raise
-                await self._services.clock.sleep(0.02 * tried)
+                await self._services.clock.sleep(RETRY_STEP_S * tried)
         return await self._store_once(drafts, gone)
 
     async def _store_once(self, drafts: Mapping[str, Draft], gone: Sequence[Job]) -> Report:
-        services = self._services
-        project_id = await self._project_id() or (await self._create_project()).id
+        project_id = await self._project_id()
+        if not project_id:
+            project_id = (await self._create_project()).id
         stored = await self.named(drafts)
-        report = replace(self._compare(stored, drafts), retired=tuple(job.name for job in gone))
+        report = self._compare(stored, drafts)
+        report = replace(report, retired=tuple(job.name for job in gone))
+
+        # Check all changes before the first write. `needs` is checked here for all of them
+        # together, so the single writes below leave that check out.
         changes = [(drafts[name], stored.get(name)) for name in (*report.created, *report.changed)]
-        await refuse_bad_needs(services, project_id, changes, report.retired)
+        await refuse_bad_needs(self._services, project_id, changes, report.retired)
         for draft, job in changes:
-            _check(services, draft, job)
-        new_drafts = [drafts[name] for name in report.created]
-        limit = services.settings.api.max_batch
-        for first in range(0, len(new_drafts), limit):
-            batch = new_drafts[first : first + limit]
-            for job in await jobs.create(services, self._actor, batch, checks_needs=False):
-                _warn_if_ended(job)
+            _check(self._services, draft, job)
+
+        await self._create([drafts[name] for name in report.created])
         for name in report.changed:
             await self.update(stored[name], lambda job: drafts[job.name])
         for job in gone:
             await self.retire(job)
             log.warning("job %s is disabled: %s", job.name, RETIRED)
         return report
+
+    async def _create(self, drafts: list[Draft]) -> None:
+        batch_size = self._services.settings.api.max_batch
+        for first in range(0, len(drafts), batch_size):
+            batch = drafts[first : first + batch_size]
+            for job in await jobs.create(self._services, self._actor, batch, checks_needs=False):
+                _warn_if_ended(job)
 
     async def _create_project(self) -> Project:
         if self._project == projects.DEFAULT_PROJECT:
@@ -157,7 +196,10 @@ class StoredJobs:
         """Update or restore a job. ``draft_of`` returns it as the code wants it."""
 
         def edit(latest: Job) -> Draft:
-            if latest.name != job.name or not differs(latest, draft := draft_of(latest)):
+            if latest.name != job.name:  # it was renamed meanwhile
+                raise _Unchanged
+            draft = draft_of(latest)
+            if not differs(latest, draft):
                 raise _Unchanged
             return _wanted(latest, draft)
 
@@ -198,19 +240,27 @@ def differs(job: Job, draft: Draft) -> bool:
 def _wanted(job: Job, draft: Draft) -> Draft:
     """Return the job from the code, with the changes that people made to the stored job."""
     tags = [tag for tag in draft.definition.tags if tag != OUTPUT_TAG]
-    tags += [OUTPUT_TAG] if OUTPUT_TAG in job.definition.tags else []
+    if OUTPUT_TAG in job.definition.tags:
+        tags.append(OUTPUT_TAG)
     definition = replace(draft.definition, override=job.definition.override, tags=tuple(tags))
-    keeps_enabled = action_of(job).retired in {"", RETIRED_WHILE_DISABLED}
-    enabled = job.enabled if keeps_enabled else draft.enabled
+    is_disabled_by_retiring = action_of(job).retired not in {"", RETIRED_WHILE_DISABLED}
+    enabled = draft.enabled if is_disabled_by_retiring else job.enabled
     return replace(draft, definition=with_stored_parts(definition, job), enabled=enabled)
 
 
 def _check(services: Services, draft: Draft, job: Job | None) -> None:
     """Raise the problems of a job with its name, because a traceback shows only the message."""
     try:
-        jobs.check_together(services, [(draft if job is None else _wanted(job, draft), job)])
+        wanted = draft if job is None else _wanted(job, draft)
+        jobs.check_together(services, [(wanted, job)])
     except ValidationError as error:
         raise declare.refusal(draft, error.problems) from None
+
+
+def _may_be_race(error: Exception) -> bool:
+    """Return whether a conflict may come from another process that stores the same jobs."""
+    codes = {problem.code for problem in getattr(error, "problems", ())}
+    return not isinstance(error, NameTaken) and OLDER_NODE not in codes
 
 
 def _warn_if_ended(job: Job) -> None:

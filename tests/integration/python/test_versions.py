@@ -3,11 +3,9 @@
 from functools import partial
 
 import pytest
-from msgspec.structs import replace
 
 from everbell import context, every
 from everbell.core.health.health import Examiner
-from everbell.domain.errors import ConflictError
 from everbell.domain.health.health import problems
 from everbell.domain.job import US
 from everbell.integrations.job import RunHandle
@@ -96,22 +94,3 @@ async def test_a_job_that_a_starting_node_has_just_stored_is_not_retired(program
         async with restarted.running():
             assert restarted.report.retired == ()
             assert (await stored(restarted, "added")).enabled
-
-
-async def test_a_worker_with_an_older_everbell_may_declare_anything(program):
-    first, second = program(), program(settings={"node.lease": 2})
-    first.add(where, every.hour, name="removed")
-    digest = second.add(where, name="digest")
-    async with program("other").running() as other:
-        async with first.running():
-            sent = first.node.engine.heartbeat.last_sent
-        older = replace(
-            sent, id="older", format=3, labels=(), lease_until_us=sent.lease_until_us + 600 * US
-        )
-        await other.services.store.heartbeat(older)
-        async with second.running():
-            assert second.report.retired == ()
-            with pytest.raises(ConflictError, match="older version"):
-                await digest.schedules.set(1, every.hour)
-            await other.services.store.leave("older", sent.heartbeat_us)
-            await becomes(second, "removed", lambda job: not job.enabled)
