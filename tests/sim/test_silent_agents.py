@@ -6,7 +6,7 @@ import pytest
 
 from everbell.domain.errors import ConflictError
 from everbell.domain.job import US
-from everbell.engine import housekeeping
+from everbell.engine import recovery
 from everbell.ports.agents import Boot
 from everbell.usecases import agents
 from everbell.usecases.context import LOCAL
@@ -133,7 +133,7 @@ async def test_the_wait_ends_when_the_agent_is_removed_or_returns_without_the_ru
 
 @story
 async def test_waiting_runs_do_not_hide_those_of_dead_nodes(it, monkeypatch):
-    monkeypatch.setattr(housekeeping, "ORPHANS_MAX", 2)
+    monkeypatch.setattr(recovery, "ORPHANS_MAX", 2)
     for number in range(4):
         await it.run_once(name=f"waits{number}")
     it.agent.link.is_cut = True

@@ -1,4 +1,13 @@
-"""Group commit: results of attempts that end at the same time are stored together."""
+"""Writes what happens to this node's runs to the database, many runs in one write.
+
+The run loop and its attempts hand over four kinds of facts: the *start* of a run that must be
+stored before its action, the limit that a late run has *waited* for, *output*, and the *result* of
+an attempt. Whatever arrives while one write is in progress goes into the next one.
+
+The database answers each start and result with ``stored``, ``busy`` or ``stale``. *Busy* means that
+another process has locked the run or its job, so the write is repeated later. *Stale* means that
+the run is no longer this node's, so the write is discarded.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +16,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from itertools import islice
+from itertools import chain, islice
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -23,23 +32,37 @@ from everbell.ports.store import Finish, Finished, Marked, OutputChunk, Store
 log = logging.getLogger(__name__)
 
 BATCH_MAX = 1000
+"""The most starts, or results, in one write."""
 LOCKED_S = 0.05
 """First pause before retrying a result whose run or job is locked by another process."""
 LOCKED_MAX_S = 0.5
+"""That pause doubles up to this limit."""
 NAMED_MAX = 5
 """How many runs one log line names."""
 
 
 class _End(Struct, frozen=True):
+    """A result that isn't stored yet, and what to call with the database's answer."""
+
     finish: Finish
     on_stored: Callable[[Finished], None]
 
 
 class _Begin(Struct, frozen=True):
+    """A start that isn't stored yet. Its attempt waits for ``answer``."""
+
     run: Run
     at_us: int
     checks_holds: bool
     answer: asyncio.Future[Marked]
+
+
+class _Flush(Struct, frozen=True, kw_only=True):
+    """A call of ``flush``. It returns when the totals of stored results and chunks reach these."""
+
+    ends: int
+    chunks: int
+    waiter: asyncio.Future[None]
 
 
 class Finisher(Service):
@@ -61,30 +84,36 @@ class Finisher(Service):
         self._store = store
         self._loads = loads
         self._observer = observer
+        # What the next step stores.
         self._begins: list[_Begin] = []
         self._waited: list[Run] = []
         self._chunks: list[OutputChunk] = []
-        self._expected: set[Run] = set()
-        self._stored_jobs: set[int] | None = None
         self._ends: deque[_End] = deque()
+        # Results that the database has answered with "busy".
         self._locked: deque[_End] = deque()
         self._locked_pause_s = LOCKED_S
         self._retry_locked_at_s = 0.0
-        # How many results and chunks of output were accepted, and stored, since the start.
-        self._accepted_ends = self._accepted_chunks = 0
-        self._stored_ends = self._stored_chunks = 0
-        self._waiters: deque[tuple[tuple[int, int], asyncio.Future[None]]] = deque()
+        # For ``outdated``: runs whose result is being prepared, and the jobs whose results were
+        # stored since ``on_read``. None = this node has never read due jobs, so it needs no list.
+        self._expected: set[Run] = set()
+        self._jobs_stored_since_read: set[int] | None = None
+        # For ``flush``: how many results and chunks have left their queues since the node started.
+        self._stored_ends = 0
+        self._stored_chunks = 0
+        self._flushes: deque[_Flush] = deque()
 
     async def begin(self, run: Run, at_us: int, *, checks_holds: bool) -> bool:
         """Store that the run starts now. Return False if it must not start.
 
-        With ``checks_holds``, it must not if its job is held or stopped either.
+        It must not start if it is no longer this node's. With ``checks_holds``, it also must not
+        start if its job is held or stopped.
         """
         while True:
             answer: asyncio.Future[Marked] = asyncio.get_running_loop().create_future()
             self._begins.append(_Begin(run, at_us, checks_holds, answer))
             self.wake()
-            if (marked := await answer) != "busy":
+            marked = await answer
+            if marked != "busy":
                 return marked == "stored"
             await self.clock.sleep(LOCKED_S)
 
@@ -96,13 +125,11 @@ class Finisher(Service):
     def output(self, chunks: list[OutputChunk]) -> None:
         """Store output soon."""
         self._chunks.extend(chunks)
-        self._accepted_chunks += len(chunks)
         self.wake()
 
     def finish(self, finish: Finish, on_stored: Callable[[Finished], None]) -> None:
         """Store the result of an attempt soon, then pass the database's reply to ``on_stored``."""
         self._ends.append(_End(finish, on_stored))
-        self._accepted_ends += 1
         self.wake()
 
     @contextmanager
@@ -116,28 +143,36 @@ class Finisher(Service):
 
     def unstored_jobs(self) -> set[int]:
         """Return the ids of jobs with runs whose result isn't stored yet."""
-        runs = (*self._expected, *(end.finish.run for end in (*self._ends, *self._locked)))
-        return {run.key.job_id for run in runs}
+        job_ids = {end.finish.run.key.job_id for end in chain(self._ends, self._locked)}
+        job_ids.update(run.key.job_id for run in self._expected)
+        return job_ids
 
     def on_read(self) -> None:
         """Note that a read of due jobs begins. It may not see results that are stored from now."""
-        self._stored_jobs = set()
+        self._jobs_stored_since_read = set()
 
     def outdated(self, due: Iterable[DueJob]) -> set[int]:
         """Return the ids of jobs for which the last read may count ended runs as active.
 
         Such a job has a result that isn't stored yet, or that was stored after ``on_read``.
         """
-        active = {job.id for job in due if job.active}
-        return active and active & self.unstored_jobs().union(self._stored_jobs or ())
+        with_active_runs = {job.id for job in due if job.active}
+        if not with_active_runs:
+            return set()
+        with_recent_results = self.unstored_jobs().union(self._jobs_stored_since_read or ())
+        return with_active_runs & with_recent_results
 
     async def flush(self) -> None:
-        """Wait until everything accepted so far is stored, except results of locked runs."""
-        accepted = (self._accepted_ends, self._accepted_chunks)
-        if (self._stored_ends, self._stored_chunks) != accepted:
-            waiter = asyncio.get_running_loop().create_future()
-            self._waiters.append((accepted, waiter))
-            await waiter
+        """Wait until the output and the results so far are stored, except those of locked runs."""
+        if not self._ends and not self._chunks:
+            return
+        flush = _Flush(
+            ends=self._stored_ends + len(self._ends),
+            chunks=self._stored_chunks + len(self._chunks),
+            waiter=asyncio.get_running_loop().create_future(),
+        )
+        self._flushes.append(flush)
+        await flush.waiter
 
     async def drain(self) -> None:
         """Wait until everything is stored."""
@@ -147,9 +182,12 @@ class Finisher(Service):
 
     async def step(self) -> float:
         """Store one batch of each kind."""
-        for checks_holds in (True, False) if self._begins else ():
-            await self._store_begins(checks_holds=checks_holds)
-        count = len(self._ends)  # later results wait for the next batch, as their output does
+        if self._begins:
+            await self._store_begins(checks_holds=True)
+            await self._store_begins(checks_holds=False)
+        # A result must not be stored before its output, so later results wait for the next step.
+        # Each write takes a copy of its queue, which may grow while the write is in progress.
+        end_count = len(self._ends)
         if self._waited:
             waited = self._waited[:]
             await self._store.set_waited_for(waited)
@@ -159,23 +197,28 @@ class Finisher(Service):
             await self._store.append_output(chunks)
             del self._chunks[: len(chunks)]
             self._stored_chunks += len(chunks)
-        if count:
-            await self._store_ends(self._ends, count)
+        if end_count:
+            await self._store_ends(self._ends, end_count)
         if not self._locked:
             self._locked_pause_s = LOCKED_S
             self._retry_locked_at_s = self.clock.monotonic() + LOCKED_S
         elif self.clock.monotonic() >= self._retry_locked_at_s:
-            await self._store_ends(self._locked, len(self._locked))
-            self._locked_pause_s = min(self._locked_pause_s * 2, LOCKED_MAX_S)
-            self._retry_locked_at_s = self.clock.monotonic() + self._locked_pause_s
-        self._release_waiters()
+            await self._retry_locked()
+        self._complete_flushes()
+
         if self._begins or self._waited or self._ends or self._chunks:
             return 0.0
         if self._locked:
             return max(self._retry_locked_at_s - self.clock.monotonic(), 0.0)
         return IDLE_S
 
+    async def _retry_locked(self) -> None:
+        await self._store_ends(self._locked, len(self._locked))
+        self._locked_pause_s = min(self._locked_pause_s * 2, LOCKED_MAX_S)
+        self._retry_locked_at_s = self.clock.monotonic() + self._locked_pause_s
+
     async def _store_begins(self, *, checks_holds: bool) -> None:
+        """Store one batch of the starts with this value of ``checks_holds``, and answer them."""
         # The answer of a run that was cancelled while it waited is done too. It doesn't start.
         pending = (begin for begin in self._begins if not begin.answer.done())
         batch = [begin for begin in pending if begin.checks_holds == checks_holds][:BATCH_MAX]
@@ -191,26 +234,31 @@ class Finisher(Service):
         """Store the first results of a queue; those of locked runs move to a separate queue."""
         batch = list(islice(queue, min(count, BATCH_MAX)))
         now_us = self.clock.now_us()
-        answers = await self._store.finish(
-            [_clamp_times(end.finish, now_us) for end in batch], now_us
-        )
+        finishes = [_clamp_times(end.finish, now_us) for end in batch]
+        answers = await self._store.finish(finishes, now_us)
         if queue is self._ends:
             self._stored_ends += len(batch)
+        answered: list[tuple[_End, Finished]] = []
         for end, answer in zip(batch, answers, strict=True):
             queue.popleft()
             if answer.outcome == "busy":
                 self._locked.append(end)
-        stored = [pair for pair in zip(batch, answers, strict=True) if pair[1].outcome != "busy"]
-        finishes = [end.finish for end, _ in stored]
-        if self._stored_jobs is not None:
-            self._stored_jobs.update(finish.run.key.job_id for finish in finishes)
+            else:
+                answered.append((end, answer))
+        self._announce(answered)
+        if refused := [end.finish.run for end, answer in answered if answer.outcome == "stale"]:
+            await self._log_refused(refused)
+
+    def _announce(self, answered: list[tuple[_End, Finished]]) -> None:
+        """Pass results that the database has stored or refused to everything that follows them."""
+        finishes = [end.finish for end, _ in answered]
+        if self._jobs_stored_since_read is not None:
+            self._jobs_stored_since_read.update(finish.run.key.job_id for finish in finishes)
         self._loads.ended(finishes)
         if self._observer is not None:
-            self._observer.ended(finishes, [answer for _, answer in stored])
-        for end, answer in stored:
+            self._observer.ended(finishes, [answer for _, answer in answered])
+        for end, answer in answered:
             end.on_stored(answer)
-        if refused := [end.finish.run for end, answer in stored if answer.outcome == "stale"]:
-            await self._log_refused(refused)
 
     async def _log_refused(self, refused: list[Run]) -> None:
         """Log why the database refused the results of these runs."""
@@ -223,14 +271,15 @@ class Finisher(Service):
         if deleted := [run.id for run in refused if run.key.job_id not in existing_ids]:
             log.info("discarded results of runs whose jobs were deleted: %s", _format_ids(deleted))
 
-    def _release_waiters(self) -> None:
+    def _complete_flushes(self) -> None:
         """Wake the callers of ``flush`` whose results and output are all stored."""
-        ends = self._stored_ends
-        chunks = self._stored_chunks
-        while self._waiters and self._waiters[0][0][0] <= ends and self._waiters[0][0][1] <= chunks:
-            _, waiter = self._waiters.popleft()
-            if not waiter.done():
-                waiter.set_result(None)
+        while self._flushes:
+            oldest = self._flushes[0]
+            if oldest.ends > self._stored_ends or oldest.chunks > self._stored_chunks:
+                return
+            self._flushes.popleft()
+            if not oldest.waiter.done():  # its caller may have been cancelled
+                oldest.waiter.set_result(None)
 
 
 def _clamp_times(finish: Finish, now_us: int) -> Finish:

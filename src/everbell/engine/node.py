@@ -23,13 +23,15 @@ from everbell.engine.dependencies import NodeDependencies, look_ahead_us
 from everbell.engine.earlier_answers import EarlierAnswers
 from everbell.engine.heartbeat import Heartbeat, Identity
 from everbell.engine.holds import HoldEnds
-from everbell.engine.housekeeping import Recovery, Reporter, Retention
 from everbell.engine.intake import Intake
 from everbell.engine.node_clock import NodeClock
 from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.placement import Placement
 from everbell.engine.reconciler import Reconciler
+from everbell.engine.recovery import Recovery
+from everbell.engine.reporter import Reporter
 from everbell.engine.rest import Rest
+from everbell.engine.retention import Retention
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
 from everbell.ports.observer import Change

@@ -55,6 +55,7 @@ from everbell.engine.lanes import LocalRun
 from everbell.engine.late_slots import with_late_runs, with_listed_marks
 from everbell.engine.lingering import LingeringWork
 from everbell.engine.loads import Loads
+from everbell.engine.missed_slots import report_missed
 from everbell.engine.needs import WaitingRuns
 from everbell.engine.pacing import Pacer
 from everbell.engine.peer_notifier import PeerNotifier
@@ -310,7 +311,7 @@ class RunLoop(Service):
             decisions = [
                 job_plan.decision for _, job_plan in plans if job_plan.decision is not None
             ]
-            await self.successors.report_missed(decisions)
+            await report_missed(self._store, self.clock, decisions)
             has_stored = bool(decisions) and await self._store_decisions(node_id, decisions)
         for job, job_plan in plans:
             if job_plan.replace:

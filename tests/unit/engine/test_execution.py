@@ -8,7 +8,7 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.job import Retry
 from everbell.domain.run import Outcome
 from everbell.engine.attempt import OVERRUN_GRACE_S
-from everbell.engine.housekeeping import Reporter
+from everbell.engine.reporter import Reporter
 from everbell.ports.store import Finished
 from support.engine_bench import (
     Bench,

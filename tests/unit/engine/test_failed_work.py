@@ -12,7 +12,7 @@ from everbell.domain.job import US, Definition, Needs, NotifyAction, OnFailure, 
 from everbell.domain.run_input import RunInput
 from everbell.domain.runs.work import FailedCount
 from everbell.domain.times import iso
-from everbell.engine import housekeeping
+from everbell.engine import retention
 from everbell.usecases.alerts.health_alerts import report_health
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
@@ -42,7 +42,7 @@ async def retry_all(small, **options):
 
 def test_each_reminder_arrives_once_under_its_first_id_however_often_it_is_retried(monkeypatch):
     monkeypatch.setattr(failed_work, "PAGE", 3)
-    monkeypatch.setattr(housekeeping, "PURGE_MAX", 3)
+    monkeypatch.setattr(retention, "PURGE_MAX", 3)
 
     async def tell(small):
         job, ids = await small.job("remind", overlap="allow"), {}

@@ -14,8 +14,9 @@ from everbell.domain.job import US
 from everbell.domain.ledger.decision import Claim, Decision
 from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
+from everbell.engine.assigner import REPORT_S, STEADY_S
 from everbell.engine.loads import Loads
-from everbell.engine.placement import REPORT_S, STEADY_S, Placement
+from everbell.engine.placement import Placement
 from everbell.ports.cluster import ShardAssignment, Share
 from everbell.ports.store import Finish
 from support.hand_clock import BASE_US, HandClock

@@ -12,7 +12,7 @@ from everbell.domain.attempts.settle import Defaults
 from everbell.domain.job import Retry
 from everbell.domain.run import Run, RunKey
 from everbell.engine.agents.silent import SilentAgents
-from everbell.engine.housekeeping import DEAD_POLL_S, Recovery
+from everbell.engine.recovery import DEAD_POLL_S, Recovery
 from everbell.ports.store import Verdict
 from support.hand_clock import BASE_US, HandClock
 

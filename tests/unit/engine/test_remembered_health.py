@@ -137,14 +137,14 @@ def test_a_missed_slot_outlasts_its_row_until_a_person_accepts_it():
     story(tell)
 
 
-def test_a_miss_that_release_1_0_reported_is_not_reported_again():
+def test_a_miss_that_release_1_0_reported_is_not_reported_again(monkeypatch):
     async def tell(small):
         it = await Watched(small).create(schedule="@every 1h", misfire=Misfire(policy="skip"))
 
-        async def without_a_spell(_):
+        async def without_a_spell(*_):
             """That release remembers nothing about its message."""
 
-        small.cluster.lives[0].engine.run_loop.successors.report_missed = without_a_spell
+        monkeypatch.setattr("everbell.engine.run_loop.report_missed", without_a_spell)
         await passes(1)
         missed = replace(it.job, next_slot_us=it.now() - 700 * US)
         await small.store.change_job(missed, 1, it.job.created_us)

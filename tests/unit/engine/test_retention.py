@@ -1,7 +1,7 @@
 """What is forgotten, and when."""
 
 from everbell.domain.audit import AuditEntry
-from everbell.engine.housekeeping import DAY_US, Retention
+from everbell.engine.retention import DAY_US, Retention
 from support.contracts.making import NOW, project
 from support.memory_store import MemoryStore
 

@@ -7,7 +7,7 @@ import pytest
 from everbell.domain.job import US, CommandAction, Definition, compile_schedule
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.planner import PlannerOptions, plan
-from everbell.engine.successors import SHORT_GAP_US, _catches_up
+from everbell.engine.missed_slots import SHORT_GAP_US, _catches_up
 
 NOW_US = 1_800_000_000 * US
 OPTIONS = PlannerOptions(look_ahead_us=US, grace_us=US)

@@ -1,9 +1,15 @@
-"""Stores the output and the results that agents report, within the limits of a node's own runs."""
+"""Stores the output and the results that agents report, within the limits of a node's own runs.
+
+``dispatch.py`` passes in the *reports* of each request of an agent, one for each attempt. A report
+has new *pieces* of output, and a *result* if the attempt has ended. The result ``returned`` means
+that the agent didn't start the run. A *session* represents one start of an agent.
+"""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -25,6 +31,17 @@ PIECE_BYTES = 64
 """About what the database needs for a piece of output, besides its data."""
 MAX_ATTEMPTS = 200
 """An agent that keeps reporting its own shutdown gets no further attempts after this many."""
+
+
+class StoredReports(NamedTuple):
+    """What has happened to the runs whose reports had a result. Each is in one of these."""
+
+    ended: set[RunKey]
+    """Runs that have left the session: they have ended, or are back in the queue."""
+    retries: dict[RunKey, Run]
+    """The next attempt of each run that the same session tries again."""
+    busy: set[RunKey]
+    """Runs that another process has locked, so their results must be sent again."""
 
 
 class AgentResults:
@@ -56,37 +73,41 @@ class AgentResults:
         """Return how many bytes of output a run that starts now may keep."""
         return self._max_bytes if self._budget is None else self._budget.limit(project_id)
 
-    async def store(
-        self, reports: Sequence[tuple[Run, Report]], sent_us: int
-    ) -> tuple[dict[RunKey, Run | None], set[RunKey]]:
-        """Store reports that were sent at ``sent_us``. Raises StoreError.
-
-        Returns the runs whose attempts have ended, each with its next attempt if it has one; and
-        the runs whose results must be sent again.
-        """
-        chunks = [chunk for run, report in reports for chunk in await self._new_output(run, report)]
+    async def store(self, reports: Sequence[tuple[Run, Report]], sent_us: int) -> StoredReports:
+        """Store reports that were sent at ``sent_us``. Raises StoreError."""
+        chunks: list[OutputChunk] = []
+        for run, report in reports:
+            chunks += await self._new_output(run, report)
         if chunks:
             await self._store.append_output(chunks)
-        results = [(run, report.result) for run, report in reports if report.result is not None]
-        returned = [run for run, result in results if result.state == "returned"]
-        finishes = [
-            await self._finish(run, result, sent_us)
-            for run, result in results
-            if result.state != "returned"
-        ]
-        now_us = self._clock.now_us()
-        busy = await self._return(returned, now_us) if returned else set()
-        ended: dict[RunKey, Run | None] = {run.key: None for run in returned if run.key not in busy}
-        for finish, answer in zip(finishes, await self._store_ends(finishes), strict=True):
-            if answer.outcome == "busy":
-                busy.add(finish.run.key)
+
+        returned: list[Run] = []
+        finishes: list[Finish] = []
+        for run, report in reports:
+            if report.result is None:
+                continue
+            if report.result.state == "returned":
+                returned.append(run)
             else:
-                retry = answer.run
-                is_own = retry and (retry.state, retry.node) == ("claimed", finish.run.node)
-                ended[finish.run.key] = retry if is_own else None
+                finishes.append(await self._finish(run, report.result, sent_us))
+
+        stored = StoredReports(ended=set(), retries={}, busy=set())
+        if returned:
+            stored.busy.update(await self._return(returned, self._clock.now_us()))
+            stored.ended.update(run.key for run in returned if run.key not in stored.busy)
+        answers = await self._store_ends(finishes)
+        for finish, answer in zip(finishes, answers, strict=True):
+            key = finish.run.key
+            retry = answer.run
+            if answer.outcome == "busy":
+                stored.busy.add(key)
+            elif retry is not None and retry.state == "claimed" and retry.node == finish.run.node:
+                stored.retries[key] = retry
+            else:
+                stored.ended.add(key)
         if returned:
             self._on_released()
-        return ended, busy
+        return stored
 
     async def end_lingering(self, session: str, reports: Sequence[Report]) -> None:
         """Free the shared limits of deleted jobs whose commands have ended. Raises StoreError."""
@@ -107,10 +128,11 @@ class AgentResults:
         """Store the ends of attempts, and start what waits for them."""
         answers = await self._store.finish(finishes, self._clock.now_us()) if finishes else []
         if self._observer is not None:
-            stored = [
-                pair for pair in zip(finishes, answers, strict=True) if pair[1].outcome != "busy"
-            ]
-            self._observer.ended([pair[0] for pair in stored], [pair[1] for pair in stored])
+            pairs = zip(finishes, answers, strict=True)
+            answered = [(finish, answer) for finish, answer in pairs if answer.outcome != "busy"]
+            self._observer.ended(
+                [finish for finish, _ in answered], [answer for _, answer in answered]
+            )
         for finish in finishes:
             self._needs.on_ended(finish.run.key)
         if any(finish.then for finish in finishes):
@@ -130,15 +152,16 @@ class AgentResults:
         """Return the pieces that follow the stored output, up to the limit."""
         if not report.output:
             return []
-        last_chunks = await self._store.read_output(run.key, run.attempt, -1, 1)
-        end_offset = last_chunks[-1].offset + len(last_chunks[-1].data) if last_chunks else 0
-        limit = NOTE_BYTES + (self._max_bytes if self.output_limit(run.project_id) else 0)
+        end_offset = await self._stored_output_bytes(run)
+        may_keep_output = self.output_limit(run.project_id) > 0
+        limit = NOTE_BYTES + self._max_bytes if may_keep_output else NOTE_BYTES
         chunks = []
         now_us = self._clock.now_us()
         for piece in report.output:
             # A piece that is sent again may be cut differently.
             offset = max(piece.offset, end_offset)
-            if (data := piece.data[offset - piece.offset :]) and offset + len(data) <= limit:
+            data = piece.data[offset - piece.offset :]
+            if data and offset + len(data) <= limit:
                 end_offset = offset + len(data)
                 chunks.append(
                     OutputChunk(
@@ -151,18 +174,26 @@ class AgentResults:
                     )
                 )
         if self._budget is not None and chunks:
-            self._budget.count(
-                run.project_id, sum(len(chunk.data) + PIECE_BYTES for chunk in chunks)
-            )
+            stored_bytes = sum(len(chunk.data) + PIECE_BYTES for chunk in chunks)
+            self._budget.count(run.project_id, stored_bytes)
         return chunks
+
+    async def _stored_output_bytes(self, run: Run) -> int:
+        """Return where the stored output of an attempt ends."""
+        last_chunks = await self._store.read_output(run.key, run.attempt, -1, 1)  # -1: from the end
+        if not last_chunks:
+            return 0
+        return last_chunks[-1].offset + len(last_chunks[-1].data)
 
     async def _finish(self, run: Run, result: Result, sent_us: int) -> Finish:
         """Return what is stored about a result, with its times by this node's clock."""
         now_us = self._clock.now_us()
         assert result.state != "returned"
-        first_us = min(run.started_us or run.claimed_us or now_us, now_us)
-        finished_us = min(max(sent_us - int(result.ago_s * US), first_us), now_us)
-        started_us = max(finished_us - int(result.took_s * US), first_us)
+        # The agent only reports durations. The times must be between the stored start and now.
+        earliest_us = min(run.started_us or run.claimed_us or now_us, now_us)
+        reported_end_us = sent_us - int(result.ago_s * US)
+        finished_us = min(max(reported_end_us, earliest_us), now_us)
+        started_us = max(finished_us - int(result.took_s * US), earliest_us)
         outcome = Outcome(
             state=result.state,
             code=result.code,
@@ -176,6 +207,8 @@ class AgentResults:
             started_us=started_us,
         )
         stopped = result.reason if result.reason in {"cancelled", "node_stopped"} else ""
+        if run.cancel_requested:
+            stopped = "cancelled"
         job, _ = await self._catalog.read(run)
         settlement = settle_attempt(
             run,
@@ -183,7 +216,7 @@ class AgentResults:
             job,
             self._defaults,
             now_us,
-            stopped="cancelled" if run.cancel_requested else stopped,
+            stopped=stopped,
             may_repeat=run.attempt < MAX_ATTEMPTS,
         )
         then: tuple[NewRun, ...] = ()

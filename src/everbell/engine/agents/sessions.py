@@ -1,7 +1,12 @@
-"""The sessions of agents: rows among the nodes, whose leases any node renews.
+"""Admits the sessions of agents, and renews their leases. ``dispatch.py`` calls it for each sync.
 
-A *session* represents one start of an agent. An *instance* is one directory on one machine, from
-which an agent runs. A *clone* is a copy of an instance, as on a machine that was copied.
+A *sync* is the request in which an agent reports its runs. A *session* represents one start of an
+agent. It is a row among the nodes, with a lease like theirs, and it is *online* until that expires.
+
+An agent may have only one online session. An *instance* is one directory on one machine, from
+which an agent runs. It numbers its starts, so a restart can replace the previous session at once.
+A *clone* is a copy of an instance, as on a machine that was copied. It looks like a restart, but
+must not replace its original.
 """
 
 from __future__ import annotations
@@ -20,7 +25,7 @@ from everbell.engine.heartbeat import Heartbeat
 from everbell.ports.agents import Sync
 from everbell.ports.store import Store
 
-KEPT = 10
+SESSIONS_MAX = 10
 """Ended sessions that are kept for each agent. It can start this many in a minute."""
 
 
@@ -43,6 +48,7 @@ class AgentSessions:
         self._needs_project_users = bool(settings.execution.project_uids)
         self._on_taking = on_taking
         self._sessions: dict[str, dict[str, Node]] = {}
+        """The known sessions, by the name of the agent and then by their id."""
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
         """Remember the sessions among the nodes."""
@@ -60,32 +66,58 @@ class AgentSessions:
 
     def with_format(self, agent: Agent) -> Agent:
         """Return an agent with the format of its latest session, for requests that lack it."""
-        latest = latest_sessions(self._sessions.get(agent.name, {}).values()).get(agent.name)
+        sessions = self._sessions.get(agent.name, {})
+        latest = latest_sessions(sessions.values()).get(agent.name)
         return agent if latest is None else replace(agent, format=latest.format)
 
     async def renew(self, agent: Agent, message: Sync, address: str) -> Node | None:
         """Renew the lease of a session, and return it; None = it has ended.
 
-        Its ``started_us`` is the time since which it has been in contact. Raises StoreError, and
-        ConflictError as ``Dispatch.sync``.
+        Raises StoreError, and ConflictError if the agent may not have this session.
         """
         self._check_users(agent, message)
         node_id = Session(agent.id, message.instance, message.start).node_id
-        if node_id not in self._sessions.get(agent.name, ()):
-            self.on_nodes_seen(await self._store.list_nodes())
-        others = dict(self._sessions.get(agent.name, ()))
-        previous = others.pop(node_id, None)
-        now_us, from_us = self._heartbeat.lease_times_us()
-        in_contact = previous if previous is not None and is_online(previous, now_us) else None
-        node = Node(
+        if node_id not in self._sessions.get(agent.name, {}):
+            self.on_nodes_seen(await self._store.list_nodes())  # another node may have admitted it
+        known = self._sessions.get(agent.name, {})
+        previous = known.get(node_id)
+        others = [session for session in known.values() if session.id != node_id]
+        node = self._row(node_id, agent, message, address, previous)
+        is_new = previous is None
+        await self._admit(node, others, is_new=is_new, has_booted=message.boot is not None)
+
+        # Only the reply says whether an operator has drained the agent since its last sync.
+        drained = previous.drained if previous else ""
+        reply = await self._store.heartbeat(_with_state(node, drained, message))
+        if not reply.accepted:
+            return None
+        await self._end_replaced(node, others)
+        node = _with_state(node, reply.drained, message)
+        if reply.drained != drained:
+            await self._store.heartbeat(node)
+        self._sessions.setdefault(agent.name, {})[node_id] = node
+        return node
+
+    def _row(
+        self, node_id: str, agent: Agent, message: Sync, address: str, previous: Node | None
+    ) -> Node:
+        """Return the row of a session after a sync. ``previous`` is its row before, if any.
+
+        Its ``started_us`` is the time since which it has been in contact without a break.
+        """
+        now_us, lease_start_us = self._heartbeat.lease_times_us()
+        in_contact_since_us = now_us
+        if previous is not None and is_online(previous, now_us):
+            in_contact_since_us = previous.started_us
+        return Node(
             id=node_id,
             name=agent.name,
             host=agent.name,
             pid=0,
             version=message.version,
-            started_us=in_contact.started_us if in_contact else now_us,
+            started_us=in_contact_since_us,
             heartbeat_us=now_us,
-            lease_until_us=from_us + self._lease_us,
+            lease_until_us=lease_start_us + self._lease_us,
             state="up",
             workers=message.workers,
             running=sum(report.result is None for report in message.runs),
@@ -97,20 +129,6 @@ class AgentSessions:
             labels=agent.node_labels,
             format=message.format,
         )
-        rivals = list(others.values())
-        await self._admit(
-            node, rivals, is_new=previous is None, has_booted=message.boot is not None
-        )
-        drained = previous.drained if previous else ""
-        reply = await self._store.heartbeat(_with_state(node, drained, message))
-        if not reply.accepted:
-            return None
-        await self._end_replaced(node, rivals)
-        node = _with_state(node, reply.drained, message)
-        if reply.drained != drained:
-            await self._store.heartbeat(node)
-        self._sessions.setdefault(agent.name, {})[node_id] = node
-        return node
 
     def _check_users(self, agent: Agent, message: Sync) -> None:
         if self._needs_project_users and agent.project_id is None and not message.has_project_users:
@@ -124,55 +142,74 @@ class AgentSessions:
     ) -> None:
         """Raise an error if another online session of the agent takes precedence over this one.
 
-        Raises ConflictError if the other session started later, or belongs to another instance that
-        was there first. Raises StoreConflict if the other session started earlier and this one may
-        be its clone. The agent tries again after a StoreConflict.
+        ``has_booted``: the sync reports a start of the agent's machine.
         """
-        session = Session.of(node)
         now_us = node.heartbeat_us
-        clone_topic = topic("clone", session.agent_id)
-        for other in (other for other in others if is_online(other, now_us)):
-            other_session = Session.of(other)
-            problem = f"another process is running as agent {node.name} (at {other.address or '?'})"
-            hint = "each machine needs its own `everbell agent add`"
-            if not session.has_instance_of(other_session):
-                if not is_new and (node.started_us, node.id) < (other.started_us, other.id):
-                    continue
-            elif other_session.start > session.start:
-                # A directory has one process at a time, so one of them runs in a copy of it.
-                await self._store.remember(clone_topic, "", b"", now_us)
-            elif is_new and (has_booted or await self._store.recall([clone_topic])):
-                # Only silence distinguishes a machine that has crashed from one that was copied.
-                hint = f"after a crash, that ends with agents.lease; if this is a clone, {hint}"
-                raise StoreConflict(problem, hint=hint)
-            else:
-                continue
-            hint = f"stop it, or wait for agents.lease if it has crashed; {hint}"
-            raise ConflictError(problem, hint=hint)
+        for other in others:
+            if is_online(other, now_us):
+                await self._check_precedence(node, other, is_new=is_new, has_booted=has_booted)
         if is_new:
             await self._make_room(others, now_us)
+
+    async def _check_precedence(
+        self, node: Node, other: Node, *, is_new: bool, has_booted: bool
+    ) -> None:
+        """Return only if the session ``node`` may continue although ``other`` is online.
+
+        Raises ConflictError, after which the agent gives up, or StoreConflict, after which it
+        tries again.
+        """
+        session = Session.of(node)
+        other_session = Session.of(other)
+        clone_topic = topic("clone", session.agent_id)
+        problem = f"another process is running as agent {node.name} (at {other.address or '?'})"
+        advice = "each machine needs its own `everbell agent add`"
+        stop_hint = f"stop it, or wait for agents.lease if it has crashed; {advice}"
+
+        # Two instances: the one that was there first stays.
+        if not session.has_instance_of(other_session):
+            was_first = not is_new and (node.started_us, node.id) < (other.started_us, other.id)
+            if was_first:
+                return
+            raise ConflictError(problem, hint=stop_hint)
+
+        # This session still syncs although its instance has started again. A directory has one
+        # process at a time, so one of the two is a clone. Remember that this agent has clones.
+        if other_session.start > session.start:
+            await self._store.remember(clone_topic, "", b"", node.heartbeat_us)
+            raise ConflictError(problem, hint=stop_hint)
+
+        # This session is the later start. It replaces the other one, unless it may be its clone.
+        # Only silence distinguishes a machine that has crashed from one that was copied.
+        if is_new and (has_booted or await self._store.recall([clone_topic])):
+            hint = f"after a crash, that ends with agents.lease; if this is a clone, {advice}"
+            raise StoreConflict(problem, hint=hint)
 
     async def _end_replaced(self, node: Node, others: list[Node]) -> None:
         """End the sessions that this one replaces, so that their runs no longer wait for them."""
         session = Session.of(node)
         now_us = node.heartbeat_us
-        for other in (other for other in others if other.state != "left"):
+        for other in others:
+            if other.state == "left":
+                continue
             other_session = Session.of(other)
-            is_same_instance = session.has_instance_of(other_session)
-            if (
-                other_session.start < session.start
-                if is_same_instance
-                else not is_online(other, now_us)
-            ):
+            if session.has_instance_of(other_session):
+                is_replaced = other_session.start < session.start
+            else:
+                is_replaced = not is_online(other, now_us)
+            if is_replaced:
                 await self._store.leave(other.id, now_us)
 
     async def _make_room(self, others: list[Node], now_us: int) -> None:
         """Delete an agent's oldest sessions, so that it can't fill the list of nodes."""
-        if sum(0 <= now_us - other.started_us < 60 * US for other in others) >= KEPT:
-            message = f"agent {others[0].name} has started {KEPT} times within a minute"
+        recent = [other for other in others if 0 <= now_us - other.started_us < 60 * US]
+        if len(recent) >= SESSIONS_MAX:
+            message = f"agent {others[0].name} has started {SESSIONS_MAX} times within a minute"
             raise StoreUnavailable(message)
-        for old in sorted(others, key=lambda other: other.started_us)[:-KEPT]:
+        oldest_first = sorted(others, key=lambda other: other.started_us)
+        for old in oldest_first[:-SESSIONS_MAX]:
             if not is_online(old, now_us):
+                # Its runs only have its id, and should still show its name.
                 await self._store.remember(name_scope(old.id), old.name, b"", now_us)
                 await self._store.remove_node(old.id, now_us)
 
@@ -182,5 +219,6 @@ class AgentSessions:
 
 
 def _with_state(node: Node, drained: str, message: Sync) -> Node:
+    """Return a session with its state. ``drained``: the reason of a drain; "" = none."""
     is_draining = bool(drained) or message.is_leaving
     return replace(node, state="draining" if is_draining else "up", drained=drained, reason=drained)

@@ -1,0 +1,147 @@
+"""Reports the slots that the run loop is about to store as missed.
+
+A *decision* says what happens to the due slots of one job. Its *marks* record the slots that this
+node doesn't claim; one mark can stand for many slots in a row.
+
+An *alert* is a job that sends messages to people. A *spell* is what one alert has reported about a
+job since the job last worked. A job is *drained* if the machines that could run it were set to
+take no work. Its missed slots are expected then, so they cause no message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterable, Sequence
+from itertools import chain
+
+from msgspec.structs import replace
+
+from everbell.core.alerts.alerts import enqueue, messages, read_alerts
+from everbell.core.alerts.spells import Spells
+from everbell.core.health.health import Examiner, keep_in_view
+from everbell.domain.alerts.alerts import AlertEvent, reports
+from everbell.domain.health.health import OVERDUE_US, HealthRecord
+from everbell.domain.job import US, Job, Record
+from everbell.domain.ledger.decision import Decision, SlotDecision
+from everbell.domain.run import NewRun, Run, RunKey
+from everbell.ports.clock import Clock
+from everbell.ports.store import Store
+
+SHORT_GAP_US = 180 * US
+"""Missed slots of this period, about that of a reboot, aren't reported if the job catches up."""
+
+
+class _Gap(Record, frozen=True, kw_only=True):
+    """The marks of a job's missed slots, the oldest first."""
+
+    job: Job
+    marks: Sequence[SlotDecision]
+    is_drained: bool
+
+
+async def report_missed(store: Store, clock: Clock, decisions: Iterable[Decision]) -> None:
+    """Queue messages about the missed slots in these decisions. Raises StoreError.
+
+    If this node dies before the decisions are stored, the next decision queues the same messages.
+    """
+    missed = {
+        decision.job_id: decision
+        for decision in decisions
+        if decision.marks and any(mark.state == "missed" for mark in decision.marks)
+    }
+    if not missed:
+        return
+    now_us = clock.now_us()
+    # After an outage, thousands of jobs can have missed runs: one query finds all alerts.
+    alerts = await read_alerts(store, None, "missed")
+    rare_ids = {job_id for job_id in missed if _is_last_for_long(missed[job_id], now_us)}
+    job_ids = list(missed if alerts else rare_ids)
+    if not job_ids:
+        return
+
+    examiner = Examiner(store, now_us)
+    to_remember: list[_Gap] = []
+    to_report: list[_Gap] = []
+    for job in await store.get_jobs(job_ids):
+        decision = missed[job.id]
+        if _catches_up(job, decision, now_us):
+            continue
+        marks = [mark for mark in decision.marks if mark.state == "missed"]
+        gap = _Gap(job=job, marks=marks, is_drained=await examiner.is_drained(job))
+        is_old = marks[-1].slot_us < now_us - OVERDUE_US
+        if job.id in rare_ids and (gap.is_drained or is_old):
+            to_remember.append(gap)
+        if not gap.is_drained and any(reports(alert, job) for alert in alerts):
+            to_report.append(gap)
+
+    await asyncio.gather(*[_remember(store, clock, gap) for gap in to_remember])
+    by_job = await asyncio.gather(*[_messages(store, clock, gap, alerts) for gap in to_report])
+    await enqueue(store, clock, chain.from_iterable(by_job))
+
+
+def _is_last_for_long(decision: Decision, now_us: int) -> bool:
+    """Return whether no run follows a decision's missed slots before they are overdue."""
+    next_slot_us = decision.next_slot_us or math.inf
+    return not _has_run(decision) and next_slot_us > now_us + OVERDUE_US
+
+
+def _has_run(decision: Decision) -> bool:
+    return bool(decision.claims) or any(mark.state == "queued" for mark in decision.marks)
+
+
+def _catches_up(job: Job, decision: Decision, now_us: int) -> bool:
+    """Return whether a job's latest slot makes up for a short gap, as the job has asked."""
+    is_short = decision.cursor_us >= now_us - SHORT_GAP_US
+    # A later slot may be skipped because an earlier run is active, or be left to the next decision.
+    has_later_slot = decision.marks[-1].state != "missed"
+    is_unfinished = decision.next_slot_us is not None and decision.next_slot_us <= now_us
+    continues = _has_run(decision) or has_later_slot or is_unfinished
+    return is_short and continues and job.definition.misfire.policy == "latest"
+
+
+async def _remember(store: Store, clock: Clock, gap: _Gap) -> None:
+    """Add the first and the last missed slot to the job's health record.
+
+    These slots may be too old for the search for unhealthy jobs, or even for the history.
+    """
+    job = gap.job
+    runs: dict[RunKey, Run] = {}
+    for mark in (gap.marks[0], gap.marks[-1]):
+        key = RunKey(mark.slot_us, job.id)
+        runs[key] = Run(
+            key=key,
+            project_id=job.project_id,
+            version=job.version,
+            state="missed",
+            reason=mark.reason,
+            until_us=mark.until_us,
+            count=mark.count,
+            finished_us=clock.now_us(),
+        )
+
+    def with_missed_runs(record: HealthRecord) -> HealthRecord:
+        others = (run for run in record.runs if run.key not in runs)
+        return replace(record, runs=(*others, *runs.values()), has_unreported=gap.is_drained)
+
+    await keep_in_view(store, job.id, with_missed_runs)
+
+
+async def _messages(store: Store, clock: Clock, gap: _Gap, alerts: Sequence[Job]) -> list[NewRun]:
+    """Return the messages of the alerts that haven't reported the job since the first slot."""
+    job = gap.job
+    now_us = clock.now_us()
+    last_mark = gap.marks[-1]
+    from_us = gap.marks[0].slot_us
+    until_us = last_mark.until_us or last_mark.slot_us
+    run_id = RunKey(last_mark.slot_us, job.id).id
+    slot_count = sum(mark.count for mark in gap.marks)
+    event = AlertEvent(
+        on="missed", run=run_id, job_id=job.id, job=job.name, at_us=now_us, failures=slot_count
+    )
+    spells = await Spells.read(store, job, now_us)
+    message_runs: list[NewRun] = []
+    for alert in alerts:
+        if reports(alert, job) and await spells.on_missed(alert, run_id, from_us, until_us):
+            message_runs += await messages(store, clock, alert, event, "missed")
+    return message_runs

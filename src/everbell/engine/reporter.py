@@ -1,0 +1,90 @@
+"""Does the periodic work for the attempts that run on this node, and for the runs that wait here.
+
+One loop serves them all, so that a run needs no timers of its own. A short run goes from *claimed*
+straight to its result in the database. Only a long run is *marked* as running in between.
+
+A node that has a run loop runs this service. It sleeps while the node has no runs.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from everbell.domain.job import US
+from everbell.domain.run import Run
+from everbell.engine.inflight import Attempt
+from everbell.engine.run_loop import RunLoop
+from everbell.engine.service import IDLE_S, Service
+from everbell.ports.clock import Clock
+from everbell.ports.store import Store
+
+log = logging.getLogger(__name__)
+
+LONG_RUN_US = US
+"""A run that takes longer than this is marked as running; shorter ones cost no extra write."""
+IDLE_STEPS = 10
+"""The reporter sleeps after this many steps with nothing to report."""
+
+
+class Reporter(Service):
+    """Watches running attempts: stores their output, marks long ones, stops overdue ones.
+
+    It also returns runs that have waited too long for a limit here, and stores the full limits.
+    """
+
+    name = "reporter"
+    period_s = 0.2
+
+    def __init__(self, clock: Clock, store: Store, run_loop: RunLoop) -> None:
+        super().__init__(clock)
+        self._store = store
+        self._attempts = run_loop.attempts
+        self._inflight = run_loop.inflight
+        self._claims = run_loop.claims
+        self._run_loop = run_loop
+        self._blocked_lanes = run_loop.blocked_lanes
+        self._idle_steps = 0
+
+    async def step(self) -> float:
+        """Check the running attempts once."""
+        now_us = self.clock.now_us()
+        running = list(self._inflight.running.values())
+        for attempt in running:
+            self._attempts.stop_overrun(attempt)
+        for attempt in running:
+            self._attempts.store_output(attempt)
+        await self._mark_long_runs(running, now_us)
+        await self._claims.return_late()
+        await self._blocked_lanes.update(self._run_loop.node_id)
+        is_active = running or self._inflight.count("ready") or self._blocked_lanes.has_any()
+        self._idle_steps = 0 if is_active else self._idle_steps + 1
+        return IDLE_S if self._idle_steps >= IDLE_STEPS else self.period_s
+
+    async def _mark_long_runs(self, running: Sequence[Attempt], now_us: int) -> None:
+        """Store that long runs are running, and stop those that are no longer this node's."""
+        long_attempts: list[Attempt] = []
+        starts: list[tuple[Run, int]] = []
+        for attempt in running:
+            if attempt.is_marked or attempt.started_us is None:
+                continue
+            if now_us - attempt.started_us >= LONG_RUN_US:
+                long_attempts.append(attempt)
+                starts.append((attempt.run, attempt.started_us))
+        if not starts:
+            return
+        answers = await self._store.mark_running(starts, now_us)
+        for attempt, answer in zip(long_attempts, answers, strict=True):
+            # "busy": another process has locked the run, so the next step tries again.
+            attempt.is_marked = answer != "busy"
+            key = attempt.run.key
+            if answer == "stale" and key in self._inflight.running:
+                text = "stopping run %s: another node has taken it over, or its job was deleted"
+                log.warning(text, key.id, extra={"run_id": key.id, "job_id": key.job_id})
+                self._claims.cancel([key], "superseded")
+
+    def on_active(self) -> None:
+        """Wake up: runs have started, or have to wait."""
+        if self._idle_steps >= IDLE_STEPS:
+            self._idle_steps = 0
+            self.wake()

@@ -1,0 +1,110 @@
+"""Deletes old history: ended runs, audit entries, credentials and the rows of stopped nodes.
+
+*Work* is a run together with its retries. The database lists *failed work* until it is *settled*:
+until one of its runs has done it, or its runs are gone. Each retry is *linked* to its first run.
+
+Every scheduler and worker runs this service. It doesn't matter which of them deletes a row.
+"""
+
+from __future__ import annotations
+
+from everbell.core.lookup import nodes_without_history_until_us
+from everbell.core.runs import link_earlier_runs
+from everbell.domain.cluster.formats import Since
+from everbell.domain.job import US
+from everbell.domain.records import name_scope
+from everbell.domain.run import RunKey
+from everbell.engine.node_clock import NodeClock
+from everbell.engine.service import Service
+from everbell.ports.store import Store
+
+PURGE_MAX = 2000
+"""How many rows one step deletes or checks."""
+BATCH_PAUSE_S = 0.1
+"""Pause before the next batch, if there is one."""
+WRONG_CLOCK_S = 5.0
+"""Pause while the clock is wrong."""
+DAY_US = 86_400 * US
+
+
+class Retention(Service):
+    """Deletes ended runs and audit entries that are older than the settings allow.
+
+    It uses the earliest possible time: a clock that is ahead would delete recent history.
+    """
+
+    name = "retention"
+    clock: NodeClock
+    period_s = 3600.0
+    """A step reads all failed work and all nodes, and history expires only once a day."""
+
+    def __init__(
+        self,
+        clock: NodeClock,
+        store: Store,
+        history_days: float,
+        audit_days: float,
+    ) -> None:
+        super().__init__(clock)
+        self._store = store
+        self._history_us = int(history_days * DAY_US)
+        self._audit_us = int(audit_days * DAY_US)
+        self._is_purging_runs = False
+        """Whether the last step has deleted a full batch of runs, so that more may be left."""
+        self._last_work: RunKey | None = None
+        """Where the next page of failed work begins; None = at the first page."""
+
+    async def step(self) -> float:
+        """Delete one batch; return the seconds until the next one."""
+        if not self.clock.agrees_with_database():
+            return min(WRONG_CLOCK_S, self.period_s)
+        now_us = self.clock.certain_us()
+
+        # 1. Settled work. First, because work whose successful retry was deleted would count as
+        #    expired.
+        if not self._is_purging_runs:
+            has_more_work = await self._forget_settled_work()
+            if has_more_work:
+                return BATCH_PAUSE_S
+
+        # 2. Runs, in whole days (UTC), because some databases can drop these at once.
+        oldest_kept_us = now_us - self._history_us
+        day_start_us = oldest_kept_us - oldest_kept_us % DAY_US
+        deleted = await self._store.purge(day_start_us, PURGE_MAX)
+        self._is_purging_runs = deleted >= PURGE_MAX
+        if self._is_purging_runs:
+            return BATCH_PAUSE_S
+
+        # 3. The rest.
+        await self._prune_nodes(now_us)
+        await self._store.purge_audit(now_us - self._audit_us)
+        await self._store.purge_credentials(now_us)
+        return self.period_s
+
+    async def _forget_settled_work(self) -> bool:
+        """Check the next page of failed work, and return whether there is more."""
+        if self._last_work is None:
+            await self._link_runs_after_upgrade()
+        page = await self._store.settled_work(PURGE_MAX, self._last_work)
+        if settled := [key for key, is_settled in page.items() if is_settled]:
+            await self._store.forget_work(settled)
+        has_more = len(page) == PURGE_MAX
+        self._last_work = list(page)[-1] if has_more else None
+        return has_more
+
+    async def _link_runs_after_upgrade(self) -> None:
+        """Link the retries that releases before 1.3 have stored, if the upgrade was recent."""
+        nodes = await self._store.list_nodes()  # also those that stopped within the last day
+        if any(node.format < Since.LINKED_RUNS and not node.is_agent for node in nodes):
+            await link_earlier_runs(self._store)
+
+    async def _prune_nodes(self, now_us: int) -> None:
+        """Delete the nodes that stopped over a day ago, but keep what the history needs of them."""
+        before_us = now_us - DAY_US
+        for node in await self._store.list_nodes():
+            if node.heartbeat_us < before_us:
+                # Its runs only have its id, and should still show its name.
+                await self._store.remember(name_scope(node.id), node.name, b"", now_us)
+        # This stores until when a release ran that kept no earlier actions of jobs.
+        await nodes_without_history_until_us(self._store, keep=True)
+        await self._store.prune_nodes(before_us)
