@@ -1,4 +1,21 @@
-"""``Everbell``: the jobs of a Python program, and a node that runs inside it."""
+"""``Everbell``: the jobs of a Python program, and a node that runs inside it.
+
+This is the object that an application creates. It works in three stages:
+
+1. The code declares jobs with ``job`` or ``add``. Each becomes a draft: a job that is checked, but
+   not stored yet.
+2. A node starts: in the program's event loop (``running``, ``lifespan``, ``middleware``), as the
+   whole program (``run``), or in a thread (``start_background``). It calls ``prepare``, which
+   stores the drafts. ``deployment`` keeps them right while other versions of the code run too.
+3. The code makes calls, such as ``JOB.run_now``. ``link`` carries each call to the node. A process
+   that runs no node, such as the master of a web server, opens the database for the call instead.
+
+The child of a run is the process in which a job with ``mode="subprocess"`` runs. It imports the
+program again, so it declares the same jobs, but it stores none and starts no node.
+
+``everbell.django`` has a subclass, which overrides ``_store``, ``_may_retire``, ``_wait_for_node``
+and ``_open_for_call``.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +43,9 @@ from everbell.domain.errors import (
     StoreError,
     ValidationError,
 )
-from everbell.domain.job import PythonAction
 from everbell.domain.schedule.builder import When
 from everbell.integrations import declare
+from everbell.integrations.actions import register_action, register_check
 from everbell.integrations.background import Background, not_running
 from everbell.integrations.deployment import Deployment
 from everbell.integrations.job import AppJob
@@ -87,17 +104,19 @@ class Everbell:
         """The jobs that the last start created, changed and retired."""
         self.failure = ""
         """Why the node has failed; empty if it has not."""
-        self._config = Path(config) if config is not None else None
         self.settings: dict[str, Any] = dict(settings or {})
         if database is not None:
             self.settings["database.url"] = database
+        self._config = Path(config) if config is not None else None
         self._retire = retire
         self._defaults = policies
-        self._node: Embedded | None = None
-        self._owns_process = False
         # The fields of the jobs that name no time zone, until the settings are known.
         self._without_zone: dict[str, dict[str, Any]] = {}
+        # The writes, still in progress, of jobs that were added after the start.
         self._storing: set[Future[None]] = set()
+        self._node: Embedded | None = None
+        # False = the node is a guest: it shares the process with the application's own work.
+        self._owns_process = False
         self._deployment = Deployment(self, self._may_retire)
         self._background = Background(self)
         self.link = Link(self._wait_for_node, self._open_for_call)
@@ -156,28 +175,36 @@ class Everbell:
         """
         if isinstance(function, AppJob):
             function = function.function
-        body = {"description": declare.first_line(function), **self._defaults}
-        body = declare.policies({**body, **declare.schedule_fields(schedule), **policies})
-        body["name"] = name or getattr(function, "__name__", type(function).__name__)
-        if body["name"] in self.jobs:
-            message = f"this program already has a job {body['name']!r}"
-            hint = "set name=... for one of them; `JOB.schedules.set` replaces a schedule"
-            problem = FieldProblem("/name", message, hint=hint)
-            raise ValidationError(message, hint=problem.hint, problems=(problem,))
-        called = {"args": args, "kwargs": dict(kwargs or {}), "mode": mode}
-        body["action"] = self._action(function, body["name"], called)
+        # `body` has the fields of the job as the HTTP API takes them. Later entries win.
+        body = declare.policies(
+            {
+                "description": declare.first_line(function),
+                **self._defaults,
+                **declare.schedule_fields(schedule),
+                **policies,
+            }
+        )
+        name = name or getattr(function, "__name__", type(function).__name__)
+        self._require_new_name(name)
+        call_fields = {"args": args, "kwargs": dict(kwargs or {}), "mode": mode}
+        body["name"] = name
+        body["action"] = register_action(self, name, function, call_fields)
         if check is not None:
-            body["check"] = self._action(check, body["name"], {}, check=True)
-        job = AppJob(self, function, self._draft(body, "UTC"))
-        if not is_child_of_run():
-            declare.warn_of_changed_types(job.name, called)
+            body["check"] = register_check(self, name, check)
+        job = AppJob(self, function, self._draft(body, default_zone="UTC"))
+
+        if not is_child_of_run():  # the parent process has logged the same warnings
+            declare.warn_of_changed_types(job.name, call_fields)
             declare.warn_of_non_finite(body)
-            if job.draft.definition.schedule is not None:
-                declare.warn_of_missing_arguments(job.name, describe(job.name, function), called)
+            if job.schedule is not None:
+                described = describe(job.name, function)
+                declare.warn_of_missing_arguments(job.name, described, call_fields)
+
         if "timezone" not in body:
             self._without_zone[job.name] = body
         self.jobs[job.name] = job
-        if (node := self.link.node) is not None:
+        node = self.link.node
+        if node is not None:
             self._store_soon(job.name, node)
         return job
 
@@ -191,47 +218,18 @@ class Everbell:
         self.functions.hooks.append(hooks.declare(declare.function_name(hook), hook))
         return hook
 
-    def _draft(self, body: dict[str, Any], zone: str) -> Draft:
-        draft, _ = to_draft(declare.as_json(body), zone=zone)
+    def _require_new_name(self, name: str) -> None:
+        if name in self.jobs:
+            message = f"this program already has a job {name!r}"
+            hint = "set name=... for one of them; `JOB.schedules.set` replaces a schedule"
+            problem = FieldProblem("/name", message, hint=hint)
+            raise ValidationError(message, hint=hint, problems=(problem,))
+
+    def _draft(self, body: dict[str, Any], default_zone: str) -> Draft:
+        draft, _ = to_draft(declare.as_json(body), zone=default_zone)
         declare.check(draft)
         # A time that has passed must not stop the program when it gets a new database.
         return msgspec.structs.replace(draft, project=self.project, may_have_ended=True)
-
-    def _action(
-        self, function: Callable[..., Any], job: str, called: dict[str, Any], *, check: bool = False
-    ) -> dict[str, Any]:
-        name = declare.function_name(function)
-        if check:
-            name += "#check"
-        mode = called.get("mode", "auto")
-        if mode == "subprocess" and ("<" in name or name.startswith("__main__:")):
-            hint = "define it at the top level of a module"
-            message = f"another process can't import {name}"
-            problem = FieldProblem("/action/mode", message, hint=hint)
-            raise ValidationError(message, hint=hint, problems=(problem,))
-        registered = self.functions.find(PythonAction(function=name, app=self.name))
-        if registered is not None and registered.call is not function:
-            name += f"#{job}"
-        described = describe(name, function, check=check)
-        if described.is_async and mode == "thread":
-            text = 'job %s is async, so it runs on the event loop despite mode="thread"; %s'
-            log.warning(text, job, 'if it blocks, declare it with `def`, or use mode="subprocess"')
-        self.functions.add(self.name, described, job)
-        return {"kind": "python", "function": name, "app": self.name, **called}
-
-    # --- the node --------------------------------------------------------------------------------
-
-    @property
-    def services(self) -> Services:
-        """The services of the running node. Raises ConflictError if it isn't running."""
-        if (attached := self.link.current) is None:
-            raise not_running(self.name)
-        return attached.services
-
-    @property
-    def node(self) -> Embedded | None:
-        """The node inside this program, while it is running."""
-        return self._node
 
     @property
     def drafts(self) -> dict[str, Draft]:
@@ -243,11 +241,14 @@ class Everbell:
         """Whether the time zone of some job depends on ``server.timezone``."""
         return bool(self._without_zone)
 
+    # --- storing the jobs ------------------------------------------------------------------------
+
     async def prepare(self, services: Services) -> None:
         """Store the jobs of the code. Raises ConflictError if another job has one of the names."""
         names_before = set(self.jobs)
         await self._store(services, is_node=True)
-        self.link.node = node = Attached(services, asyncio.get_running_loop())
+        node = Attached(services, asyncio.get_running_loop())
+        self.link.node = node
         for name in set(self.jobs) - names_before:  # another thread has added it meanwhile
             self._store_soon(name, node)
 
@@ -256,6 +257,7 @@ class Everbell:
         self.report = await self._deployment.start(services, is_node=is_node)
 
     def _may_retire(self, name: str) -> bool:
+        """Return whether a stored job may be disabled, now that the code lacks it."""
         del name
         return self._retire
 
@@ -268,22 +270,25 @@ class Everbell:
         stored = await StoredJobs(services, self.name, self.project).named(names)
         for name in names:
             zone = stored[name].definition.timezone if name in stored else server_zone
-            if (body := self._without_zone.pop(name, None)) is not None:
+            body = self._without_zone.pop(name, None)
+            if body is not None:
                 self.jobs[name].draft = self._draft(body, zone)
             if zone != server_zone and self.jobs[name].schedule:
                 text = "job %s keeps the time zone %s, although server.timezone is %s; %s"
                 log.warning(text, name, zone, server_zone, "set timezone=... in its code to choose")
 
     def _store_soon(self, name: str, node: Attached) -> None:
+        """Let the node's loop store a job that was added after the start, from any thread."""
         work = self._store_late(name, node.services)
         if node.drive is not None and running_loop() is not node.loop:
-            node.drive(work)
+            node.drive(work)  # the test kit's loop only runs when it is driven
             return
         future = asyncio.run_coroutine_threadsafe(work, node.loop)
         self._storing.add(future)
         future.add_done_callback(self._storing.discard)
 
     async def _store_late(self, name: str, services: Services) -> None:
+        """Store one job. Retry while the database is unavailable, and drop a job it refuses."""
         while True:
             try:
                 await self._choose_zones(services, [name])
@@ -302,15 +307,35 @@ class Everbell:
 
     async def wait_until_stored(self) -> None:
         """Wait a while for the jobs that were added after the start."""
-        if storing := [asyncio.wrap_future(future) for future in self._storing.copy()]:
+        storing = [asyncio.wrap_future(future) for future in self._storing.copy()]
+        if storing:
             await asyncio.wait(storing, timeout=self.services.settings.node.lease)
+
+    # --- the node --------------------------------------------------------------------------------
+
+    @property
+    def services(self) -> Services:
+        """The services of the running node. Raises ConflictError if it isn't running."""
+        attached = self.link.current
+        if attached is None:
+            raise not_running(self.name)
+        return attached.services
+
+    @property
+    def node(self) -> Embedded | None:
+        """The node inside this program, while it is running."""
+        return self._node
 
     def program(self) -> Program:
         """Return what a node needs to run the jobs of this program."""
         from everbell.bootstrap.assembly import Program
 
-        deployment = self._deployment
-        return Program(self.functions, self.prepare, None, deployment.labels, deployment.watch)
+        return Program(
+            functions=self.functions,
+            prepare=self.prepare,
+            labels=self._deployment.labels,
+            watch=self._deployment.watch,
+        )
 
     def load(self) -> Loaded:
         """Read the settings. Raises ConfigError."""
@@ -334,7 +359,9 @@ class Everbell:
         if self._node is not None:
             raise ConflictError(f"{self.name} is already running in this process")
         if self.link.is_frozen or is_child_of_run():
-            async with contextlib.nullcontext() if self.link.current else self.link.opened():
+            # The test kit has its own node, and the child of a run needs none. Calls still work.
+            database = contextlib.nullcontext() if self.link.current else self.link.opened()
+            async with database:
                 yield self
             return
         loaded = self.load() if self._owns_process else as_guest(self.load())
@@ -343,11 +370,11 @@ class Everbell:
             async with embedded(loaded, secrets, self.program()) as node:
                 self._node = node
                 self.failure = ""
-                watch = asyncio.get_running_loop().create_task(self._watch(node))
+                failure_watch = asyncio.create_task(self._report_failure(node))
                 try:
                     yield self
                 finally:
-                    watch.cancel()
+                    failure_watch.cancel()
                     self._node = None
         finally:
             # Only now: the jobs that finish during the shutdown may still start runs.
@@ -355,7 +382,7 @@ class Everbell:
             for future in self._storing.copy():
                 future.cancel()
 
-    async def _watch(self, node: Embedded) -> None:
+    async def _report_failure(self, node: Embedded) -> None:
         await node.engine.failed.wait()
         self.failure = node.engine.failure
         log.critical("the node inside %s stopped: %s", self.name, self.failure)
@@ -386,36 +413,14 @@ class Everbell:
     def run(self) -> int:
         """Run a node without HTTP until SIGTERM or SIGINT; return the exit code."""
         from everbell.bootstrap import SWITCH_S
+        from everbell.integrations.foreground import run_until_signal
 
         if is_child_of_run():
             hint = 'call app.run() only under `if __name__ == "__main__":`'
             raise ConflictError(f"the child process of a run can't be a node: {hint}", hint=hint)
         sys.setswitchinterval(SWITCH_S)
         self._owns_process = True
-        return run_in_new_loop(self._until_signal())
-
-    async def _until_signal(self) -> int:
-        from everbell.telemetry.signals import catch_signals
-        from everbell.telemetry.systemd import Supervisor
-
-        stop = asyncio.Event()
-        supervisor = Supervisor(os.environ)
-        loop = asyncio.get_running_loop()
-        catch_signals(stop)
-        async with contextlib.AsyncExitStack() as until_stopped, self.running():
-            node = self.node
-            assert node is not None
-            log.info("%s is running with %d jobs", self.name, len(self.jobs))
-            supervisor.notify("READY=1")
-            failed = node.engine.failed
-            execution = node.services.settings.execution
-            watching = supervisor.watching(node.services.clock, lambda: not failed.is_set())
-            until_stopped.enter_context(watching)
-            tasks = [loop.create_task(event.wait()) for event in (stop, failed)]
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in tasks:
-                task.cancel()
-            supervisor.stopping(execution.shutdown_grace, execution.kill_grace)
+        run_in_new_loop(run_until_signal(self))
         return 1 if self.failure else 0
 
     # --- programs without a loop -----------------------------------------------------------------
@@ -438,9 +443,12 @@ class Everbell:
     def detach(self) -> tuple[object, ...]:
         """Drop the node after a fork, because it belongs to the parent, and return its parts."""
         inherited = (self._node, self.link.node, self._storing)
-        self._node = self.link.node = None
+        self._node = None
+        self.link.node = None
         self._storing = set()
         return inherited
+
+    # --- calls -----------------------------------------------------------------------------------
 
     def call(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the node's loop from another thread, and return its result.
@@ -454,6 +462,7 @@ class Everbell:
 
     @contextlib.asynccontextmanager
     async def _open_for_call(self) -> AsyncIterator[Services]:
+        """Open the database in a process without a node, and store the jobs that it lacks."""
         from everbell.bootstrap.standalone import open_services
 
         loaded = self.load()
@@ -462,15 +471,20 @@ class Everbell:
         if url == "memory:":
             message = "this process runs no node, so it can't reach a database in memory"
             raise ConflictError(message, hint="use a file, or PostgreSQL")
-        # A server's master may call before any worker has started.
-        is_first = not is_child_of_run() and without_password(url) not in secrets.databases
+        # A server's master may call before any worker has started, and so created the database.
+        is_new_database = without_password(url) not in secrets.databases
+        may_create = is_new_database and not is_child_of_run()
         async with open_services(
-            loaded, secrets, self.program(), create=is_first, upgrade=log.warning
+            loaded, secrets, self.program(), create=may_create, upgrade=log.warning
         ) as services:
             await self._choose_zones(services, list(self.jobs))
             if not is_child_of_run():
-                stored = StoredJobs(services, self.name, self.project)
-                drafts = self.drafts
-                missing = (await stored.compare(drafts)).created
-                await stored.store({name: drafts[name] for name in missing})
+                await self._store_missing(services)
             yield services
+
+    async def _store_missing(self, services: Services) -> None:
+        """Create the declared jobs that aren't stored yet, and leave the others as they are."""
+        stored = StoredJobs(services, self.name, self.project)
+        drafts = self.drafts
+        missing = (await stored.compare(drafts)).created
+        await stored.store({name: drafts[name] for name in missing})

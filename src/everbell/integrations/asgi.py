@@ -1,4 +1,11 @@
-"""Runs a node together with an ASGI application, which can also mount the HTTP API."""
+"""Runs a node together with an ASGI application, which can also mount the HTTP API.
+
+``Everbell.asgi`` returns an ``AsgiApp``, and ``Everbell.middleware`` an ``EverbellMiddleware``.
+
+The lifespan is how an ASGI server starts and stops an application. The server makes one long call
+with the scope ``lifespan``. In it, the application receives ``lifespan.startup`` and later
+``lifespan.shutdown``, and answers each with ``.complete`` or ``.failed``.
+"""
 
 from __future__ import annotations
 
@@ -59,59 +66,58 @@ class _Lifespan:
         self._everbell = everbell
         self._receive = receive
         self._send = send
-        self._stack = contextlib.AsyncExitStack()
-        self._answered = False
+        self._running_node = contextlib.AsyncExitStack()
+        self._has_inner_received = False
+        self._has_inner_answered = False
 
     async def alone(self) -> None:
         """Handle a lifespan without an inner application."""
-        if not await self._start():
-            return
-        await self._send({"type": "lifespan.startup.complete"})
-        await self._receive()
-        await self._stack.aclose()
-        await self._send({"type": "lifespan.shutdown.complete"})
+        if await self._start_node():
+            await self._answer_until_shutdown()
 
     async def around(self, inner: ASGIApp, scope: Scope) -> None:
         """Run the lifespan of the inner application while the node is running."""
-        started = False
-
-        async def receive() -> Message:
-            nonlocal started
-            message = await self._receive() if started else {"type": "lifespan.startup"}
-            started = True
-            return message
-
-        async def send(message: Message) -> None:
-            self._answered = True
-            if message["type"] != "lifespan.startup.complete":
-                await self._stack.aclose()
-            await self._send(message)
-
-        if not await self._start():
+        if not await self._start_node():
             return
         try:
-            await inner(scope, receive, send)
+            await inner(scope, self._receive_for_inner, self._send_for_inner)
         except Exception:
-            if self._answered:
-                await self._stack.aclose()
+            if self._has_inner_answered:
+                await self._running_node.aclose()
                 raise
             # The application doesn't support a lifespan, which ASGI reports by an exception.
-            await self._send({"type": "lifespan.startup.complete"})
-            await self._receive()
-            await self._stack.aclose()
-            await self._send({"type": "lifespan.shutdown.complete"})
+            await self._answer_until_shutdown()
 
-    async def _start(self) -> bool:
+    async def _start_node(self) -> bool:
+        """Start the node at ``lifespan.startup``; if that fails, answer so and return False."""
         await self._receive()
         try:
-            await self._stack.enter_async_context(self._everbell.running())
+            await self._running_node.enter_async_context(self._everbell.running())
         except EverbellError as error:
             hint = f" ({error.hint})" if error.hint else ""
-            await self._send(
-                {"type": "lifespan.startup.failed", "message": f"{error.message}{hint}"}
-            )
+            failure = {"type": "lifespan.startup.failed", "message": f"{error.message}{hint}"}
+            await self._send(failure)
             return False
         return True
+
+    async def _answer_until_shutdown(self) -> None:
+        await self._send({"type": "lifespan.startup.complete"})
+        await self._receive()  # lifespan.shutdown
+        await self._running_node.aclose()
+        await self._send({"type": "lifespan.shutdown.complete"})
+
+    async def _receive_for_inner(self) -> Message:
+        if self._has_inner_received:
+            return await self._receive()
+        self._has_inner_received = True
+        return {"type": "lifespan.startup"}  # `_start_node` has taken the server's own message
+
+    async def _send_for_inner(self, message: Message) -> None:
+        self._has_inner_answered = True
+        # Any other answer means that the application has failed to start, or has shut down.
+        if message["type"] != "lifespan.startup.complete":
+            await self._running_node.aclose()
+        await self._send(message)
 
 
 async def _unavailable(send: Send) -> None:

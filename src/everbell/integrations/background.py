@@ -1,9 +1,17 @@
 """Runs a node in a background thread, for programs without an event loop (WSGI).
 
-A forked process can't use the node of its parent: the thread doesn't exist there, and the database
-connection would be shared. So only the workers of a server are nodes, see ``servers``. Under an
-unknown server, ``start`` waits a moment: if the process forks meanwhile, the children start nodes
-instead. If it forks later, a child has no node until it calls ``start``.
+``Everbell.start_background`` calls ``Background.start``. The hard part is that web servers fork. A
+forked process can't use the node of its parent: the thread doesn't exist there, and the database
+connection would be shared. So what ``start`` does depends on the role of the process, which
+``servers`` finds out:
+
+- A ``worker`` handles requests. It starts a node.
+- A ``master`` forks the workers. It makes each of them start a node.
+- A ``helper``, such as a child of ``multiprocessing``, starts none.
+- An ``unknown`` process waits a moment. If it forks meanwhile, its children start nodes instead. If
+  it forks later, a child has no node until it calls ``start``.
+
+Calls such as ``JOB.run_now`` also work in a process that is meant to have no node.
 """
 
 from __future__ import annotations
@@ -31,15 +39,24 @@ RESTART_S = 5.0
 START_S = 30.0
 """How long a call waits for a node that is starting."""
 STOP_S = 600.0
+"""How long an exit or a fork waits for the node to shut down."""
 POLL_S = 0.2
 """Time between checks whether the node should end."""
 
-_all: weakref.WeakSet[Background] = weakref.WeakSet()
+_instances: weakref.WeakSet[Background] = weakref.WeakSet()
+"""Each of them is notified of a fork."""
 _inherited: list[Any] = []
 """Objects of the parent process, kept forever: finalizing them would affect its database."""
 
 State = Literal["idle", "pending", "running", "delegated", "declined"]
-"""``delegated``: forked children start nodes instead. ``declined``: this process runs no node."""
+"""Whether this process has a node:
+
+- ``idle``: ``start`` wasn't called, or the node was stopped. Calls fail.
+- ``pending``: the thread waits for its delay to pass.
+- ``running``: the thread runs the node, or starts it, again if it has failed.
+- ``delegated``: the process forked while it was ``pending``, so its children start nodes instead.
+- ``declined``: the process is not meant to run a node.
+"""
 
 
 class Background:
@@ -48,17 +65,17 @@ class Background:
     def __init__(self, app: Host) -> None:
         self._app = app
         self._reset("declined" if is_child_of_run() else "idle")
-        _all.add(self)
+        _instances.add(self)
 
     def _reset(self, state: State) -> None:
         self.state = state
         self._role = "unknown"
         self._delay_s = 0.0
-        self._problem = ""
+        self._problem = ""  # why the last start of the node failed
         self._thread: threading.Thread | None = None
-        self._halt = threading.Event()
-        self._has_ended = threading.Event()
-        self._changed = threading.Condition()
+        self._stop_requested = threading.Event()
+        self._node_ended = threading.Event()
+        self._state_changed = threading.Condition()
 
     def start(self, delay_s: float, *, force: bool = False) -> None:
         """Start the thread if this process should be a node, and isn't one yet."""
@@ -103,7 +120,7 @@ class Background:
 
     def wait_for_node(self) -> None:
         """Wait while the node starts. Raises ConflictError unless calls work afterwards."""
-        self._wait(lambda: self._is_ready() or self.state == "idle" or bool(self._problem), START_S)
+        self._wait(self._has_start_ended, START_S)
         if self.state == "idle":
             raise not_running(self._app.name)
         if not self._is_ready():
@@ -113,48 +130,61 @@ class Background:
     def _wait(self, is_over: Callable[[], bool], timeout_s: float) -> bool:
         if self._role == "master" and self._thread is None and servers.announces_forks():
             self._start_thread()  # the program needs a node during its import; the fork ends it
-        with self._changed:
-            return self._changed.wait_for(is_over, timeout_s)
+        with self._state_changed:
+            return self._state_changed.wait_for(is_over, timeout_s)
 
     def _is_ready(self) -> bool:
         has_node = self._app.node is not None or self._app.link.is_frozen
         return has_node or self.state in {"delegated", "declined"}
 
-    def _set(self, state: State, problem: str = "") -> None:
-        with self._changed:
+    def _has_start_ended(self) -> bool:
+        return self._is_ready() or self.state == "idle" or bool(self._problem)
+
+    def _set_state(self, state: State, problem: str = "") -> None:
+        with self._state_changed:
             self.state = state
             self._problem = problem
-            self._changed.notify_all()
+            self._state_changed.notify_all()
 
     def stop(self, timeout_s: float) -> None:
         """Shut the node down, and wait for it up to ``timeout_s``."""
         if self.state in {"pending", "delegated"}:
-            self._set("idle")
-        self._halt.set()
+            self._set_state("idle")
+        self._stop_requested.set()
         if self._thread is not None:
             self._thread.join(timeout_s)
 
+    # --- in the thread ---------------------------------------------------------------------------
+
     def _serve(self) -> None:
-        if self._halt.wait(self._delay_s):
+        """Run the node, and restart it after each failure, until it should end."""
+        if self._stop_requested.wait(self._delay_s):
             return
-        self._set("running")
+        self._set_state("running")
         while not self._should_end():
             try:
                 run_in_new_loop(self._run())
-            except Exception as error:
-                problem = "; ".join(filter(None, (str(error), getattr(error, "hint", ""))))
-                text = "the node inside %s can't start: %s"
-                # Sentry would send the variables of a traceback, such as the database's password.
-                is_bug = not isinstance(error, EverbellError)
-                log.critical(text, self._app.name, problem, exc_info=is_bug)
-                self._set("running", problem or type(error).__name__)
+            except Exception as error:  # noqa: BLE001  (it is logged, and the node is restarted)
+                self._on_start_failure(error)
             finally:
-                self._has_ended.set()
+                self._node_ended.set()
             if not self._should_end():
-                self._halt.wait(RESTART_S)
-        if is_reloader := self._only_reloads():
+                self._stop_requested.wait(RESTART_S)
+        if self._only_reloads():
             self._log_no_node(logging.INFO, servers.RELOADER)
-        self._set("declined" if is_reloader or self._role == "master" else "idle")
+            self._set_state("declined")
+        elif self._role == "master":
+            self._set_state("declined")
+        else:
+            self._set_state("idle")
+
+    def _on_start_failure(self, error: Exception) -> None:
+        parts = (str(error), getattr(error, "hint", ""))
+        problem = "; ".join(part for part in parts if part)
+        # Only a bug gets a traceback: Sentry would send its variables, such as a password.
+        is_bug = not isinstance(error, EverbellError)
+        log.critical("the node inside %s can't start: %s", self._app.name, problem, exc_info=is_bug)
+        self._set_state("running", problem or type(error).__name__)
 
     async def _run(self) -> None:
         async with self._app.running():
@@ -162,30 +192,33 @@ class Background:
             assert node is not None
             self._stop_before_exit()
             log.info("%s runs jobs in process %d", self._app.name, os.getpid())
-            self._set("running")
+            self._set_state("running")
             while not (self._should_end() or node.engine.failed.is_set()):
                 await node.services.clock.sleep(POLL_S)
 
     def _stop_before_exit(self) -> None:
         """Let running jobs finish when the program ends."""
-        self._has_ended = threading.Event()
+        self._node_ended = threading.Event()
         with contextlib.suppress(RuntimeError):  # it is ending already
             # At its exit, Python waits only for threads that aren't daemons.
             threading.Thread(
-                target=self._has_ended.wait, name="everbell-exit", daemon=False
+                target=self._node_ended.wait, name="everbell-exit", daemon=False
             ).start()
             # Before that, it closes thread pools, which jobs may need. The last hook runs first.
             importlib.import_module("concurrent.futures.thread")
-            if register := getattr(threading, "_register_atexit", None):
+            register = getattr(threading, "_register_atexit", None)
+            if register is not None:
                 register(self.stop, STOP_S)
 
     def _should_end(self) -> bool:
         # `atexit` functions run too late: before them, Python waits for the node's threads.
         has_exited = not threading.main_thread().is_alive()
-        return self._halt.is_set() or has_exited or self._only_reloads()
+        return self._stop_requested.is_set() or has_exited or self._only_reloads()
 
     def _only_reloads(self) -> bool:
         return self._role == "unknown" and servers.only_reloads()
+
+    # --- forks -----------------------------------------------------------------------------------
 
     def before_fork(self) -> None:
         """Leave the jobs to the children, if they are the workers of a server."""
@@ -194,8 +227,8 @@ class Background:
         if self._role == "master":
             self.stop(STOP_S)
         elif self._role == "unknown" and self.state == "pending":
-            self._halt.set()
-            self._set("delegated")
+            self._stop_requested.set()
+            self._set_state("delegated")
             self._log_no_node(logging.WARNING, f"its forked children run them; {servers.FORCE}")
 
     def after_fork(self) -> None:
@@ -222,7 +255,7 @@ def not_running(name: str) -> ConflictError:
 
 
 def _for_all(method: Callable[[Background], None]) -> None:
-    for background in list(_all):
+    for background in list(_instances):
         method(background)
 
 

@@ -1,4 +1,11 @@
-"""Converts the Python arguments of a job to its fields in the HTTP API."""
+"""Converts the Python arguments of a job to its fields in the HTTP API, and checks them.
+
+``Everbell.add`` and ``everbell.django`` accept Python values and short forms, such as a timedelta
+or ``retry=3``. This module turns them into a body: the JSON object that the API takes for a job. So
+a job from code goes through the same parser and rules as any other. The parsed body is a draft.
+
+Some mistakes, such as an argument that JSON changes, only cause a warning in the log.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +31,7 @@ log = logging.getLogger(__name__)
 
 ScheduleLike = When | str | timedelta | datetime | None
 
-_TIMES = {"start": "start_at", "end": "end_at", "anchor": "anchor_at"}
+_API_NAMES = {"start": "start_at", "end": "end_at", "anchor": "anchor_at"}
 
 
 def schedule_fields(schedule: ScheduleLike) -> dict[str, Any]:
@@ -39,19 +46,26 @@ def schedule_fields(schedule: ScheduleLike) -> dict[str, Any]:
     if isinstance(schedule, When):
         zone = {"timezone": schedule.timezone} if schedule.timezone else {}
         return {"schedule": schedule.text, **zone}
-    if type(schedule).__module__ == When.__module__:
+    if type(schedule).__module__ == When.__module__:  # an unfinished one, such as `every(10)`
         hint = 'such as every(10).minutes, or on.monday.at("08:00")'
         raise ValidationError("the schedule lacks its unit or its time of day", hint=hint)
     return {"schedule": schedule}
 
 
 def changed_types(value: Any, depth: int = 20) -> set[str]:
-    """Return the names of the types in a value that JSON turns into something else."""
-    if isinstance(value, dict):
-        value = list(value.values())
-    if isinstance(value, list | tuple):
-        return {name for inner in value if depth for name in changed_types(inner, depth - 1)}
-    return set() if isinstance(value, str | int | float | None) else {type(value).__name__}
+    """Return the names of the types in a value that JSON turns into something else.
+
+    Only ``depth`` levels are searched, because a list may contain itself.
+    """
+    if isinstance(value, str | int | float | None):
+        return set()
+    if not isinstance(value, dict | list | tuple):
+        return {type(value).__name__}
+    names: set[str] = set()
+    if depth:
+        for inner in value.values() if isinstance(value, dict) else value:
+            names |= changed_types(inner, depth - 1)
+    return names
 
 
 def warn_of_changed_types(job: str, arguments: Any) -> None:
@@ -77,21 +91,22 @@ def warn_of_non_finite(body: Mapping[str, Any]) -> None:
         log.warning(text, body["name"], ".".join(keys))
 
 
-def warn_of_missing_arguments(job: str, function: Function, called: Mapping[str, Any]) -> None:
-    """Log that the planned runs of a job fail, if its function needs further arguments."""
-    if missing := missing_arguments(function, called["args"], called["kwargs"]):
+def warn_of_missing_arguments(job: str, function: Function, call_fields: Mapping[str, Any]) -> None:
+    """Log that the planned runs of a job fail, if its ``args`` and ``kwargs`` aren't enough."""
+    missing = missing_arguments(function, call_fields["args"], call_fields["kwargs"])
+    if missing:
         text = "job %s has a schedule, but no value for %s, so its planned runs fail; set `kwargs`"
         log.warning(text, job, ", ".join(missing))
 
 
-def policies(given: Mapping[str, Any]) -> dict[str, Any]:
+def policies(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a job as the API takes them.
 
     Short forms: ``retry=3``, ``misfire="skip"``, ``on_failure=5`` (park after 5), ``then="other"``,
     ``needs=["one", other]``, ``expect={"text": "done"}``; ``start``, ``end`` and ``anchor`` for
     ``start_at`` and so on. Times may be datetimes and timedeltas.
     """
-    body = {_TIMES.get(name, name): _plain(value) for name, value in given.items()}
+    body = {_API_NAMES.get(name, name): _plain(value) for name, value in options.items()}
     if isinstance(body.get("retry"), int):
         body["retry"] = {"max": body["retry"]}
     if isinstance(body.get("misfire"), str):
@@ -100,17 +115,31 @@ def policies(given: Mapping[str, Any]) -> dict[str, Any]:
         body["on_failure"] = {"park_after": body["on_failure"]}
     if "then" in body:
         body["then"] = [_follower(follower) for follower in _several(body["then"])]
-    if needs := body.pop("needs", None):
-        needs = dict(needs) if isinstance(needs, Mapping) else {"jobs": needs}
-        names = [getattr(needed, "name", needed) for needed in _several(needs.get("jobs", ()))]
-        body["needs"] = {**needs, "jobs": names}
-    if isinstance(expect := body.get("expect"), dict):
-        text_fields = expect.keys() & {"text", "no_text"}
-        expect |= {name: [expect[name]] for name in text_fields if isinstance(expect[name], str)}
-    for name in ("tags", "exclude", "limits"):
-        if isinstance(body.get(name), str):
-            body[name] = [body[name]]
+    needs = body.pop("needs", None)
+    if needs:
+        body["needs"] = _needs(needs)
+    if isinstance(body.get("expect"), dict):
+        _wrap_strings(body["expect"], ("text", "no_text"))
+    _wrap_strings(body, ("tags", "exclude", "limits"))
     return body
+
+
+def _wrap_strings(fields: dict[str, Any], names: Sequence[str]) -> None:
+    """Put each of these fields into a list, if it is a single string."""
+    for name in names:
+        if isinstance(fields.get(name), str):
+            fields[name] = [fields[name]]
+
+
+def _needs(value: Any) -> dict[str, Any]:
+    fields = dict(value) if isinstance(value, Mapping) else {"jobs": value}
+    fields["jobs"] = [_job_name(job) for job in _several(fields.get("jobs", ()))]
+    return fields
+
+
+def _job_name(job: Any) -> Any:
+    """Return the name of a job that is written as its decorated function, or as its name."""
+    return getattr(job, "name", job)
 
 
 def _several(value: Any) -> list[Any]:
@@ -120,10 +149,11 @@ def _several(value: Any) -> list[Any]:
 def _follower(value: Any) -> Any:
     if isinstance(value, Mapping):
         return value
-    return {"job": getattr(value, "name", value)}
+    return {"job": _job_name(value)}
 
 
 def _plain(value: Any) -> Any:
+    """Return a value with its times, zones and collections as the API writes them."""
     if isinstance(value, timedelta):
         return value.total_seconds()
     if isinstance(value, tzinfo):
@@ -145,12 +175,12 @@ def check(draft: Draft) -> None:
     """
     problems = [draft.at(problem) for problem in own_problems(draft.definition)]
     _, invalid = read_schedule(draft.definition, "", 0)
-    if isinstance(invalid, ScheduleError) and not problems:
-        raise invalid
-    if invalid is not None:
-        problems.append(
-            draft.at(schedule_field(invalid) if isinstance(invalid, ScheduleError) else invalid)
-        )
+    if isinstance(invalid, ScheduleError):
+        if not problems:
+            raise invalid
+        problems.append(draft.at(schedule_field(invalid)))
+    elif invalid is not None:
+        problems.append(draft.at(invalid))
     if problems:
         raise refusal(draft, problems)
 

@@ -1,4 +1,8 @@
-"""The part of ``Everbell`` that the other modules of this package use."""
+"""The part of ``Everbell`` that the other modules of this package use.
+
+``app.py`` imports those modules, so they can't import ``Everbell`` in turn. They take a ``Host``
+instead: the program that hosts a node. A draft is a job as the program's code declares it.
+"""
 
 from __future__ import annotations
 

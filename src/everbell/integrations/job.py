@@ -1,10 +1,17 @@
-"""A function that is a job, and handles of the runs that a program starts."""
+"""A function that is a job, and handles of the runs that a program starts.
+
+``Everbell.job`` and ``Everbell.add`` return an ``AppJob``. Its ``run_now`` and ``run_at`` return a
+``RunHandle``. Both only call use cases. ``@with_services`` moves such a call to the event loop of
+the node, or opens the database for it if this process runs no node.
+
+A run's output has three streams: ``out``, ``err``, and ``result`` with the return value as JSON.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any, Generic, ParamSpec, TypeVar
 
@@ -29,7 +36,9 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 POLL_S = 0.05
-_CHUNK = 262_144
+"""Time between checks whether a run has ended."""
+_READ_BYTES = 262_144
+"""How much output one query reads."""
 
 
 class AppJob(Generic[P, R]):
@@ -142,9 +151,11 @@ class RunHandle:
         """Wait until the run ends. Raises TimeoutError after ``timeout`` seconds."""
         services = self.app.services
         async with asyncio.timeout(timeout):
-            while (run := await self.run()).state not in FINAL:
+            while True:
+                run = await self.run()
+                if run.state in FINAL:
+                    return run
                 await services.clock.sleep(POLL_S)
-        return run
 
     @with_services
     async def result(self, timeout: float | None = None) -> Any:
@@ -179,19 +190,21 @@ class RunHandle:
 
 async def read_result(services: Services, run: Run) -> Any:
     """Return the stored result of a run's function, or None."""
-    data = b"".join([data async for stream, data in _pieces(services, run) if stream == "result"])
+    data = await _read_streams(services, run, {"result"})
     return msgspec.json.decode(data) if data else None
 
 
 async def read_text(services: Services, run: Run) -> str:
     """Return what a run has printed and logged."""
-    pieces = [data async for stream, data in _pieces(services, run) if stream in {"out", "err"}]
-    return b"".join(pieces).decode("utf-8", "replace")
+    data = await _read_streams(services, run, {"out", "err"})
+    return data.decode("utf-8", "replace")
 
 
-async def _pieces(services: Services, run: Run) -> AsyncIterator[tuple[str, bytes]]:
+async def _read_streams(services: Services, run: Run, streams: set[str]) -> bytes:
+    """Return all that the latest attempt of a run has written to these streams."""
+    pieces: list[bytes] = []
     offset = 0
-    while chunks := await services.store.read_output(run.key, run.attempt, offset, _CHUNK):
-        for chunk in chunks:
-            yield chunk.stream, chunk.data
+    while chunks := await services.store.read_output(run.key, run.attempt, offset, _READ_BYTES):
+        pieces += [chunk.data for chunk in chunks if chunk.stream in streams]
         offset = chunks[-1].offset + len(chunks[-1].data)
+    return b"".join(pieces)

@@ -1,4 +1,13 @@
-"""Carries a program's calls to the database, from any thread, event loop or process."""
+"""Carries a program's calls to the database, from any thread, event loop or process.
+
+A call is a coroutine that uses the program's ``Services``, such as ``JOB.run_now()``. Database
+connections belong to one event loop, so ``Link`` chooses where the call runs:
+
+- If this process has a node, the call runs on the node's loop.
+- If it has none, the database is opened for this one call, and closed afterwards.
+- Under the test kit, the loop stands still between calls. The caller's thread drives it: it runs
+  the loop until the call has ended.
+"""
 
 from __future__ import annotations
 
@@ -44,11 +53,12 @@ class Link:
         self.node: Attached | None = None
         self._wait_for_node = wait_for_node
         self._open_services = open_services
+        # Set inside of `opened`, and only for the task that has opened the database.
         self._opened: ContextVar[Attached | None] = ContextVar("everbell_opened", default=None)
 
     @property
     def current(self) -> Attached | None:
-        """What the calling code can use now."""
+        """The services that the calling code can use now: those it opened, or the node's."""
         return self._opened.get() or self.node
 
     @property
@@ -71,12 +81,13 @@ class Link:
 
     def call(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine that uses the services, and block until it ends."""
-        loop = running_loop()
+        callers_loop = running_loop()
         with _closed_on_error(work):
             if self.current is None:
                 self._wait_for_node()
             attached = self.current
-            if loop is not None and (attached is None or attached.loop is loop):
+            needs_this_thread = attached is None or attached.loop is callers_loop
+            if callers_loop is not None and needs_this_thread:
                 raise ConflictError(
                     "a synchronous call from the event loop would block it",
                     hint="await the async method instead",
@@ -92,13 +103,15 @@ class Link:
         if self.current is None:
             with _closed_on_error(work):
                 await asyncio.to_thread(self._wait_for_node)
-        if (attached := self.current) is None:
+        attached = self.current
+        if attached is None:
             return await self._without_node(work)
         if attached.loop is asyncio.get_running_loop():
             return await work
         if attached.drive is not None:
             return cast("T", attached.drive(work))
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, attached.loop))
+        on_nodes_loop = asyncio.run_coroutine_threadsafe(work, attached.loop)
+        return await asyncio.wrap_future(on_nodes_loop)
 
     async def _without_node(self, work: Coroutine[Any, Any, T]) -> T:
         with contextlib.closing(work):

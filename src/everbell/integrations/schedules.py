@@ -1,9 +1,12 @@
 """Schedules that a program adds to one of its jobs at run time, such as one for each user.
 
-Each is an ordinary job, ``JOB:KEY``, with the options of the declared job.
+This is ``JOB.schedules``. ``JOB`` is declared in the program's code, and is called the parent. Each
+schedule is stored as an ordinary job named ``JOB:KEY``: a copy of the parent with its own times and
+its own keyword arguments. Its action has the parent's name in ``of``, and the names of its own
+arguments in ``own_kwargs``.
 
-The declared job is the job in the program's code, also called the parent. A schedule follows its
-parent: when the parent's options change in the code, ``deployment`` updates the schedule.
+A schedule follows its parent: when the parent's options change in the code, ``deployment`` updates
+the schedule. When the parent leaves the code, both are retired, which means disabled with a note.
 """
 
 from __future__ import annotations
@@ -61,7 +64,8 @@ class Schedules:
         draft = self.check(key, schedule, **kwargs)
         while True:
             await self._stored().store({draft.definition.name: draft})
-            if (stored := await self.get(key)) is not None:  # else it was removed meanwhile
+            stored = await self.get(key)
+            if stored is not None:  # else it was removed meanwhile
                 return stored
 
     def check(self, key: Key, schedule: declare.ScheduleLike, /, **kwargs: Any) -> Draft:
@@ -72,35 +76,38 @@ class Schedules:
             raise ValidationError(f"{schedule!r:.80} is not a schedule", hint=hint)
         own_kwargs = as_plain_text(declare.as_json(kwargs))
         declare.warn_of_changed_types(self._job, kwargs)
-        draft = _derived(self.app.drafts[self._job], own_kwargs, name=self._name(key), **fields)
+        parent = self.app.drafts[self._job]
+        draft = _derived(parent, own_kwargs, name=self._name(key), **fields)
         declare.check(draft)
         self._check_call(draft)
+        # Unlike for a job in the code, a time that has passed is an error here.
         return replace(draft, may_have_ended=False)
 
     @with_services
     async def get(self, key: Key, /) -> JobSchedule | None:
         """Return the schedule with this key, or None."""
         job = await self._find(key)
-        return None if job is None else _shown(job)
+        return None if job is None else _as_schedule(job)
 
     @with_services
     async def list(self) -> builtins.list[JobSchedule]:
         """Return all schedules of the job, oldest first."""
-        return [_shown(job) async for job in self._stored().schedules_of(self._job)]
+        return [_as_schedule(job) async for job in self._stored().schedules_of(self._job)]
 
     async def pause(self, key: Key, /) -> None:
         """Plan no runs until ``resume``. Raises NotFoundError."""
-        await self._switch(key, enabled=False)
+        await self._set_enabled(key, enabled=False)
 
     async def resume(self, key: Key, /) -> None:
         """Plan runs from now on; those of the pause aren't caught up. Raises NotFoundError."""
-        await self._switch(key, enabled=True)
+        await self._set_enabled(key, enabled=True)
 
     @with_services
     async def remove(self, key: Key, /) -> bool:
         """Delete a schedule with its runs; return whether it existed."""
         with contextlib.suppress(NotFoundError):
-            if (job := await self._find(key)) is not None:
+            job = await self._find(key)
+            if job is not None:
                 await jobs.delete(self.app.services, self.app.actor, job.id)
                 return True
         return False
@@ -130,21 +137,27 @@ class Schedules:
         return self.app.call(self.remove(key))
 
     @with_services
-    async def _switch(self, key: Key, *, enabled: bool) -> None:
-        if (job := await self._find(key)) is None:
+    async def _set_enabled(self, key: Key, *, enabled: bool) -> None:
+        job = await self._find(key)
+        if job is None:
             message = f"job {self._job!r} has no schedule with the key {key!r:.80}"
             raise NotFoundError(message, hint="add it with `set`")
-        if action_of(job).retired:  # otherwise its return would undo this change
+        if action_of(job).retired:  # restore it first: doing that later would undo this change
             parent = self.app.drafts[self._job]
             await self._stored().update(job, lambda latest: following(parent, latest))
         await jobs.set_enabled(self.app.services, self.app.actor, job.id, enabled)
 
     async def _find(self, key: Key) -> Job | None:
+        """Return the job of a schedule; None if its name is free, or belongs to another job."""
         name = self._name(key)
-        job = (await self._stored().named([name])).get(name) if name.isprintable() else None
-        if job is None or (action_of(job).app, action_of(job).of) != (self.app.name, self._job):
+        if not name.isprintable():
             return None
-        return job
+        job = (await self._stored().named([name])).get(name)
+        if job is None:
+            return None
+        action = action_of(job)
+        is_own = action.app == self.app.name and action.of == self._job
+        return job if is_own else None
 
     def _check_call(self, draft: Draft) -> None:
         """Raise ValidationError for an argument that would fail each run, perhaps in a week."""
@@ -176,6 +189,7 @@ def following(parent: Draft, job: Job) -> Draft:
 
 
 def _derived(parent: Draft, kwargs: dict[str, Any], **fields: Any) -> Draft:
+    """Return a copy of the parent with the arguments and other fields of one schedule."""
     action = action_of(parent)
     action = replace(
         action,
@@ -192,7 +206,7 @@ def _own_kwargs(job: Job) -> dict[str, Any]:
     return {name: value for name, value in action.kwargs.items() if name in action.own_kwargs}
 
 
-def _shown(job: Job) -> JobSchedule:
+def _as_schedule(job: Job) -> JobSchedule:
     next_us = job.next_slot_us if job.enabled else None
     return JobSchedule(
         key=job.name.removeprefix(f"{action_of(job).of}:"),

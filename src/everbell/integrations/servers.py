@@ -1,6 +1,7 @@
 """All that Everbell knows about web servers: which of their processes should be nodes.
 
-A server imports the application in its master, in its workers, or in both. The modules on the call
+``background`` asks ``this_process`` for the role of the process that calls ``start_background``. A
+server imports the application in its master, in its workers, or in both. The modules on the call
 stack show which process this is.
 
 The master is the process that starts the workers, and the workers handle requests. A helper is a
@@ -51,24 +52,28 @@ class Process(NamedTuple):
 def this_process(*, force: bool) -> Process:
     """Return the role of the calling process. ``force``: the program says that it is a worker."""
     uwsgi = _uwsgi()
+    # These can't run a node's thread at all, so even `force` doesn't help.
     eventlet = loaded_module("eventlet.patcher")
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
         return Process("helper", "eventlet is not supported; use `--worker-class gevent`")
     if uwsgi is not None and not uwsgi.has_threads:
         return Process("helper", "uWSGI has disabled threads; add `enable-threads = true`")
-    modules = _modules(sys._getframe())  # noqa: SLF001
-    if force or "gunicorn.workers.base" in modules:
+
+    callers = _modules_on_stack(sys._getframe())  # noqa: SLF001
+    if force or "gunicorn.workers.base" in callers:
         return Process("worker")
-    if "gunicorn.arbiter" in modules:
+    if "gunicorn.arbiter" in callers:
         return _gunicorn_master()
     if uwsgi is not None:
-        is_forked = uwsgi.worker_id() or uwsgi.mule_id()
+        is_forked = uwsgi.worker_id() or uwsgi.mule_id()  # a mule is uWSGI's background process
         return Process("worker") if is_forked else Process("master", in_workers=_after_uwsgi_fork)
-    if multiprocessing.parent_process() is not None or "multiprocessing.spawn" in modules:
-        if _SPAWNING_SERVERS & {name.partition(".")[0] for name in modules}:
+    if multiprocessing.parent_process() is not None or "multiprocessing.spawn" in callers:
+        packages = {name.partition(".")[0] for name in callers}
+        if packages & _SPAWNING_SERVERS:
             return Process("worker")
         return Process("helper", f"it is a child process of multiprocessing; {FORCE}")
-    if "flask.cli" in modules and "run" not in sys.argv and _FLASK_COMMANDS & set(sys.argv):
+    is_short_command = "run" not in sys.argv and not _FLASK_COMMANDS.isdisjoint(sys.argv)
+    if "flask.cli" in callers and is_short_command:
         return Process("helper", f"it is a command of Flask; {FORCE}")
     return Process("unknown")
 
@@ -78,14 +83,15 @@ def only_reloads() -> bool:
     if "werkzeug._reloader" not in sys.modules or "WERKZEUG_RUN_MAIN" in os.environ:
         return False
     frames = sys._current_frames()  # noqa: SLF001
-    return "werkzeug._reloader" in _modules(frames.get(threading.main_thread().ident or 0))
+    main_frame = frames.get(threading.main_thread().ident or 0)
+    return "werkzeug._reloader" in _modules_on_stack(main_frame)
 
 
 def forks_helper() -> bool:
     """Return, during a fork, whether the child is a program or a pool's process, not a worker."""
     helpers = {"subprocess", "gevent.subprocess", "multiprocessing.process"}
-    modules = _modules(sys._getframe())  # noqa: SLF001
-    return not helpers.isdisjoint(modules)
+    callers = _modules_on_stack(sys._getframe())  # noqa: SLF001
+    return not helpers.isdisjoint(callers)
 
 
 def announces_forks() -> bool:
@@ -105,8 +111,9 @@ def patches_after_fork() -> bool:
 
 def at_exit(stop: Callable[[], None]) -> None:
     """Call ``stop`` when a server ends this worker without waiting for Python's threads."""
-    if (uwsgi := _uwsgi()) is not None:
-        _chain(uwsgi, "atexit", stop)
+    uwsgi = _uwsgi()
+    if uwsgi is not None:
+        _extend_hook(uwsgi, "atexit", stop)
 
 
 def _gunicorn_master() -> Process:
@@ -117,7 +124,7 @@ def _gunicorn_master() -> Process:
     # Start the node after the worker's `load_wsgi`. Two alternatives don't work:
     # - Starting at the fork is too early, because gevent hasn't patched the worker yet.
     # - A hook that we add to gunicorn's settings is lost at SIGHUP.
-    return Process("master", in_workers=lambda start: _chain(worker, "load_wsgi", start))
+    return Process("master", in_workers=lambda start: _extend_hook(worker, "load_wsgi", start))
 
 
 def _after_uwsgi_fork(start: Start) -> None:
@@ -125,18 +132,25 @@ def _after_uwsgi_fork(start: Start) -> None:
     # Importing `uwsgidecorators` overwrites the three hooks below. Import it before we add our
     # hook, unless one of the three is set: then it is imported already, or it would overwrite a
     # hook of the application. The import fails if uWSGI has no master process.
-    if uwsgi.masterpid() and not {"post_fork_hook", "spooler", "mule_msg_hook"} & set(vars(uwsgi)):
+    has_hook = any(name in vars(uwsgi) for name in ("post_fork_hook", "spooler", "mule_msg_hook"))
+    if uwsgi.masterpid() and not has_hook:
         with contextlib.suppress(ImportError):  # a later import would replace our hook
             importlib.import_module("uwsgidecorators")
-    _chain(uwsgi, "post_fork_hook", lambda: start() if uwsgi.worker_id() else None)
+
+    def start_in_worker() -> None:
+        if uwsgi.worker_id():
+            start()
+
+    _extend_hook(uwsgi, "post_fork_hook", start_in_worker)
 
 
 def _uwsgi() -> Any:
+    """Return the module that uWSGI provides in its processes; None under any other server."""
     module = loaded_module("uwsgi")
     return module if hasattr(module, "worker_id") else None
 
 
-def _chain(owner: Any, name: str, after: Callable[[], None]) -> None:
+def _extend_hook(owner: Any, name: str, after: Callable[[], None]) -> None:
     """Replace the hook ``owner.name`` with one that calls the earlier hook, and then ``after``."""
     earlier_hook = getattr(owner, name, lambda: None)
 
@@ -148,6 +162,6 @@ def _chain(owner: Any, name: str, after: Callable[[], None]) -> None:
     setattr(owner, name, both)
 
 
-def _modules(innermost: FrameType | None) -> set[str]:
+def _modules_on_stack(innermost: FrameType | None) -> set[str]:
     frames = () if innermost is None else traceback.walk_stack(innermost)
     return {str(frame.f_globals.get("__name__")) for frame, _ in frames}
