@@ -1,16 +1,30 @@
-"""Keeps the spells of a job in the store, so that all nodes together report each of them once.
+"""Decides whether an alert has news about a job, so that all nodes together report it once.
 
-A spell is what one alert has reported about a job since the job last worked. It is open until the
-job recovers. ``domain.alerts.spells`` has the record and its rules.
+An alert is a job that sends messages about other jobs. It reports the first problem of a job, and
+then its recovery. A spell is the last such event that one alert has reported about one job. The
+store keeps it, and it is open until the job recovers. A stall is overdue work, as opposed to failed
+work. To resolve a job is what a person does to end its failures without a success.
+
+The engine calls ``on_end`` and ``on_missed`` just before it stores the end of a run, or missed
+slots. That write can fail and be repeated, so a spell that names the same run gives the same answer
+again. The periodic check in ``usecases.alerts`` reports what no such moment has reported.
+
+Two flags of a spell matter here (``domain.alerts.spells`` has the record):
+
+- ``is_counted``: the job's own count, ``job.failures``, had reached the alert's ``after``. That
+  count leaves out runs that were lost, or that gave up waiting for another job.
+- ``is_lasting``: a success doesn't end the problem, so only the periodic check reports a recovery.
 """
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from everbell.core.health.ends import Ends
 from everbell.core.health.health import RESULTS, read_results
-from everbell.domain.alerts.alerts import has_event, reported_scope
+from everbell.domain.alerts.alerts import action_of, has_event, reported_scope
 from everbell.domain.alerts.spells import (
     Spell,
     decode_spell,
@@ -27,17 +41,35 @@ from everbell.domain.health.health import (
     last_success,
     problems,
 )
-from everbell.domain.job import AlertOn, Job, NotifyAction
+from everbell.domain.job import AlertOn, Job
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.remembered import FOREVER_US
 from everbell.domain.run import Run, Settlement
 from everbell.ports.store import Store
 
 
+class News(NamedTuple):
+    """The event to report for the end of a run, and how many runs have failed in a row."""
+
+    on: AlertOn
+    failures: int
+
+
+class _History(NamedTuple):
+    """The latest runs of a job that succeeded or failed, and when the job was last resolved."""
+
+    results: list[Run]
+    resolved_us: int
+
+
 def after_of(alert: Job) -> int:
     """Return how many runs must fail in a row before an alert reports that."""
-    assert isinstance(alert.definition.action, NotifyAction)
-    return alert.definition.action.after
+    return action_of(alert).after
+
+
+def _is_about(spell: Spell | None, on: AlertOn, run_id: str) -> bool:
+    """Return whether a spell is this event of this run, from an earlier try to store its end."""
+    return spell is not None and spell.on == on and spell.run == run_id
 
 
 class Spells:
@@ -55,7 +87,7 @@ class Spells:
     ) -> None:
         self._store = store
         self._job = job
-        self._stored = stored
+        self._stored = stored  # the encoded spells as they were read, by the id of their alert
         self._now_us = now_us
         self._facts = facts
         self._ends = ends
@@ -70,7 +102,10 @@ class Spells:
         *,
         ends: Ends | None = None,
     ) -> Spells:
-        """Read the spells of a job. Without ``facts``, these are read if they are needed."""
+        """Read the spells of a job.
+
+        ``facts`` describe the job's health. Without them, ``ends`` reads them if they are needed.
+        """
         entries = await store.recall([spell_scope(job.id)])
         stored = {key: value for _, key, value in entries}
         return cls(store, job, stored, now_us, facts, ends=ends or Ends(store))
@@ -82,73 +117,59 @@ class Spells:
 
     def is_open(self, alert: Job) -> bool:
         """Return whether an alert has reported a problem, and no recovery since."""
-        return (spell := self.of(alert)) is not None and spell.is_open
+        spell = self.of(alert)
+        return spell is not None and spell.is_open
 
     async def note(self, alert: Job, spell: Spell) -> bool:
         """Store what an alert reports; return False if another node has stored something first."""
         scope = spell_scope(self._job.id)
         key = str(alert.id)
         new = encode_spell(spell)
-        if (old := self._stored.get(key)) is None:
+        old = self._stored.get(key)
+        if old is None:
             return await self._store.remember(scope, key, new, self._now_us) is None
         return await self._store.revise(scope, key, self._now_us, old=old, new=new)
 
     async def keep(self, *, forever: bool) -> None:
         """Protect the open spells from retention; without ``forever``, end that protection."""
+        if not self._stored:
+            return
+        # Retention deletes entries by their time, so an entry with ``FOREVER_US`` is protected.
         scope = spell_scope(self._job.id)
-        to_protect = {
-            key
-            for key, encoded in self._stored.items()
-            if forever and decode_spell(encoded).is_open
-        }
-        protected = await self._store.recall([scope], FOREVER_US) if self._stored else ()
-        for key in sorted(to_protect ^ {key for _, key, _ in protected if key in self._stored}):
-            at_us = FOREVER_US if key in to_protect else self._now_us
-            value = self._stored[key]
-            await self._store.revise(scope, key, at_us, old=value, new=value)
+        protected = {key for _, key, _ in await self._store.recall([scope], FOREVER_US)}
+        for key, encoded in sorted(self._stored.items()):
+            needs_protection = forever and decode_spell(encoded).is_open
+            if needs_protection != (key in protected):
+                at_us = FOREVER_US if needs_protection else self._now_us
+                await self._store.revise(scope, key, at_us, old=encoded, new=encoded)
 
-    async def _read_facts(self) -> Facts:
-        if self._facts is None:
-            # The first of many failures makes no difference here.
-            self._facts = await self._ends.facts(self._job, self._now_us)
-        return self._facts
-
-    async def _results(self, alert: Job) -> tuple[list[Run], int]:
-        """Return enough results for the alert's ``after``, and when the job was last resolved."""
-        facts = await self._read_facts()
-        more_results = list[Run]()
-        if after_of(alert) > RESULTS:
-            more_results = await read_results(
-                self._store, self._job.id, self._now_us, after_of(alert)
-            )
-        results = {run.key: run for run in (*facts.results, *more_results)}
-        return list(results.values()), facts.record.resolved_us
-
-    async def _success_us(self) -> int:
-        success = last_success((await self._read_facts()).results)
-        return (success.finished_us or 0) if success else 0
+    # --- what an alert has already reported ------------------------------------------------------
 
     async def knows_failure(self, alert: Job) -> bool:
         """Return whether an alert has reported the job's present failure, on any release."""
-        results, resolved_us = await self._results(alert)
-        if knows_failure(self.of(alert), self._job, await self._success_us(), resolved_us):
+        history = await self._history(alert)
+        success_us = await self._success_us()
+        if knows_failure(self.of(alert), self._job, success_us, history.resolved_us):
             return True
         # Release 1.0 kept no spells. It remembered each failed run that an alert had covered.
-        failed = failed_runs(self._job, results, resolved_us)
+        failed = failed_runs(self._job, history.results, history.resolved_us)
         scopes = [reported_scope(alert, "failure", run) for run in failed[:RESULTS]]
         return bool(scopes and await self._store.recall(scopes))
 
     async def knows_stall(self, alert: Job, since_us: int) -> bool:
-        """Return whether an alert has reported the job since that time, or for a lasting reason."""
+        """Return whether an open spell covers a stall that began at ``since_us``."""
         spell = self.of(alert)
         if spell is None or not spell.is_open:
             return False
         if spell.at_us >= since_us:
             return True
+        # The spell is older than the stall. It covers it if the job has been broken ever since.
         facts = await self._read_facts()
         success_us = await self._success_us()
         is_failing = knows_failure(spell, self._job, success_us, facts.record.resolved_us)
         return is_failing or knows_stall(spell, since_us, success_us, acted_us(facts))
+
+    # --- new events ------------------------------------------------------------------------------
 
     async def on_missed(self, alert: Job, run_id: str, since_us: int, until_us: int) -> bool:
         """Return whether an alert should report the slots that were missed in a span of time.
@@ -156,87 +177,133 @@ class Spells:
         ``run_id`` is the last row of these slots in the ledger.
         """
         spell = self.of(alert)
-        if spell is not None and not spell.is_open and until_us < spell.at_us:
-            return False  # the job has recovered since
-        if spell is not None and (spell.on, spell.run, spell.is_recorded) == (
-            "missed",
-            run_id,
-            True,
-        ):
-            return True  # the decision wasn't stored, so its messages may not be
-        new_spell = Spell(on="missed", run=run_id, at_us=self._now_us, is_recorded=True)
-        return not await self.knows_stall(alert, since_us) and await self.note(alert, new_spell)
+        if spell is not None:
+            if not spell.is_open and until_us < spell.at_us:
+                return False  # the job has recovered since
+            if spell.is_recorded and _is_about(spell, "missed", run_id):
+                return True  # the rows weren't stored that time, so the messages may not be
+        if await self.knows_stall(alert, since_us):
+            return False
+        missed = Spell(on="missed", run=run_id, at_us=self._now_us, is_recorded=True)
+        return await self.note(alert, missed)
 
-    async def on_end(self, alert: Job, run: Run, end: Settlement) -> tuple[AlertOn, int] | None:
-        """Return the event to report for the end of a run, and the number of failures in a row.
-
-        Return None if the alert has nothing to report. The end isn't stored yet. If storing it
-        fails, and the run ends in the same way again, the answer is the same.
-        """
+    async def on_end(self, alert: Job, run: Run, end: Settlement) -> News | None:
+        """Return what an alert should report about the end of a run; None = nothing."""
         if end.state == "succeeded":
             return await self._on_success(alert, run)
-        return await self._on_failure(alert, run, end) if end.state in FAILED else None
+        if end.state in FAILED:
+            return await self._on_failure(alert, run, end)
+        return None
 
-    async def _on_success(self, alert: Job, run: Run) -> tuple[AlertOn, int] | None:
+    async def _on_failure(self, alert: Job, run: Run, end: Settlement) -> News | None:
         job = self._job
         spell = self.of(alert)
-        is_repeated = spell is not None and (spell.on, spell.run) == ("recovered", run.id)
-        is_open = spell is not None and spell.is_open and not spell.is_lasting
-        if not (is_open or is_repeated or job.failures >= after_of(alert)):
+        history = await self._history(alert)
+        # Both numbers include this run. Only ``in_a_row`` has the failures that the job leaves out.
+        in_a_row = failures_in_a_row(job, history.results, history.resolved_us) + 1
+        own_count = job.failures + 1 if end.failures == "count" else job.failures
+        is_counted = own_count >= after_of(alert)
+        failure = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=is_counted)
+
+        # 1. Parking is reported even after a failure, and nothing is worse.
+        if job.parked and spell is not None and spell.on == "parked" and spell.run != run.id:
             return None
-        results, resolved_us = await self._results(alert)
-        if spell is not None and not is_repeated and job.failures < after_of(alert):
-            is_new = not spell.is_counted or await self._success_us() < spell.at_us
-        else:
-            failed = failed_runs(job, results, resolved_us)
-            last_us = (failed[0].finished_us or 0) if failed else self._now_us
-            is_new = spell is None or spell.is_open or is_repeated or spell.at_us < last_us
-        if is_new and not is_repeated and (job.parked or await self._stays_stalled(run)):
+        parks_job = 0 < end.park_after <= own_count
+        if parks_job and has_event(alert, "parked"):
+            await self.note(alert, replace(failure, on="parked"))
+            return News("parked", own_count)
+
+        # 2. The alert must want this failure. A run that gave up waiting is reported at once.
+        has_given_up = end.state == "failed" and end.failures == "keep"
+        is_enough = has_given_up or in_a_row >= after_of(alert)
+        if not is_enough or not has_event(alert, "failure"):
+            return None
+
+        # 3. Only the first failure is news. A later one may still have to update the spell.
+        is_repeated = _is_about(spell, "failure", run.id)
+        if not is_repeated and await self.knows_failure(alert):
+            is_up_to_date = spell is not None and spell.is_open and spell.is_counted == is_counted
+            if not is_up_to_date:
+                await self.note(alert, failure)
+            return None
+        is_noted = await self.note(alert, failure)
+        return News("failure", in_a_row) if is_noted else None
+
+    async def _on_success(self, alert: Job, run: Run) -> News | None:
+        job = self._job
+        spell = self.of(alert)
+        is_repeated = _is_about(spell, "recovered", run.id)
+
+        # 1. Most successes end no problem, and need no query.
+        ends_spell = spell is not None and spell.is_open and not spell.is_lasting
+        ends_count = job.failures >= after_of(alert)
+        if not (ends_spell or ends_count or is_repeated):
+            return None
+        history = await self._history(alert)
+        is_news = is_repeated or await self._is_recovery_unreported(alert, history)
+
+        # 2. If the job is still broken, leave its recovery to the periodic check.
+        if is_news and not is_repeated and await self._stays_broken(run):
             if spell is None or not spell.is_open:
                 spell = Spell(on="failure", run=run.id, at_us=self._now_us)
             await self._ends.note(run.key)
             await self.note(alert, replace(spell, is_counted=False, is_lasting=True))
             return None
-        ended = Spell(on="recovered", run=run.id, at_us=self._now_us)
-        if await self.note(alert, ended) and is_new and has_event(alert, "recovered"):
-            return "recovered", failures_in_a_row(job, results, resolved_us)
+
+        # 3. Close the spell, even if the alert doesn't report recoveries.
+        recovery = Spell(on="recovered", run=run.id, at_us=self._now_us)
+        is_noted = await self.note(alert, recovery)
+        if is_noted and is_news and has_event(alert, "recovered"):
+            return News("recovered", failures_in_a_row(job, history.results, history.resolved_us))
         return None
 
-    async def _stays_stalled(self, run: Run) -> bool:
-        """Return whether other work of the job is still overdue once a run has succeeded."""
+    async def _is_recovery_unreported(self, alert: Job, history: _History) -> bool:
+        """Return whether no earlier success has ended the problem that this success ends."""
+        spell = self.of(alert)
+        if spell is None:
+            return True
+        if self._job.failures < after_of(alert):
+            # The spell is open. If it is a counted one, the count was reset since. A success that
+            # did that has reported the recovery, even if it left the spell open, as 1.0 did.
+            return not spell.is_counted or await self._success_us() < spell.at_us
+        if spell.is_open:
+            return True
+        # The last report was a recovery. It is outdated if a run has failed since.
+        failed = failed_runs(self._job, history.results, history.resolved_us)
+        last_failure_us = (failed[0].finished_us or 0) if failed else self._now_us
+        return spell.at_us < last_failure_us
+
+    async def _stays_broken(self, run: Run) -> bool:
+        """Return whether the job is parked, or has other overdue work, once a run has succeeded."""
+        if self._job.parked:
+            return True
         facts = await self._read_facts()
-        now_us = self._now_us
+        success = replace(run, state="succeeded", finished_us=self._now_us)
         facts_after = replace(
             facts,
-            results=[*facts.results, replace(run, state="succeeded", finished_us=now_us)],
+            results=[*facts.results, success],
             unfinished=[other for other in facts.unfinished if other.key != run.key],
         )
-        return any(problem.is_stall for problem in problems(facts_after, now_us))
+        return any(problem.is_stall for problem in problems(facts_after, self._now_us))
 
-    async def _on_failure(
-        self, alert: Job, run: Run, end: Settlement
-    ) -> tuple[AlertOn, int] | None:
-        job = self._job
-        spell = self.of(alert)
+    # --- the job's runs --------------------------------------------------------------------------
+
+    async def _read_facts(self) -> Facts:
+        if self._facts is None:
+            self._facts = await self._ends.facts(self._job, self._now_us)
+        return self._facts
+
+    async def _history(self, alert: Job) -> _History:
+        """Return enough of the job's history to count up to the alert's ``after``."""
+        facts = await self._read_facts()
+        results = {run.key: run for run in facts.results}
         after = after_of(alert)
-        in_a_row = failures_in_a_row(job, *await self._results(alert)) + 1
-        counted = job.failures + (end.failures == "count")
-        new_spell = Spell(on="failure", run=run.id, at_us=self._now_us, is_counted=counted >= after)
-        if job.parked and spell is not None and spell.on == "parked" and spell.run != run.id:
-            return None  # it can't get worse
-        if 0 < end.park_after <= counted and has_event(alert, "parked"):
-            await self.note(alert, replace(new_spell, on="parked"))
-            return "parked", counted
-        has_given_up = end.state == "failed" and end.failures == "keep"  # reported at once
-        if (in_a_row < after and not has_given_up) or not has_event(alert, "failure"):
-            return None
-        is_repeated = spell is not None and (spell.on, spell.run) == ("failure", run.id)
-        is_known = not is_repeated and await self.knows_failure(alert)
-        if (
-            is_known
-            and spell is not None
-            and spell.is_open
-            and spell.is_counted == new_spell.is_counted
-        ):
-            return None
-        return ("failure", in_a_row) if await self.note(alert, new_spell) and not is_known else None
+        if after > RESULTS:
+            for run in await read_results(self._store, self._job.id, self._now_us, after):
+                results[run.key] = run
+        return _History(list(results.values()), facts.record.resolved_us)
+
+    async def _success_us(self) -> int:
+        """Return when the job's last success ended; 0 = none is known."""
+        success = last_success((await self._read_facts()).results)
+        return (success.finished_us or 0) if success else 0

@@ -1,8 +1,9 @@
 """Lets runs of one job that end together share what they read and write about its health.
 
-After a retry of failed work, hundreds of runs can end together. Without sharing, each run would
-read all the others, and each write of the job's record would make the other runs repeat their
-writes.
+Before the engine stores the end of a run, it may read the job's facts for an alert
+(``Examiner.facts``), and note the run in the job's record (``note_end``). After a retry of failed
+work, hundreds of runs can end together. Without sharing, each run would read all the others, and
+each write of the job's record would make the other runs repeat their writes.
 """
 
 from __future__ import annotations
@@ -10,11 +11,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from everbell.core.health.health import Examiner, note_end
+from everbell.core.health.health import Examiner
+from everbell.core.health.records import note_end
 from everbell.domain.health.health import Facts
 from everbell.domain.job import Job
 from everbell.domain.run import RunKey
@@ -25,7 +27,7 @@ Answer = TypeVar("Answer")
 
 
 @dataclass(slots=True)
-class _Line(Generic[Request, Answer]):
+class _Queue(Generic[Request, Answer]):
     """The requests for one job that wait for an answer, and the lock that serializes calls."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -37,24 +39,31 @@ class _Batches(Generic[Request, Answer]):
 
     def __init__(self, call: Callable[[list[Request]], Awaitable[Answer]]) -> None:
         self._call = call
-        self._lines: dict[int, _Line[Request, Answer]] = {}
+        self._queues: dict[int, _Queue[Request, Answer]] = {}
 
     async def ask(self, job_id: int, request: Request) -> Answer:
-        line = self._lines.setdefault(job_id, _Line())
+        """Return the answer of the first call that begins after this request."""
+        queue = self._queues.setdefault(job_id, _Queue())
         own_answer = asyncio.Future[Answer]()
-        line.waiting[own_answer] = request
+        queue.waiting[own_answer] = request
         try:
-            async with line.lock:
+            async with queue.lock:
+                # An earlier holder of the lock may have made the call for this request too.
                 if not own_answer.done():
-                    batch = [future for future in line.waiting if not future.done()]
-                    answer = await self._call([line.waiting[future] for future in batch])
+                    batch = [future for future in queue.waiting if not future.done()]
+                    answer = await self._call([queue.waiting[future] for future in batch])
                     for future in batch:
                         future.set_result(answer)
             return own_answer.result()
         finally:
-            del line.waiting[own_answer]
-            if not line.waiting:
-                del self._lines[job_id]
+            del queue.waiting[own_answer]
+            if not queue.waiting:
+                del self._queues[job_id]
+
+
+class _FactsRequest(NamedTuple):
+    job: Job
+    now_us: int
 
 
 class Ends:
@@ -74,8 +83,9 @@ class Ends:
 
         In a long series of failures, it doesn't search back for the first one.
         """
-        return replace(await self._reads.ask(job.id, (job, now_us)), job=job)
+        shared_facts = await self._reads.ask(job.id, _FactsRequest(job, now_us))
+        return replace(shared_facts, job=job)
 
-    async def _read(self, requests: list[tuple[Job, int]]) -> Facts:
-        job, now_us = max(requests, key=lambda request: request[1])
-        return await Examiner(self._store, now_us, read_back=0).facts(job)
+    async def _read(self, requests: list[_FactsRequest]) -> Facts:
+        latest = max(requests, key=lambda request: request.now_us)
+        return await Examiner(self._store, latest.now_us, read_back=0).facts(latest.job)

@@ -1,9 +1,13 @@
-"""Explains a failed run: the cause in its output, and what changed since a success."""
+"""Explains a failed run, for alerts and for commands such as ``why``.
+
+``last_line`` finds the line of the run's output that shows the cause. ``compare`` finds the last
+success before the run, to show what has changed since: the job's version, or the machine.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from everbell.core.attempts.output import readable
@@ -15,9 +19,11 @@ from everbell.domain.jobs.script_hints import program_of
 from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import Run
 from everbell.domain.times import duration_text
+from everbell.ports.output import OutputChunk
 from everbell.ports.store import RunFilter, Store
 
 LINE_LENGTH = 200
+"""A longer cause is cut to this many characters."""
 SEARCHED_BYTES = 65_536
 """How much of the end of the output is searched for the cause."""
 SUCCESSES = 5
@@ -37,26 +43,39 @@ async def last_line(store: Store, run: Run | None) -> str:
     """
     if run is None:
         return ""
-    is_checked = (run.state, run.reason) == ("skipped", "nothing_to_do")
-    if not is_checked and (run.state != "failed" or run.started_us is None):
+    is_skipped_by_check = run.state == "skipped" and run.reason == "nothing_to_do"
+    has_failed = run.state == "failed" and run.started_us is not None
+    if not (is_skipped_by_check or has_failed):
         return ""
     chunks = await store.read_output(run.key, run.attempt, -SEARCHED_BYTES, SEARCHED_BYTES)
-
-    def lines(*streams: str) -> list[str]:
-        data = b"".join(chunk.data for chunk in chunks if chunk.stream in streams)
-        text = readable(data.decode("utf-8", "replace"))
-        return [line for line in text.split("\n") if not line.lstrip().startswith(_OWN_NOTE)]
-
-    cause = cause_line(lines("out", "err") if is_checked else lines("err"))
-    if not is_checked and (printed := cause_in(lines("err"), lines("out"))) != cause:
-        # The output of other actions is a response or a message, and their error is the cause.
-        jobs = await store.get_jobs([run.key.job_id])
-        if any(program_of(job.definition.action) for job in jobs):
-            cause = printed
+    if is_skipped_by_check:
+        cause = cause_line(_lines(chunks, "out", "err"))
+    else:
+        cause = await _cause_of_failure(store, run, chunks)
     line = " ".join(cause.split())
     if line[:LINE_LENGTH] in " ".join(run.error.split()):
         return ""
     return line if len(line) <= LINE_LENGTH else f"{line[: LINE_LENGTH - 1]}…"
+
+
+async def _cause_of_failure(store: Store, run: Run, chunks: Sequence[OutputChunk]) -> str:
+    """Return the cause from the error stream, or for a program from either stream."""
+    error_lines = _lines(chunks, "err")
+    from_errors = cause_line(error_lines)
+    from_either = cause_in(error_lines, _lines(chunks, "out"))
+    if from_either == from_errors:
+        return from_errors
+    # The output of other actions is a response or a message, and their error is the cause.
+    jobs = await store.get_jobs([run.key.job_id])
+    runs_program = any(program_of(job.definition.action) for job in jobs)
+    return from_either if runs_program else from_errors
+
+
+def _lines(chunks: Sequence[OutputChunk], *streams: str) -> list[str]:
+    """Return the lines of these streams as a terminal shows them, without the node's notes."""
+    data = b"".join(chunk.data for chunk in chunks if chunk.stream in streams)
+    text = readable(data.decode("utf-8", "replace"))
+    return [line for line in text.split("\n") if not line.lstrip().startswith(_OWN_NOTE)]
 
 
 def with_line(text: str, line: str) -> str:
@@ -67,33 +86,43 @@ def with_line(text: str, line: str) -> str:
 class Comparison(NamedTuple):
     """A failed run and the last success before it; None = none is stored.
 
-    ``machines``: where each of them ran, the success first; "" = unknown, or not to be shown.
-    ``has_moved``: None = unknown.
+    ``success_machine`` and ``failure_machine``: where each ran; "" = unknown, or not to be shown.
+    ``has_moved``: whether the two machines differ; None = unknown.
     """
 
     run: Run
     success: Run | None
-    machines: tuple[str, str] = ("", "")
+    success_machine: str = ""
+    failure_machine: str = ""
     has_moved: bool | None = None
 
     def facts(self, write_time: Callable[[int], str]) -> list[tuple[str, str]]:
-        """Return facts with their names. None of them claims a cause."""
-        run = self.run
-        success = self.success
-        if success is None:
+        """Return pairs of a label and a text. None of them claims a cause."""
+        if self.success is None:
             return [("last success", "none is stored")]
-        about = [write_time(success.started_us or success.key.slot_us)]
-        about += [f"on {self.machines[0]}"] if self.machines[0] else []
+        return [
+            ("last success", self._success_text(self.success, write_time)),
+            ("since then", self._changes_text(self.success)),
+        ]
+
+    def _success_text(self, success: Run, write_time: Callable[[int], str]) -> str:
+        parts = [write_time(success.started_us or success.key.slot_us)]
+        if self.success_machine:
+            parts.append(f"on {self.success_machine}")
         if success.started_us is not None and success.finished_us is not None:
             took_s = (success.finished_us - success.started_us) // US
-            about.append(f"took {duration_text(took_s) if took_s > 0 else 'less than 1s'}")
+            parts.append(f"took {duration_text(took_s) if took_s > 0 else 'less than 1s'}")
+        return ", ".join(parts)
+
+    def _changes_text(self, success: Run) -> str:
         changes = []
-        if run.version != success.version:
-            changes.append(f"the job was changed (version {success.version} to {run.version})")
+        if self.run.version != success.version:
+            changes.append(f"the job was changed (version {success.version} to {self.run.version})")
         if self.has_moved:
-            changes.append(f"this run was on {self.machines[1] or 'another machine'}")
-        same = "same version" if self.has_moved is None else "same version and machine"
-        return [("last success", ", ".join(about)), ("since then", "; ".join(changes) or same)]
+            changes.append(f"this run was on {self.failure_machine or 'another machine'}")
+        if changes:
+            return "; ".join(changes)
+        return "same version" if self.has_moved is None else "same version and machine"
 
 
 async def compare(store: Store, run: Run | None, *, shows_machines: bool) -> Comparison | None:
@@ -103,16 +132,15 @@ async def compare(store: Store, run: Run | None, *, shows_machines: bool) -> Com
     where = RunFilter(job_id=run.key.job_id, states=("succeeded",), to_us=run.key.slot_us)
     successes = await store.list_runs(where, SUCCESSES)
     end_us = run.finished_us or run.started_us
-    success = last_success(
-        candidate for candidate in successes if (candidate.finished_us or 0) <= end_us
-    )
+    success = last_success(other for other in successes if (other.finished_us or 0) <= end_us)
     if success is None:
         return Comparison(run, None)
     names = await node_names(store, (success.node, run.node))
-    success_machine, failure_machine = (
-        _PROCESS.sub("", names.get(compared.node, "")) for compared in (success, run)
-    )
-    has_moved = success_machine != failure_machine if success_machine and failure_machine else None
-    return Comparison(
-        run, success, (success_machine, failure_machine) if shows_machines else ("", ""), has_moved
-    )
+    success_machine = _PROCESS.sub("", names.get(success.node, ""))
+    failure_machine = _PROCESS.sub("", names.get(run.node, ""))
+    has_moved = None
+    if success_machine and failure_machine:
+        has_moved = success_machine != failure_machine
+    if not shows_machines:
+        return Comparison(run, success, has_moved=has_moved)
+    return Comparison(run, success, success_machine, failure_machine, has_moved)

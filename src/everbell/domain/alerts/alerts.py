@@ -72,6 +72,12 @@ def is_alert(job: Job) -> bool:
     return kind_of(job.definition.action).sends_messages and job.definition.schedule is None
 
 
+def action_of(alert: Job) -> NotifyAction:
+    """Return the action of a job that is known to be an alert."""
+    assert isinstance(alert.definition.action, NotifyAction)
+    return alert.definition.action
+
+
 def reports(alert: Job, job: Job) -> bool:
     """Return whether an alert reports events of a job. Messages are never reported."""
     action = alert.definition.action

@@ -12,13 +12,9 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.alerts.spells import Spells, after_of
-from everbell.core.health.health import (
-    Examiner,
-    enabled_us,
-    keep_in_view,
-    read_record,
-    store_record,
-)
+from everbell.core.health.health import Examiner
+from everbell.core.health.pauses import enabled_us
+from everbell.core.health.records import keep_in_view, read_record, store_record
 from everbell.domain.alerts.alerts import AlertEvent, has_event, reported_scope, reports
 from everbell.domain.alerts.spells import Spell, spell_scope
 from everbell.domain.health.health import (

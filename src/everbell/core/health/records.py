@@ -1,0 +1,88 @@
+"""Reads and writes what the store remembers about a job that may need attention.
+
+Whether a job is healthy is usually decided from its latest runs. That isn't always enough: old runs
+are deleted, and newer runs can hide the end of a run with an old slot. So such a job gets a
+``HealthRecord``, which stays until the job is healthy again. Every search for problems checks the
+jobs that have a record.
+
+A record holds copies of the runs that show the problem (``runs``), and the keys of runs that were
+about to end (``noted``). The engine notes runs, and the periodic check in ``usecases.alerts``
+updates and deletes records. A write only succeeds if the record is still as it was read.
+
+All functions raise StoreError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+from msgspec.structs import replace
+
+from everbell.domain.health.health import HealthRecord
+from everbell.domain.remembered import ATTENTION, FOREVER_US
+from everbell.domain.run import RunKey
+from everbell.ports.store import Store
+
+NOTED = 20
+"""How many runs a record can name between two checks."""
+
+
+async def read_record(store: Store, job_id: int) -> tuple[HealthRecord, bytes | None]:
+    """Return a job's record, and its stored form for ``store_record``; None = it has none."""
+    entries = await store.recall([ATTENTION], key=str(job_id))
+    if not entries:
+        return HealthRecord(), None
+    _, _, stored = entries[0]
+    try:
+        return msgspec.msgpack.decode(stored, type=HealthRecord), stored
+    except msgspec.DecodeError:  # release 1.1 left it empty
+        return HealthRecord(), stored
+
+
+async def store_record(
+    store: Store, job_id: int, old: bytes | None, record: HealthRecord | None
+) -> bool:
+    """Store or delete a job's record; return False if another process has changed it first."""
+    new = None if record is None else _encoded(record)
+    if new == old:
+        return True
+    if old is None:
+        return await store.remember(ATTENTION, str(job_id), new or b"", FOREVER_US) is None
+    return await store.revise(ATTENTION, str(job_id), FOREVER_US, old=old, new=new)
+
+
+async def keep_in_view(
+    store: Store,
+    job_id: int,
+    change: Callable[[HealthRecord], HealthRecord] = lambda record: record,
+) -> None:
+    """Give a job a record, so that searches check it until it is healthy, and apply a change."""
+    while True:
+        record, stored = await read_record(store, job_id)
+        if await store_record(store, job_id, stored, change(record)):
+            return
+
+
+async def note_end(store: Store, *keys: RunKey) -> None:
+    """Note runs of one job that are about to end, so that newer runs can't hide them."""
+
+    def add(record: HealthRecord) -> HealthRecord:
+        without_repeats = tuple(dict.fromkeys((*record.noted, *keys)))
+        return replace(record, noted=without_repeats[-NOTED:])
+
+    await keep_in_view(store, keys[0].job_id, add)
+
+
+async def note_resolved(store: Store, job_id: int, now_us: int) -> None:
+    """Note that a person has ended a job's failures, and accepted its missed runs."""
+    await keep_in_view(store, job_id, lambda record: replace(record, resolved_us=now_us, gone_us=0))
+
+
+def _encoded(record: HealthRecord) -> bytes:
+    """Return a record without the newer fields of its runs, which nodes of 1.3 can't read."""
+    fields = msgspec.to_builtins(record)
+    for run in fields.get("runs", ()):
+        for name in ("cpu_ms", "memory_bytes", "waited_for"):
+            run.pop(name, None)
+    return msgspec.msgpack.encode(fields)
