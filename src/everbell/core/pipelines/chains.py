@@ -1,4 +1,9 @@
-"""Chains: which runs follow a run, and what they receive from it."""
+"""Chains: which runs follow a run, and what they receive from it.
+
+A job's ``then`` lists links to other jobs, its followers. When a run ends, the engine calls
+``followers``, and queues the new runs together with the result. The run that has ended is their
+parent. When a follower starts, ``receive`` reads its parent's state, output and result.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from everbell.core.rights import Chains
 from everbell.domain.errors import NotFoundError
 from everbell.domain.job import US, Job, Then
 from everbell.domain.pipelines.chain import LINKS_MAX, follower_key
-from everbell.domain.pipelines.chain import followers as wanted
+from everbell.domain.pipelines.chain import followers as links_for_state
 from everbell.domain.rights.rights import stopped_link_text
 from everbell.domain.run import Run, RunKey, State
 from everbell.domain.run_input import Parent, Received, decode_input
@@ -35,59 +40,60 @@ async def followers(
 
     Jobs that can't follow are logged and left out.
     """
-    due_links = wanted(job.definition, state)
+    due_links = links_for_state(job.definition, state)
     if due_links and links(run.key) >= LINKS_MAX:
-        log.error(
-            "run %s: chain stopped because it has reached its limit of %d runs", run.id, LINKS_MAX
-        )
+        text = "run %s: chain stopped because it has reached its limit of %d runs"
+        log.error(text, run.id, LINKS_MAX)
         return ()
     new_runs: list[NewRun] = []
     chains = Chains(store, job.project_id)
-    for then in due_links:
-        follower = await _follower(store, job, then)
+    for link in due_links:
+        follower = await find_job(store, job.project_id, link.job)
         if follower is None:
-            log.error(
-                "run %s: job %r can't follow %s: it does not exist",
-                run.id,
-                then.job,
-                job.name,
-            )
-            continue
-        if follower.definition.on_each:
+            follower = await _renamed_follower(store, job, link)
+        if follower is None:
+            text = "run %s: job %r can't follow %s: it does not exist"
+            log.error(text, run.id, link.job, job.name)
+        elif follower.definition.on_each:
             text = "run %s: job %r can't follow: it runs on each machine; name one of its copies"
-            log.error(text, run.id, then.job)
-            continue
-        if not await chains.may_follow(job.definition, then.job, follower.definition):
-            log.error("run %s: %s", run.id, stopped_link_text(job.name, then.job))
-            continue
-        new_runs.append(
-            NewRun(
-                key=follower_key(run.key, then, follower.id),
+            log.error(text, run.id, link.job)
+        elif not await chains.may_follow(job.definition, link.job, follower.definition):
+            log.error("run %s: %s", run.id, stopped_link_text(job.name, link.job))
+        else:
+            new_run = NewRun(
+                key=follower_key(run.key, link, follower.id),
                 project_id=follower.project_id,
                 version=follower.version,
                 trigger="chain",
-                due_us=now_us + int(then.delay_s * US),
+                due_us=now_us + int(link.delay_s * US),
                 reason=f"after {run.id} {state}",
                 parent=run.id,
             )
-        )
+            new_runs.append(new_run)
     return tuple(new_runs)
 
 
-async def _follower(store: Store, job: Job, then: Then) -> Job | None:
-    """Return the job that ``then`` names, even if it was renamed while the run was active."""
-    if follower := await find_job(store, job.project_id, then.job):
-        return follower
-    for current in await store.get_jobs([job.id]):
-        links_before = job.definition.then
-        links_now = current.definition.then
-        names = {link.job for link in links_now}
-        if then.job not in names and len(links_now) == len(links_before):
-            renamed = await find_job(store, job.project_id, links_now[links_before.index(then)].job)
-            versions = [] if renamed is None else await store.job_versions(renamed.id)
-            if any(version.definition.name == then.job for version in versions):
-                return renamed
-    return None
+async def _renamed_follower(store: Store, job: Job, link: Then) -> Job | None:
+    """Return the follower of a link, if it was renamed while the run was active.
+
+    ``job`` is the job as the run knows it. A rename changes the link in the stored job, so the new
+    name is at the same position there.
+    """
+    stored = await store.get_jobs([job.id])
+    if not stored:
+        return None
+    links_before = job.definition.then
+    links_now = stored[0].definition.then
+    if len(links_now) != len(links_before) or any(other.job == link.job for other in links_now):
+        return None
+    new_name = links_now[links_before.index(link)].job
+    candidate = await find_job(store, job.project_id, new_name)
+    if candidate is None:
+        return None
+    # The link may also have been changed to another job, which never had the old name.
+    versions = await store.job_versions(candidate.id)
+    had_old_name = any(version.definition.name == link.job for version in versions)
+    return candidate if had_old_name else None
 
 
 async def receive(store: Store, run: Run) -> Received:

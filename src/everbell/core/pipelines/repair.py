@@ -1,4 +1,13 @@
-"""Finds the commands that repair a pipeline, for alerts, ``why`` and the note of ``job run``."""
+"""Finds the commands that repair a pipeline, for alerts, ``why`` and the note of ``job run``.
+
+A pipeline is a set of jobs that wait for each other through ``needs``. A need is the state of the
+slot that a run waits for. If that slot is broken, for example because it has failed, the run waits
+until its time is over and then gives up, which means that it fails without a start. The runs that
+wait for it, downstream, do the same.
+
+To repair a pipeline, a person retries or backfills the slots where the problem began. A retry with
+``--downstream`` also retries the runs that gave up because of that slot.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +28,7 @@ from everbell.ports.store import RunFilter, Store
 SEARCHED_MAX = 60
 """Maximum runs whose needs one search follows, and jobs that it reads at once."""
 COMMANDS_MAX = 16
+"""Maximum commands in the line that is shown."""
 LATEST_RUNS = 20
 """How many of the newest runs of a job are searched for those that wait or have given up."""
 _BROKEN = frozenset({"failed", "missed", "cancelled", "not_run", "no_run"})
@@ -45,9 +55,10 @@ class Repair(NamedTuple):
     def hint(self) -> str:
         """The line with its purpose; "" = there is nothing to do."""
         if not self.commands:
-            return self.obstacle and f"for its reason: everbell why {self.obstacle}"
+            return f"for its reason: everbell why {self.obstacle}" if self.obstacle else ""
         is_one_slot = len(self.commands) == 1 and self.line.startswith("everbell backfill")
-        return f"{'to run that slot' if is_one_slot else 'to continue'}: {self.line}"
+        purpose = "to run that slot" if is_one_slot else "to continue"
+        return f"{purpose}: {self.line}"
 
 
 class Blocked(NamedTuple):
@@ -56,6 +67,14 @@ class Blocked(NamedTuple):
     job: Job
     run: Run | None
     need: Need
+
+
+class _Slot(NamedTuple):
+    """A slot of a job with ``needs``. ``run`` None = it is the next slot, which has no run yet."""
+
+    job: Job
+    key: RunKey
+    run: Run | None
 
 
 async def repair_of(store: Store, job: Job, run: Run, *, for_later: bool = False) -> Repair:
@@ -79,36 +98,44 @@ async def repair_after(store: Store, job: Job, run: Run) -> Repair:
     if has_given_up(run):
         return await repair_of(store, job, run, for_later=True)
     if run.state in {"missed", "skipped"}:  # it may stand for many slots, or have been replaced
-        return await repair_for(store, job, await blocked_by(store, job))
-    if job.definition.needs is None and not await needing(store, job, 1):
+        blocked = await blocked_by(store, job)
+        return await repair_for(store, job, blocked)
+    is_in_pipeline = job.definition.needs is not None or await needing(store, job, 1)
+    if not is_in_pipeline:
         return Repair()
     return Repair((_retry(run, downstream=True),))
 
 
 async def blocked_by(store: Store, job: Job) -> list[Blocked]:
-    """Return the slots of other jobs that need a slot of this job which a person must repair.
-
-    For each other job, it checks the slots that wait, the latest slot if that has given up, and the
-    next slot. Raises StoreError.
-    """
-    slots: list[tuple[Job, RunKey, Run | None]] = []
+    """Return the slots of other jobs that need a broken slot of this job. Raises StoreError."""
+    slots: list[_Slot] = []
     for other in await needing(store, job, SEARCHED_MAX):
-        runs: dict[int, list[Run]] = {}
-        for run in await store.list_runs(RunFilter(job_id=other.id, future=False), LATEST_RUNS):
-            if is_of_slot(run.key):
-                runs.setdefault(run.key.slot_us, []).append(run)
-        for position, run in enumerate(map(deciding_run, runs.values())):
-            if _waits(run) or (position == 0 and has_given_up(run)):
-                slots.append((other, run.key, run))
-        if other.enabled and other.next_slot_us is not None:
-            slots.append((other, RunKey(other.next_slot_us, other.id), None))
-    answers = await read_needs(store, [(other, key) for other, key, _ in slots])
-    return [
-        Blocked(other, run, need)
-        for (other, _, run), needs in zip(slots, answers, strict=True)
-        for need in needs
-        if need.job_id == job.id and need.state in _BROKEN and need.slot_us is not None
-    ]
+        slots += await _open_slots(store, other)
+    needs_by_slot = await read_needs(store, [(slot.job, slot.key) for slot in slots])
+    blocked = []
+    for slot, needs in zip(slots, needs_by_slot, strict=True):
+        own_needs = [need for need in needs if need.job_id == job.id and need.slot_us is not None]
+        blocked += [
+            Blocked(slot.job, slot.run, need) for need in own_needs if need.state in _BROKEN
+        ]
+    return blocked
+
+
+async def _open_slots(store: Store, job: Job) -> list[_Slot]:
+    """Return a job's slots that wait, its latest slot if that has given up, and its next slot."""
+    runs_by_slot: dict[int, list[Run]] = {}
+    for run in await store.list_runs(RunFilter(job_id=job.id, future=False), LATEST_RUNS):
+        if is_of_slot(run.key):
+            runs_by_slot.setdefault(run.key.slot_us, []).append(run)
+    slots = []
+    for position, runs in enumerate(runs_by_slot.values()):
+        run = deciding_run(runs)
+        is_latest = position == 0
+        if _waits(run) or (is_latest and has_given_up(run)):
+            slots.append(_Slot(job, run.key, run))
+    if job.enabled and job.next_slot_us is not None:
+        slots.append(_Slot(job, RunKey(job.next_slot_us, job.id), None))
+    return slots
 
 
 async def repair_for(store: Store, job: Job, blocked: Sequence[Blocked]) -> Repair:
@@ -128,24 +155,33 @@ def _waits(run: Run) -> bool:
     return run.state in {"queued", "claimed"} and run.started_us is None and has_waited(run)
 
 
+def _is_inside_range(need: Need, run: Run) -> bool:
+    """Return whether a row stands for several slots, and the needed one isn't its first."""
+    return bool(run.until_us) and run.key.slot_us != need.slot_us
+
+
 def _retry(run: Run, *, downstream: bool) -> str:
     return f"everbell run retry {run.id}{' --downstream' if downstream else ''}"
 
 
 class _Search:
-    """Follows unmet needs to all of their causes. Use one object for each answer.
+    """Follows unmet needs upstream to all of their causes. Use one object for each answer.
 
-    ``has_quit`` means that a run on the way to this need has given up waiting. ``follow`` and
-    ``fix`` return whether their commands also retry the downstream runs that gave up.
+    ``follow`` visits a run and calls ``fix`` for each of its unmet needs. ``fix`` adds a command,
+    or calls ``follow`` if the needed run is itself only waiting or has given up.
+
+    Both receive ``has_quit``: some run on the way here has given up, so it needs a retry too. Both
+    return whether their commands include that retry, through ``--downstream``.
     """
 
     def __init__(self, store: Store, project_option: str, *, for_later: bool) -> None:
         self._store = store
         self._project_option = project_option
         self._for_later = for_later
-        self._commands: dict[str, None] = {}
+        self._commands: list[str] = []
         self._obstacle = ""
-        self._causes: dict[int, Need] = {}
+        self._cause_by_job: dict[int, Need] = {}
+        # What `follow` has returned, by the run's key and `has_quit`.
         self._followed: dict[tuple[RunKey, bool], bool] = {}
 
     @classmethod
@@ -161,42 +197,53 @@ class _Search:
         commands = [
             command for command in self._commands if f"{command} --downstream" not in self._commands
         ]
-        return Repair(tuple(commands), self._obstacle, tuple(self._causes.values()))
+        return Repair(tuple(commands), self._obstacle, tuple(self._cause_by_job.values()))
 
     async def follow(self, job: Job, run: Run, *, has_quit: bool) -> bool:
         """Add the commands for a run that waits or gave up."""
-        seen = (run.key, has_quit := has_quit or has_given_up(run))
-        if seen in self._followed or len(self._followed) >= SEARCHED_MAX:
-            return self._followed.get(seen, False)
-        self._followed[seen] = False
-        needs = await needs_of(self._store, job, run.key)
-        fixed = [
-            await self.fix(need, has_quit=has_quit) for need in needs if need.state != "succeeded"
-        ]
-        is_retried = any(fixed)
+        has_quit = has_quit or has_given_up(run)
+        visit = (run.key, has_quit)
+        if visit in self._followed:
+            return self._followed[visit]
+        if len(self._followed) >= SEARCHED_MAX:
+            return False
+        self._followed[visit] = False  # until the answer is known
+
+        is_retried = False
+        for need in await needs_of(self._store, job, run.key):
+            if need.state != "succeeded" and await self.fix(need, has_quit=has_quit):
+                is_retried = True
+        # No command for its needs retries this run, so it needs its own.
         if has_given_up(run) and not is_retried and not self._obstacle:
-            self._commands[_retry(run, downstream=True)] = None
+            self._add(_retry(run, downstream=True))
             is_retried = True
-        self._followed[seen] = is_retried
+        self._followed[visit] = is_retried
         return is_retried
 
     async def fix(self, need: Need, *, has_quit: bool) -> bool:
         """Add the commands for a slot that hasn't succeeded."""
         run = need.run
-        name = quote(need.job) + self._project_option
         if run is not None and (has_given_up(run) or _waits(run)):
             jobs = await self._store.get_jobs([need.job_id])
             return bool(jobs) and await self.follow(jobs[0], run, has_quit=has_quit)
+
+        job_argument = quote(need.job) + self._project_option
         if need.state in _BROKEN:
-            self._causes.setdefault(need.job_id, need)
-        is_in_range = run is not None and run.until_us and run.key.slot_us != need.slot_us
-        if need.state in _BROKEN and run is not None and not is_in_range:
-            downstream = has_quit or self._for_later
-            self._commands[_retry(run, downstream=downstream)] = None
-            return downstream
-        if need.state in _BROKEN and need.slot_us is not None:
-            slot_time = iso(need.slot_us)
-            self._commands[f"everbell backfill {name} --from {slot_time} --to {slot_time}"] = None
-        elif need.job_id and need.state not in {"queued", "running", "skipped"}:
-            self._obstacle = self._obstacle or name
+            self._cause_by_job.setdefault(need.job_id, need)
+            if run is not None and not _is_inside_range(need, run):
+                downstream = has_quit or self._for_later
+                self._add(_retry(run, downstream=downstream))
+                return downstream
+            if need.slot_us is not None:  # the slot has no run of its own to retry
+                slot_time = iso(need.slot_us)
+                self._add(f"everbell backfill {job_argument} --from {slot_time} --to {slot_time}")
+                return False
+
+        needs_no_person = need.state in {"queued", "running", "skipped"}
+        if need.job_id and not needs_no_person and not self._obstacle:
+            self._obstacle = job_argument
         return False
+
+    def _add(self, command: str) -> None:
+        if command not in self._commands:
+            self._commands.append(command)
