@@ -1,4 +1,8 @@
-"""The machine that imported jobs come from: its name and time zone, and binding them to it."""
+"""Describes the machine whose crontab or timers are imported: its name and its time zone.
+
+A crontab belongs to one machine, but in a cluster any node may run a job. So an import binds its
+jobs to that machine with ``run_on``, if another machine could take them.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +17,10 @@ from everbell.domain.machines.machines import ALONE
 
 
 def host_of(run_on: str) -> str:
-    """Return the name of the machines with a label, for the owner of their jobs.
+    """Return the machines that ``run_on`` selects as one word, such as ``web1`` for ``host=web1``.
 
-    Crontabs for different machines have different owners, even if they had the same path.
+    The word is part of the ``owner`` of imported jobs. So crontabs for different machines have
+    different owners, even if they had the same path.
     """
     return re.sub(r"[^\w.-]", "-", run_on.removeprefix("host="))
 
@@ -24,12 +29,16 @@ def binding(nodes: Sequence[Mapping[str, Any]], host: str, *, is_shared: bool) -
     """Return the field that keeps jobs on a machine; none if the cluster can't have another one.
 
     Host names change (containers get a new one at each start), so jobs are bound only if needed.
-    ``nodes`` have their public form. ``is_shared``: several machines can use the database.
+    ``nodes`` are as the API shows them. ``is_shared``: several machines can use the database.
+    A node with the label ``ALONE`` has a database that no other machine can use.
     """
     # Agents never take jobs that aren't bound, so only the agent of this machine matters.
-    nodes = [node for node in nodes if "agent" not in node["roles"] or node["host"] == host]
-    is_alone = all(ALONE in node["labels"] and node["host"] == host for node in nodes)
-    return {} if (is_alone if nodes else not is_shared) else {"run_on": f"host={host}"}
+    relevant = [node for node in nodes if "agent" not in node["roles"] or node["host"] == host]
+    if relevant:
+        is_only_machine = all(ALONE in node["labels"] and node["host"] == host for node in relevant)
+    else:
+        is_only_machine = not is_shared
+    return {} if is_only_machine else {"run_on": f"host={host}"}
 
 
 def local_zone() -> str:

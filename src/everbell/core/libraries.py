@@ -1,4 +1,8 @@
-"""Deals with the libraries that the application has imported, without importing any."""
+"""Deals with the libraries of an application that has a node inside it.
+
+Everbell adapts to libraries such as Sentry and gevent, but only if the application has imported
+them. It never imports them itself.
+"""
 
 from __future__ import annotations
 
@@ -35,4 +39,6 @@ def loaded_module(name: str) -> ModuleType | None:
     if module is None:
         return None
     # The flag by which Python's own import recognizes an unfinished module.
-    return None if getattr(getattr(module, "__spec__", None), "_initializing", False) else module
+    spec = getattr(module, "__spec__", None)
+    is_unfinished = getattr(spec, "_initializing", False)
+    return None if is_unfinished else module

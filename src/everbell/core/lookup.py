@@ -1,4 +1,7 @@
-"""Searches that need several queries of the store."""
+"""Looks up jobs and nodes where one query of the store isn't enough.
+
+Use cases and the engine share these functions. They check no rights, and all raise StoreError.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +21,14 @@ async def find_job(
     store: DefinitionStore, project_id: int, key: str, *, by_name: bool = True
 ) -> Job | None:
     """Return a project's job by name, id or uuid (in this order); None if there is none."""
-    where = JobFilter(project_ids=(project_id,), name=key)
-    if by_name and (named := (await store.list_jobs(where, Page(limit=1)))[0]):
-        return named[0]
+    if by_name:
+        where = JobFilter(project_ids=(project_id,), name=key)
+        named, _ = await store.list_jobs(where, Page(limit=1))
+        if named:
+            return named[0]
+    is_id = key.isascii() and key.isdigit()
     try:
-        job = await store.get_job(int(key) if key.isascii() and key.isdigit() else key)
+        job = await store.get_job(int(key) if is_id else key)
     except NotFoundError:
         return None
     return job if job.project_id == project_id else None
@@ -30,8 +36,9 @@ async def find_job(
 
 async def all_jobs(store: DefinitionStore, where: JobFilter) -> AsyncIterator[Job]:
     """Yield all jobs that match, in order of id, from pages of limited size."""
+    size = Page(limit=1000, max_bytes=PAGE_BYTES, most_counted=1)  # the total isn't needed
     while True:
-        page, _ = await store.list_jobs(where, Page(1000, max_bytes=PAGE_BYTES, most_counted=1))
+        page, _ = await store.list_jobs(where, size)
         for job in page:
             yield job
         if not page:
@@ -42,16 +49,21 @@ async def all_jobs(store: DefinitionStore, where: JobFilter) -> AsyncIterator[Jo
 async def node_names(store: Store, ids: Iterable[str]) -> dict[str, str]:
     """Return the names of nodes by id, also of those among ``ids`` that are gone."""
     names = {node.id: node.name for node in await store.list_nodes()}
-    if gone := {name_scope(node_id): node_id for node_id in set(ids) - {""} - names.keys()}:
-        names |= {gone[Topic(scope)]: name for scope, name, _ in await store.recall(gone)}
+    # The name of a node is remembered for the runs that outlast its row.
+    gone_ids = {node_id for node_id in ids if node_id and node_id not in names}
+    id_by_scope = {name_scope(node_id): node_id for node_id in gone_ids}
+    if id_by_scope:
+        for scope, name, _ in await store.recall(id_by_scope):
+            names[id_by_scope[Topic(scope)]] = name
     return names
 
 
 async def nodes_without_history_until_us(store: Store, *, keep: bool = False) -> int:
     """Return until when a node of 1.0 or earlier may have run; 0 = none is known.
 
-    Such a node replaces an action without keeping the earlier one. Before the rows of nodes are
-    deleted, call this with ``keep``.
+    Such a node replaced the action of a job without keeping the earlier one, so the history of jobs
+    may have gaps up to that time. The rows of those nodes show the time. Before the rows of nodes
+    are deleted, call this with ``keep``, which stores it.
     """
     name = "nodes_without_history_until"
     stored_us = int(await store.meta(name) or 0)

@@ -1,4 +1,8 @@
-"""Watches the labels of a machine's containers, on a node or on an agent."""
+"""Watches the labels of a machine's containers, on a node or on an agent.
+
+A container can declare jobs in its labels. This loop reads the list of such containers, and hands
+it to ``deliver``, which updates the jobs: a node does that itself, and an agent sends it to a node.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,7 @@ from everbell.ports.clock import Clock
 log = logging.getLogger(__name__)
 
 PERIOD_S = 5.0
+"""Time between two reads of the list."""
 REPEAT_S = 60.0
 """An unchanged list is delivered again after this time: jobs may have changed, or be overdue for
 disabling."""
@@ -25,18 +30,21 @@ async def watch_labels(
     clock: Clock, read: ReadList, deliver: Callable[[ContainerList], Awaitable[None]]
 ) -> None:
     """Deliver the list when it changes, until cancelled."""
-    last = None
-    last_s = -math.inf
-    failure = ""
+    delivered: ContainerList | None = None
+    delivered_s = -math.inf
+    logged_problem = ""
     while True:
-        listed = await read()
-        if listed != last or clock.monotonic() - last_s >= REPEAT_S:
+        containers = await read()
+        if containers != delivered or clock.monotonic() - delivered_s >= REPEAT_S:
             try:
-                await deliver(listed)
-                last, last_s, failure = listed, clock.monotonic(), ""
+                await deliver(containers)
             except (StoreError, UserError) as error:
-                if error.message != failure:
+                if error.message != logged_problem:
                     hint = f"; {error.hint}" if error.hint else ""
                     log.warning("can't update the jobs of labels: %s%s", error.message, hint)
-                failure = error.message
+                logged_problem = error.message
+            else:
+                delivered = containers
+                delivered_s = clock.monotonic()
+                logged_problem = ""
         await clock.sleep(PERIOD_S)

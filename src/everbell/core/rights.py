@@ -1,7 +1,11 @@
-"""Reads the jobs that a chain reaches, for the rule in ``domain.rights``.
+"""Reads the jobs that a chain reaches, to find out which rights it takes to control a job.
+
+Use cases ask before they change or start a job, and the engine asks before it starts a follower.
+``domain.rights`` has the rule itself.
 
 A follower is a job that ``then`` starts after another job. Each entry of ``then`` is a link, and a
-chain is a job with all jobs that its links lead to.
+chain is a job with all jobs that its links lead to. ``Rights`` are ordered levels: for example, a
+job that runs a command takes ``EXEC``, which is more than ``ORDINARY``.
 
 The rule: a follower receives the output of the job before it. So to control a job, such as to
 change it, a user needs the highest rights that any job in its chain takes.
@@ -47,7 +51,8 @@ class Chains:
     def __init__(self, store: DefinitionStore, project_id: int, edits: Iterable[Edit] = ()) -> None:
         self._store = store
         self._project_id = project_id
-        self._found: dict[str, Definition | None] = {}
+        # The definition that each name in a link leads to; None = there is no such job.
+        self._by_name: dict[str, Definition | None] = {}
         # The new definition of each edited job, by id; None = the edits delete the job.
         self._edited: dict[int, Definition | None] = {}
         self._lookups = 0
@@ -55,7 +60,7 @@ class Chains:
             if before is not None:
                 self._edited[before.id] = after
             if after is not None:
-                self._found[after.name] = after
+                self._by_name[after.name] = after
 
     async def rights(self, definition: Definition, *, awaits: bool = True) -> Rights:
         """Return the rights that it takes to control a job, as ``rights_for`` does.
@@ -67,18 +72,25 @@ class Chains:
 
     async def followers(self, definition: Definition) -> Followers:
         """Return the direct followers of a job, and all others that its rights depend on."""
-        names = [then.job for then in definition.then]
+        to_visit = [link.job for link in definition.then]
         reached: dict[str, Definition | None] = {}
-        for name in names:
-            if name in reached or (name not in self._found and self._lookups >= LOOKUPS_MAX):
+        for name in to_visit:  # the list grows during the loop
+            if name in reached:
                 continue
-            if name not in self._found:
-                self._found[name] = await self._find(name)
-            reached[name] = follower = self._found[name]
-            if follower is not None:
-                # ``Rights.ORDINARY`` is 0, so it is false. A link with that limit can't raise the
-                # rights that the chain takes, so its follower isn't read.
-                names += [link.job for link in follower.then if link_rights(follower, link.job)]
+            if name not in self._by_name:
+                if self._lookups >= LOOKUPS_MAX:
+                    continue
+                self._by_name[name] = await self._find(name)
+            follower = self._by_name[name]
+            reached[name] = follower
+            if follower is None:
+                continue
+            # A link with the lowest limit can't raise the rights that the chain takes.
+            to_visit += [
+                link.job
+                for link in follower.then
+                if link_rights(follower, link.job) > Rights.ORDINARY
+            ]
         return reached
 
     async def may_follow(self, definition: Definition, name: str, follower: Definition) -> bool:
@@ -88,22 +100,27 @@ class Chains:
 
     async def stopped(self, definition: Definition) -> list[str]:
         """Return the followers that don't start: they need more rights than their link allows."""
-        followers = await self.followers(definition) if definition.then_rights else {}
-        return [
-            name
-            for name in definition.then_rights
-            if (follower := followers.get(name))
-            and not await self.may_follow(definition, name, follower)
-        ]
+        if not definition.then_rights:
+            return []
+        followers = await self.followers(definition)
+        stopped = []
+        for name in definition.then_rights:
+            follower = followers.get(name)
+            if follower is not None and not await self.may_follow(definition, name, follower):
+                stopped.append(name)
+        return stopped
 
     async def _find(self, name: str) -> Definition | None:
         self._lookups += 1
         job = await find_job(self._store, self._project_id, name)
-        # The last condition means that the edits delete the job. The default ``job`` only keeps a
-        # job without an edit from giving None too.
-        if job is not None and job.name == name and self._edited.get(job.id, job) is None:
+        if job is not None and job.name == name and self._is_deleted(job):
             # A link can also name a job by id or uuid. Once the job named "12" is deleted, a link
             # to "12" leads to the job with the id 12.
             job = await find_job(self._store, self._project_id, name, by_name=False)
+        if job is None:
+            return None
         # A renamed job is found under its old name, because links get the new one.
-        return None if job is None else self._edited.get(job.id, job.definition)
+        return self._edited.get(job.id, job.definition)
+
+    def _is_deleted(self, job: Job) -> bool:
+        return job.id in self._edited and self._edited[job.id] is None

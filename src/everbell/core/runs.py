@@ -1,8 +1,15 @@
-"""Finds the runs that do the same work, for the rule in ``domain.runs.work``.
+"""Finds the runs that do the same work, so that a successful retry counts for the failed run.
 
-Work is what a slot or a request asks for. The key of its first run identifies it, and retries,
-backfills and replacements attempt the same work. A link is the stored connection from a retry to
-its work. Releases up to 1.2 stored no links, so the notes of their retries are read instead.
+Work is what a slot or a request asks for. Its first run attempts it, and so do retries, backfills,
+and the run that a person starts in place of a skipped slot (a replacement). The key of the first
+run identifies the work. ``domain.runs.work`` decides which of the runs gives the work its state.
+
+There are three ways to find the work of a run, which are tried in this order:
+
+1. Most keys show it, for example because the run is the first one.
+2. A retry has a link: a stored row that connects it to its work.
+3. Releases up to 1.2 stored no links. Their retries name the retried run in a note, which is part
+   of the run's ``reason``.
 
 All functions raise StoreError.
 """
@@ -36,14 +43,21 @@ class Work(NamedTuple):
 
 
 async def work_keys(store: Store, runs: Sequence[Run]) -> dict[RunKey, RunKey]:
-    """Return the key of the first run of each run's work. Most runs need no query."""
-    works = {run.key: work for run in runs if (work := work_in_key(run.key))}
-    if retries := [run for run in runs if run.key not in works]:
-        works.update(await store.read_links([run.key for run in retries]))
+    """Return the key of each run's work, by the key of the run. Most runs need no query."""
+    work_by_run: dict[RunKey, RunKey] = {}
+    retries = []
+    for run in runs:
+        work = work_in_key(run.key)
+        if work is None:
+            retries.append(run)
+        else:
+            work_by_run[run.key] = work
+    if retries:
+        work_by_run.update(await store.read_links([run.key for run in retries]))
         for run in sorted(retries, key=lambda run: run.key):
-            if run.key not in works:
-                works[run.key] = await _work_in_notes(store, run, works)
-    return works
+            if run.key not in work_by_run:
+                work_by_run[run.key] = await _work_in_notes(store, run, work_by_run)
+    return work_by_run
 
 
 async def work_key(store: Store, run: Run) -> RunKey:
@@ -55,25 +69,43 @@ async def read_works(store: Store, runs: Sequence[Run]) -> dict[RunKey, Work]:
     """Return the work of each run, by the key of that run."""
     if not runs:
         return {}
-    keys = await work_keys(store, runs)
-    known = {run.key: run for run in runs}
-    works: dict[RunKey, dict[RunKey, Run]] = {work: {} for work in keys.values()}
-    for work, run in await store.stand_ins(list(works)):
-        works[work][run.key] = run
+    work_by_run = await work_keys(store, runs)
+    runs_by_work: dict[RunKey, dict[RunKey, Run]] = {work: {} for work in work_by_run.values()}
+
+    # 1. The runs that are linked to each work, and those of the caller.
+    for work, run in await store.stand_ins(list(runs_by_work)):
+        runs_by_work[work][run.key] = run
     for run in runs:
-        works[keys[run.key]][run.key] = run
-    for work, of_work in works.items():
-        if first := known.get(work) or await _stored(store, work):
-            of_work[work] = first
-            moved = replacement_in_note(first)
-            if moved and moved not in of_work and (replacement := await _stored(store, moved)):
-                of_work[moved] = replacement
-    slots = {RunKey(key.slot_us, key.job_id) for of_work in works.values() for key in of_work}
+        runs_by_work[work_by_run[run.key]][run.key] = run
+
+    # 2. The first run of each work, and its replacement.
+    callers_runs = {run.key: run for run in runs}
+    for work, runs_of_work in runs_by_work.items():
+        first = callers_runs.get(work) or await _stored(store, work)
+        if first is not None:
+            runs_of_work[work] = first
+            await _add_replacement(store, first, runs_of_work)
+
+    # 3. The retries and backfills at the same slots that have no link.
+    slots: set[RunKey] = set()
+    for runs_of_work in runs_by_work.values():
+        slots.update(RunKey(key.slot_us, key.job_id) for key in runs_of_work)
     unlinked = await store.unlinked_runs(list(slots), UNLINKED_MAX)
-    unlinked_works = await work_keys(store, unlinked)
+    work_by_unlinked = await work_keys(store, unlinked)
     for run in unlinked:
-        works.get(unlinked_works[run.key], {})[run.key] = run
-    return {key: Work(work, list(works[work].values())) for key, work in keys.items()}
+        work = work_by_unlinked[run.key]
+        if work in runs_by_work:
+            runs_by_work[work][run.key] = run
+
+    return {key: Work(work, list(runs_by_work[work].values())) for key, work in work_by_run.items()}
+
+
+async def _add_replacement(store: Store, first: Run, runs_of_work: dict[RunKey, Run]) -> None:
+    key = replacement_in_note(first)
+    if key is not None and key not in runs_of_work:
+        replacement = await _stored(store, key)
+        if replacement is not None:
+            runs_of_work[key] = replacement
 
 
 async def read_work(store: Store, run: Run) -> Work:
@@ -83,16 +115,18 @@ async def read_work(store: Store, run: Run) -> Work:
 
 async def with_replacements(store: Store, runs: Sequence[Run]) -> list[Run]:
     """Return the runs of one slot, and those that run instead of it at another time."""
-    for skipped in (run for run in runs if run.skip_note is not None):
-        return list((await read_work(store, skipped)).runs)
+    for run in runs:
+        if run.skip_note is not None:  # a person has skipped the slot
+            work = await read_work(store, run)
+            return list(work.runs)
     return list(runs)
 
 
 async def may_list_slots(store: Store, now_us: int) -> bool:
     """Return whether slots that never ran may be listed as failed work.
 
-    They may if all nodes leave such slots out of a bulk retry. An older node would run them without
-    being asked to.
+    They may if all nodes leave such slots out of a bulk retry. A node of 1.3 would run them
+    without being asked to.
     """
     return only_newer_serve(await store.current_nodes(), now_us, Since.NEVER_RAN)
 
@@ -118,12 +152,16 @@ async def link_earlier_runs(store: Store, beside: Sequence[RunKey] | None = None
 
 async def _work_in_notes(store: Store, retry: Run, known: Mapping[RunKey, RunKey]) -> RunKey:
     """Follow the notes of retries back to the first run, or as far as they go."""
-    while (earlier := retried_in_note(retry)) is not None:
-        if work := known.get(earlier) or work_in_key(earlier):
+    while True:
+        retried_key = retried_in_note(retry)
+        if retried_key is None:
+            return retry.key
+        work = known.get(retried_key) or work_in_key(retried_key)
+        if work is None:
+            work = dict(await store.read_links([retried_key])).get(retried_key)
+        if work is not None:
             return work
-        for _, work in await store.read_links([earlier]):
-            return work
-        if (run := await _stored(store, earlier)) is None:
-            return earlier
-        retry = run
-    return retry.key
+        retried = await _stored(store, retried_key)
+        if retried is None:
+            return retried_key
+        retry = retried

@@ -1,6 +1,14 @@
 """Finds out what a due run waits for now, which the ledger doesn't show.
 
-Lingering work still runs although its run has ended, such as a thread past its timeout.
+``why`` and health checks use this to explain a run that hasn't started. There are three causes:
+
+- A limit of a machine is full, such as its workers. A lane is the runs of a project that call the
+  same thing, and each node stores which of its lanes such a limit blocks.
+- A shared limit is full. That is a named limit of a project, which jobs list in ``limits``.
+- The job has lingering work, which still runs although its run has ended, such as a thread past its
+  timeout.
+
+All functions raise StoreError.
 """
 
 from __future__ import annotations
@@ -20,12 +28,15 @@ async def full_limit(store: Store, job: Job, now_us: int, node_id: str = "") -> 
     blocked_lanes = await store.blocked_lanes(lane_of(job.project_id, job.definition))
     if not blocked_lanes and not job.definition.run_on:  # agents only run bound jobs
         return None
-    machines = {
-        node.id: node
-        for node in await store.current_nodes()
-        if is_online(node, now_us) and can_run(node, job.definition, job.project_id)
-        if node.id == node_id or (not node_id and node.state != "draining")
-    }
+    machines = {}
+    for node in await store.current_nodes():
+        is_candidate = node.id == node_id if node_id else node.state != "draining"
+        if (
+            is_candidate
+            and is_online(node, now_us)
+            and can_run(node, job.definition, job.project_id)
+        ):
+            machines[node.id] = node
     for blocked in blocked_lanes:
         if blocked.node in machines:
             return blocked.wait
@@ -45,7 +56,9 @@ async def has_full_shared_limit(store: Store, job: Job) -> bool:
 
 async def lingering_text(store: Store, job: Job) -> str:
     """Return which lingering work keeps a job's runs from starting; "" = none does."""
-    for work in await store.list_lingering() if job.definition.active_limit is not None else ():
+    if job.definition.active_limit is None:  # any number of its runs may be active
+        return ""
+    for work in await store.list_lingering():
         if work.key.job_id == job.id:
             return f"waiting, because {work.text}"
     return ""
@@ -53,7 +66,8 @@ async def lingering_text(store: Store, job: Job) -> str:
 
 async def wait_text(store: Store, job: Job, now_us: int) -> str:
     """Return which lingering work or full limit keeps a job's runs from starting; "" = none."""
-    if text := await lingering_text(store, job):
+    text = await lingering_text(store, job)
+    if text:
         return text
     wait = await full_limit(store, job, now_us)
     return "" if wait is None else wait.waiting_text

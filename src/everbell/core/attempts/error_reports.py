@@ -1,7 +1,11 @@
-"""Logs failed runs.
+"""Logs the runs that have failed for good, without revealing their secrets.
 
-The failure of a Python job is logged as an error, and also goes to the application's Sentry. Other
-failures are logged as warnings.
+The failure of a Python job is logged as an error with its exception, and also goes to the
+application's Sentry. Other failures are logged as warnings.
+
+While a run with secrets is active, the context variable ``LOG_HIDES`` has a function that removes
+them from a text. An exception can hold a secret in its message, its cause or the variables of its
+frames. So for such a run, a substitute is reported: an exception with only a name and a clean text.
 """
 
 from __future__ import annotations
@@ -38,23 +42,30 @@ def substitute(type_name: str, text: str) -> Exception:
 def log_failure(run: Run, job: Job, outcome: Outcome) -> None:
     """Report that a run has failed for good. Call this in the task of its attempt."""
     why = " ".join(outcome.error[:300].split()) or outcome.state
-    line = ("run %s of job %r failed: %s", run.id, job.name, why)
+    text = "run %s of job %r failed: %s"
     action = job.definition.action
     if not isinstance(action, PythonAction):
-        log.warning(*line)
+        log.warning(text, run.id, job.name, why)
         return
-    error = outcome.exception if isinstance(outcome, Raised) else None
-    if error is None:
-        type_name = "TimeoutError" if outcome.state == "timed_out" else "RunFailed"
-        error = substitute(type_name, f"{action.of or job.name}: {outcome.error}")
-    elif (hide := LOG_HIDES.get()) is not None:
-        trace = traceback.format_exception(error) if error.__traceback__ else ()
-        error = substitute(type(error).__name__, hide(f"{error}\n{''.join(trace)}".rstrip()))
+    error = _error_to_report(outcome, action.of or job.name)
     with sentry_scope(run, job.name) as sentry:
         if sentry is not None:
             # Not every setup of Sentry reads the log. One that does drops the second event.
             sentry.capture_exception(error)
-        log.error(*line, exc_info=error)
+        log.error(text, run.id, job.name, why, exc_info=error)
+
+
+def _error_to_report(outcome: Outcome, job_name: str) -> BaseException:
+    """Return the function's exception, or a substitute if there is none or the run has secrets."""
+    error = outcome.exception if isinstance(outcome, Raised) else None
+    if error is None:
+        type_name = "TimeoutError" if outcome.state == "timed_out" else "RunFailed"
+        return substitute(type_name, f"{job_name}: {outcome.error}")
+    hide = LOG_HIDES.get()
+    if hide is None:
+        return error
+    trace = "".join(traceback.format_exception(error)) if error.__traceback__ else ""
+    return substitute(type(error).__name__, hide(f"{error}\n{trace}".rstrip()))
 
 
 @contextlib.contextmanager
@@ -70,13 +81,17 @@ def sentry_scope(run: Run, job_name: str) -> Iterator[Any]:
     with sentry.isolation_scope() as scope:
         scope.set_tag("everbell.job", job_name)
         scope.set_tag("everbell.run", run.id)
-        if (hide := LOG_HIDES.get()) is not None:
+        hide = LOG_HIDES.get()
+        if hide is not None:
             scope.add_event_processor(lambda event, _hint: _without_secrets(event, hide))
         yield sentry
 
 
 def _without_secrets(value: Any, hide: Callable[[str], str], depth: int = 12) -> Any:
-    """Return a part of an event without secrets, and without the local variables of frames."""
+    """Return a part of an event without secrets, and without the local variables of frames.
+
+    What is nested deeper than ``depth`` becomes one text.
+    """
     if depth and isinstance(value, dict):
         return {
             key: inner if key in _IDENTIFIERS else _without_secrets(inner, hide, depth - 1)

@@ -1,8 +1,17 @@
-"""Python functions that jobs call, and the context of the run that calls them."""
+"""Python functions that jobs call, and the context of the run that calls them.
+
+Integrations, the Python executor and the user's code all need these names, so they are here:
+
+- A job stores only the name of its function. ``describe`` finds out how to call a function, and
+  ``Functions`` keeps the result under that name, where the executor looks it up.
+- While a function runs, it can ask for its ``context()`` and whether it is ``stopping()``. The
+  executor provides both through context variables. The function can raise ``Skip`` or ``Failure``.
+
+The child of a run is the process in which a job with ``mode="subprocess"`` runs.
+"""
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import inspect
 import sys
@@ -60,22 +69,30 @@ class Function(Record, frozen=True):
 def describe(name: str, call: Callable[..., Any], *, check: bool = False) -> Function:
     """Return a function with everything that is needed to call it."""
     target = call
-    parameters = None
     if isinstance(call, partial):
         target = getattr(call.func, "function", call.func)  # a decorated job has it inside
-        with contextlib.suppress(TypeError, ValueError):
-            parameters = inspect.signature(call).parameters.keys() - call.keywords.keys()
-    if not inspect.isroutine(target):
+    if not inspect.isroutine(target):  # an object that can be called
         target = getattr(target, "__call__", target)  # noqa: B004
-    outermost = inspect.unwrap(target, stop=_decides_about_loop)
+    deciding = inspect.unwrap(target, stop=_decides_about_loop)
     context_name = _context_name(inspect.unwrap(target))
+    if isinstance(call, partial) and not _leaves_open(call, context_name):
+        context_name = ""
     return Function(
         name=name,
         call=call,
-        is_async=inspect.iscoroutinefunction(outermost),
-        wants_context=context_name if parameters is None or context_name in parameters else "",
+        is_async=inspect.iscoroutinefunction(deciding),
+        wants_context=context_name,
         check=check,
     )
+
+
+def _leaves_open(call: partial[Any], parameter: str) -> bool:
+    """Return whether a partial has no value for a parameter yet; True if that is unknown."""
+    try:
+        parameters = inspect.signature(call).parameters
+    except (TypeError, ValueError):
+        return True
+    return parameter in parameters and parameter not in call.keywords
 
 
 def _decides_about_loop(wrapper: Callable[..., Any]) -> bool:
@@ -84,10 +101,12 @@ def _decides_about_loop(wrapper: Callable[..., Any]) -> bool:
     Such a wrapper decides whether the decorated function counts as async. Other wrappers only pass
     on the coroutine of the function inside them.
     """
-    names = set(getattr(getattr(wrapper, "__code__", None), "co_names", ()))
-    has_loop = "run" in names and not names.isdisjoint(("asyncio", "anyio", "uvloop"))
-    has_loop |= not names.isdisjoint(("run_until_complete", "async_to_sync"))
-    return has_loop or inspect.iscoroutinefunction(wrapper)
+    # The names that the wrapper's code uses show calls such as `asyncio.run(...)`.
+    code = getattr(wrapper, "__code__", None)
+    names = set(getattr(code, "co_names", ()))
+    calls_run = "run" in names and not names.isdisjoint(("asyncio", "anyio", "uvloop"))
+    calls_other_runner = not names.isdisjoint(("run_until_complete", "async_to_sync"))
+    return calls_run or calls_other_runner or inspect.iscoroutinefunction(wrapper)
 
 
 def missing_arguments(function: Function, args: Sequence[Any], names: Iterable[str]) -> list[str]:
@@ -98,13 +117,13 @@ def missing_arguments(function: Function, args: Sequence[Any], names: Iterable[s
         supplied = {*signature.bind_partial(*args).arguments, *names, function.wants_context}
     except (TypeError, ValueError):
         return []  # too many arguments, or a built-in function without a signature
-    return [
-        name
-        for name, parameter in signature.parameters.items()
-        if parameter.default is parameter.empty
-        and parameter.kind not in {parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD}
-        and name not in supplied
-    ]
+    missing = []
+    for name, parameter in signature.parameters.items():
+        is_variadic = parameter.kind in {parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD}
+        is_required = parameter.default is parameter.empty and not is_variadic
+        if is_required and name not in supplied:
+            missing.append(name)
+    return missing
 
 
 def imported(path: str) -> Any:
@@ -153,6 +172,9 @@ class Target(NamedTuple):
 class Functions:
     """The functions that this process registered, by (app, name).
 
+    ``app`` is the name of a program. The name of a function is ``module:function``. A check has the
+    suffix ``#check``, and a second function with the same name has the suffix ``#JOB``.
+
     Nodes without registered functions can still call those of allowed modules (``python.allow``).
     ``hooks`` wrap each call, see ``core.attempts.hooks``. The child process of a run gets the
     variables ``child_environment``, and first calls ``child_setup``, a ``module:function``.
@@ -166,18 +188,18 @@ class Functions:
         self.child_setup = child_setup
         self.child_environment: dict[str, str] = {}
         self.targets: dict[str, Callable[[PythonAction], Target]] = {}
-        self._jobs: dict[str, set[str]] = {}
-        self._shared_names: set[str] = set()
+        self._jobs_by_function: dict[str, set[str]] = {}
+        self._shared_names: set[str] = set()  # without suffix; several functions may have each
         self._known: dict[tuple[str, str], Function] = {}
 
     def add(self, app: str, function: Function, job: str = "") -> None:
         """Register the function of a job. It replaces an earlier one with the same name."""
         self._known[app, function.name] = function
-        self._jobs.setdefault(function.name, set()).add(job)
+        self._jobs_by_function.setdefault(function.name, set()).add(job)
         name, _, suffix = function.name.partition("#")
-        if job and (
-            suffix not in {"", "check"} or name.endswith(("<lambda>", "functools:partial"))
-        ):
+        has_job_suffix = suffix not in {"", "check"}
+        is_anonymous = name.endswith(("<lambda>", "functools:partial"))
+        if job and (has_job_suffix or is_anonymous):
             self._shared_names.add(name)
 
     def is_namesake(self, action: PythonAction, job: str) -> bool:
@@ -186,7 +208,7 @@ class Functions:
         Lambdas, partials and closures share their names, and the first one gets no suffix.
         """
         is_shared = action.function.partition("#")[0] in self._shared_names
-        return is_shared and job not in self._jobs.get(action.function, ())
+        return is_shared and job not in self._jobs_by_function.get(action.function, ())
 
     def find(self, action: PythonAction) -> Function | None:
         """Return the function of an action, if it is registered here."""
@@ -201,14 +223,14 @@ class Functions:
         return len(self._known)
 
 
+# --- inside a run --------------------------------------------------------------------------------
+
 CAPTURES_LOGS: ContextVar[bool] = ContextVar("everbell_captures_logs", default=True)
 """While a function sets this to False, its log records are not copied to the run's output."""
 CURRENT: ContextVar[Callable[[], Context] | None] = ContextVar("everbell_run", default=None)
 """Returns the run that the current code belongs to. Threads don't inherit it automatically."""
-
-
 STOP: ContextVar[list[str] | None] = ContextVar("everbell_stop", default=None)
-"""Why the run must stop; empty while it may continue."""
+"""Why the run must stop; empty while it may continue. The executor appends to this very list."""
 
 
 def stopping() -> bool:

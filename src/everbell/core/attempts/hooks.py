@@ -1,4 +1,12 @@
-"""Hooks: generators of the application that wrap each call of a job's function or check."""
+"""Hooks: generators of the application that wrap each call of a job's function or check.
+
+An application declares a hook with ``@app.around``. The hook runs up to its one ``yield``, then the
+function is called, and then the hook continues with the function's result or error. The Python
+executor calls ``wrapped`` to put a function inside its hooks.
+
+A job with ``mode="subprocess"`` runs in a child process. That process receives only the names of
+the hooks, and finds them in its own ``DECLARED`` after it has imported the application.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +38,8 @@ def declare(name: str, hook: Hook) -> Hook:
     """Note a hook under its ``module:name``, and return it."""
     while name in DECLARED:  # one factory has made several
         name += "'"
-    DECLARED[name], _NAMES[hook] = hook, name
+    DECLARED[name] = hook
+    _NAMES[hook] = name
     return hook
 
 
@@ -65,14 +74,14 @@ class _Around:
 
     def __init__(self, hook: Hook) -> None:
         self._hook = hook
-        self._steps = cast("Generator[None, Any, None]", hook(context()))
+        self._generator = cast("Generator[None, Any, None]", hook(context()))
         self.result: Any = None
 
     def __enter__(self) -> _Around:
-        # Run the hook up to its `yield`. If the hook ends without one, the loop's body is skipped.
-        for _ in self._steps:
+        """Run the hook up to its ``yield``."""
+        for _ in self._generator:
             return self
-        raise self._misuse()
+        raise self._misuse()  # the hook has ended without a `yield`
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         """Resume the hook at its ``yield``, with the function's result or error.
@@ -86,11 +95,11 @@ class _Around:
             error = error.__cause__ or error
         trace = None if error is None else error.__traceback__
         try:
-            with contextlib.closing(self._steps), contextlib.suppress(StopIteration):
+            with contextlib.closing(self._generator), contextlib.suppress(StopIteration):
                 if error is None:
-                    self._steps.send(self.result)
+                    self._generator.send(self.result)
                 else:
-                    self._steps.throw(error)
+                    self._generator.throw(error)
                 raise self._misuse()  # only reached if the hook yields a second time
         except BaseException as raised:
             if raised is not error:

@@ -1,4 +1,12 @@
-"""What errors and outcomes mean for an attempt, on nodes and on agents."""
+"""Turns the end of an attempt into what is stored, for runs on nodes and on agents.
+
+There are three steps, each with its own record:
+
+1. An ``Outcome`` is what the executor reports. ``outcome_of_error`` makes one if it raises instead.
+2. A ``Settlement`` is what that means for the run: it ends, or it gets another attempt at
+   ``next_due_us``. Its ``listing`` says whether the run appears in the list of failed work.
+3. A ``Finish`` has both, in the form that the store writes.
+"""
 
 from __future__ import annotations
 
@@ -55,19 +63,24 @@ def settle_attempt(
     ``stopped`` is the reason why the run was stopped, or empty if it wasn't. A run that a shutdown
     has cut off is repeated, if its job and ``may_repeat`` allow that. Otherwise it has failed.
     """
-    if job is None:
+    if job is None:  # without the job's rules, the outcome is final
         return Settlement(state=outcome.state, listing=listing_of(run, None, outcome.state))
     if stopped == "node_stopped" and outcome.state == "cancelled":
+        # If the work runs elsewhere, the attempt has only waited for it, so nothing runs twice.
         only_waits = kind_of(job.definition.action).runs_elsewhere
-        if only_waits or (may_repeat and job.definition.delivery == "at_least_once"):
+        may_run_twice = may_repeat and job.definition.delivery == "at_least_once"
+        if only_waits or may_run_twice:
             return Settlement(state="cancelled", next_due_us=now_us)
         outcome = Outcome(state="failed", error=CUT_OFF, retryable=False)
     settlement = settle(run, outcome, job.definition, defaults, now_us)
-    if outcome.reason == NEEDS:  # the job itself hasn't failed
+    if (
+        outcome.reason == NEEDS
+    ):  # the jobs that it needs ended the run; the job itself hasn't failed
         settlement = Settlement(state=outcome.state)
     if stopped:  # a cancelled run isn't retried, whatever its outcome was
         settlement = replace(settlement, next_due_us=None)
-    if settlement.next_due_us is None and settlement.state in {"failed", "timed_out"}:
+    is_last_attempt = settlement.next_due_us is None
+    if is_last_attempt and settlement.state in {"failed", "timed_out"}:
         log_failure(run, job, outcome)
         settlement = replace(settlement, listing=listing_of(run, job.definition, settlement.state))
     return settlement
@@ -76,7 +89,10 @@ def settle_attempt(
 def result_of(
     run: Run, outcome: Outcome, settlement: Settlement, then: tuple[NewRun, ...], finished_us: int
 ) -> Finish:
-    """Return what is stored about an attempt. ``outcome`` includes its start and output size."""
+    """Return what is stored about an attempt.
+
+    ``outcome`` includes its start and output size. ``then`` are the runs to queue with the result.
+    """
     is_cut_off = outcome.state == "cancelled" and settlement.state == "failed"
     return Finish(
         run=run,

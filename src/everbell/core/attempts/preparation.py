@@ -1,4 +1,10 @@
-"""Prepares an attempt, for a node's own workers and for agents."""
+"""Prepares an attempt, for a node's own workers and for agents.
+
+A stored job can't be run as it is. Just before each attempt, ``Preparation.prepare`` checks that
+the jobs which it needs have succeeded, fills in its secrets, and adds the run's input: the
+parameters of a manual run, or the result of the run before it in a chain (its parent). The node
+then performs the ``Prepared`` attempt itself, or sends it to an agent.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +34,8 @@ class Prepared(NamedTuple):
     """What an attempt runs. ``check`` None = it has none this time.
 
     ``unmet``: how the run ends without a start, because of the jobs that it needs. ``refusal``: how
-    the attempt fails, because a secret can't be used. With either, nothing may be run.
+    the attempt fails, because a secret or the run's input can't be used. With either, nothing may
+    be run. ``secrets`` are the values that were filled in, and ``redaction`` hides them in output.
     """
 
     action: Action
@@ -63,23 +70,6 @@ class Preparation:
         self._secrets = SecretReader(store, keys)
         self._defaults = defaults
 
-    async def _outdated(self, run: Run, job: Job, filled: Definition, given: RunInput) -> str:
-        """Return why a job can no longer take what was requested earlier; "" = it can.
-
-        ``filled`` is the job's definition with its secrets, which can change a shell line.
-        """
-        allowed = allowed_rights(run.key)
-        again = "check the parameters, and request the run again"
-        if allowed < Rights.ANY_USER:
-            needed = await Chains(self._store, job.project_id).rights(job.definition)
-            if needed > allowed:
-                scope = "the scope `exec`" + (" for all projects" if needed > Rights.EXEC else "")
-                why = f"parameters for this job now need {scope}, which the run's requester lacked"
-                return f"{why}; {again}"
-        for problem in input_problems(filled, given):
-            return f"the job has changed: `{problem.pointer[1:]}` {problem.message}; {again}"
-        return ""
-
     async def prepare(self, run: Run, job: Job, project: Project, *, has_secrets: bool) -> Prepared:
         """Return what an attempt runs, or why it must not. Only reads; raises StoreError."""
         definition = job.definition
@@ -87,8 +77,11 @@ class Preparation:
         # 1. The jobs that it needs must have succeeded, whatever made the run due. A run that is
         #    marked as running has passed this, before the reply to its agent was lost.
         must_wait = definition.needs is not None and run.state != "running"
-        if must_wait and (unmet := refusal(await needs_of(self._store, job, run.key))):
-            return Prepared(definition.action, timeout_s, unmet=unmet)
+        if must_wait:
+            needs = await needs_of(self._store, job, run.key)
+            unmet = refusal(needs)
+            if unmet is not None:
+                return Prepared(definition.action, timeout_s, unmet=unmet)
         # 2. Fill in secrets before parameters, so that a parameter can't refer to a secret: a user
         #    who can run a job can't necessarily read its secrets.
         filled = Filled(definition)
@@ -103,17 +96,38 @@ class Preparation:
         if run.trigger not in PLANNED:
             received = await receive(self._store, run)
             work_id = (await work_key(self._store, run)).id
-            if why := await self._outdated(run, job, filled.definition, received.input):
+            why = await self._why_outdated(run, job, filled.definition, received.input)
+            if why:
                 return Prepared(definition.action, timeout_s, refusal=refused(why))
         definition = with_input(filled.definition, received.input)
         return Prepared(
-            definition.action,
-            timeout_s,
-            definition.check if wants_check(definition, run) else None,
-            definition.data,
-            received.parent,
-            filled.values,
-            filled.redaction,
-            definition.leftovers or "wait",
-            work_id,
+            action=definition.action,
+            timeout_s=timeout_s,
+            check=definition.check if wants_check(definition, run) else None,
+            data=definition.data,
+            parent=received.parent,
+            secrets=filled.values,
+            redaction=filled.redaction,
+            leftovers=definition.leftovers or "wait",
+            work_id=work_id,
         )
+
+    async def _why_outdated(
+        self, run: Run, job: Job, filled: Definition, run_input: RunInput
+    ) -> str:
+        """Return why a job can no longer take the input that was requested earlier; "" = it can.
+
+        ``filled`` is the job's definition with its secrets, which can change a shell line.
+        """
+        advice = "check the parameters, and request the run again"
+        requesters_rights = allowed_rights(run.key)
+        if requesters_rights < Rights.ANY_USER:  # with the highest rights, any job is allowed
+            needed = await Chains(self._store, job.project_id).rights(job.definition)
+            if needed > requesters_rights:
+                scope = "the scope `exec`" + (" for all projects" if needed > Rights.EXEC else "")
+                why = f"parameters for this job now need {scope}, which the run's requester lacked"
+                return f"{why}; {advice}"
+        problem = next(iter(input_problems(filled, run_input)), None)
+        if problem is None:
+            return ""
+        return f"the job has changed: `{problem.pointer[1:]}` {problem.message}; {advice}"

@@ -1,4 +1,12 @@
-"""The steps of an attempt, on nodes and on agents: its check, its action, and ``expect``."""
+"""The steps of an attempt, on nodes and on agents: its check, its action, and ``expect``.
+
+A job's check is an optional first action, which decides whether there is anything to do. Its
+``expect`` has rules that the real action must meet to succeed, such as a text in its output.
+
+A node or an agent calls ``perform`` with a ``Worker``, which holds what differs between the two.
+Either may start work only while it holds its lease, because another machine may take the run over
+after that.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +29,7 @@ from everbell.ports.executor import LEASE_RECHECK_S, AttemptRequest, LeaseInDoub
 NO_START = b"everbell: min_duration was not checked, because the job didn't report its start\n"
 _COLOUR = re.compile(rb"\x1b(?:\[[0-9;:]{0,60}[mK]|\(B)")
 _COLOUR_BYTES = 63
+"""The length of the longest code that ``_COLOUR`` matches."""
 
 
 class Worker(NamedTuple):
@@ -51,10 +60,11 @@ async def perform(
     if check is not None:
         request = replace(work, action=check, timeout_s=min(work.timeout_s, CHECK_TIMEOUT_S))
         checked = await with_lease(worker, request, worker.sink)
-        if worker.cancel.is_set() or (worker.may_continue and not await worker.may_continue()):
-            return _with_use_of(checked, Outcome(state="cancelled"))
-        if (ended := _end_by_check(check, checked, worker.sink)) is not None:
-            return _with_use_of(checked, ended)
+        if await _is_stopped(worker):
+            return _with_usage_of(checked, Outcome(state="cancelled"))
+        ended = _end_by_check(check, checked, worker.sink)
+        if ended is not None:
+            return _with_usage_of(checked, ended)
         if worker.after_check and not await worker.after_check():
             return None
     # 2. The action itself, judged by what the job expects.
@@ -64,13 +74,19 @@ async def perform(
         outcome = await with_lease(worker, work, worker.sink)
     else:
         outcome = await _call_expecting(worker, work, expect)
-    # If the action has no figures, those of the check would look like the whole run's.
+    # If the action has no CPU time, the usage of the check would look like the whole run's.
     if checked is None or outcome.cpu_ms is None:
         return outcome
-    return _with_use_of(checked, outcome)
+    return _with_usage_of(checked, outcome)
 
 
-def _with_use_of(checked: Outcome, outcome: Outcome) -> Outcome:
+async def _is_stopped(worker: Worker) -> bool:
+    if worker.cancel.is_set():
+        return True
+    return worker.may_continue is not None and not await worker.may_continue()
+
+
+def _with_usage_of(checked: Outcome, outcome: Outcome) -> Outcome:
     """Return an outcome whose CPU time and peak memory include those of its check."""
     if checked.cpu_ms is None:
         return outcome
@@ -106,7 +122,9 @@ class TextSearch:
 
     def __init__(self, texts: Iterable[str], *, skips_line: bool = False) -> None:
         self._missing = {text: text.encode() for text in texts}
+        # A text or a colour code may be split over two writes, so this much of each stream is kept.
         self._overlap = max(map(len, self._missing.values()), default=0) + _COLOUR_BYTES
+        # The end of each stream: as it was written, and without colour codes.
         self._ends: dict[str, tuple[bytes, bytes]] = {}
         self._skips_line = skips_line
         self.found: set[str] = set()
@@ -163,7 +181,9 @@ async def _call_expecting(worker: Worker, work: AttemptRequest, expect: Expect) 
     texts = (*(expect.text or ()), *(expect.no_text or ()))
     # Everbell writes the status in front of a response: `OK` must not be found in `HTTP 200 OK`.
     search = TextSearch(texts, skips_line=kind.has_status)
-    hiding = RedactedWriter(search, redaction) if texts and redaction is not None else None
+    hiding = None
+    if texts and redaction is not None:
+        hiding = RedactedWriter(search, redaction)
     started_s = worker.clock.monotonic()
     both = _Both(worker.sink, hiding or search)
     outcome = await with_lease(worker, replace(work, is_searched=bool(texts)), both)

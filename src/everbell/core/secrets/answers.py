@@ -1,6 +1,8 @@
 """Encrypts stored answers that are plain, or that an earlier key has encrypted.
 
-An answer is the stored response to a request with an idempotency key. To seal it is to encrypt it.
+An answer is the stored response to a request with an idempotency key, which is sent again if the
+request is repeated. To seal it is to encrypt it. The first of ``keys`` is the current key, and the
+others only decrypt what was stored before a change of keys.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ async def reseal_batch(
     store: AnswerStore, keys: Sequence[bytes], entropy: Entropy, old_id: str
 ) -> int:
     """Encrypt some answers of the key ``old_id`` with the first key; return how many."""
-    if answers := await store.answers_with_key(old_id):
+    answers = await store.answers_with_key(old_id)
+    if answers:
         await store.reseal_answers(sealed(keys, entropy, answers))
     return len(answers)

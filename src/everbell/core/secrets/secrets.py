@@ -1,4 +1,9 @@
-"""Reads, decrypts and fills in the secrets of a run when it starts."""
+"""Reads, decrypts and fills in the secrets of a run when it starts.
+
+A job refers to a secret as ``${secret.NAME}``. The store has only the sealed, that is encrypted,
+value. ``Preparation`` calls ``SecretReader.fill`` for each attempt, and receives a definition with
+the real values, together with a ``Redaction`` that hides them in the run's output.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +21,10 @@ from everbell.domain.secrets.secrets import unseal
 from everbell.ports.store import Store
 
 _ReadKey = tuple[int, frozenset[str]]
-
+"""The id of a project, and the names of some of its secrets."""
 
 QUICK_BYTES = 4096
-"""Longer secrets are filled in by a thread."""
+"""Secrets that are longer than this together are filled in by a thread, not on the event loop."""
 
 
 class Filled(NamedTuple):
@@ -35,6 +40,23 @@ def _addresses(definition: Definition) -> Sequence[str]:
     return definition.action.to if isinstance(definition.action, NotifyAction) else ()
 
 
+def _require_usable(
+    definition: Definition, project: Project, names: frozenset[str], secrets: Mapping[str, Secret]
+) -> None:
+    """Raise RefusedError if a secret is missing, or may not be sent to the action that names it."""
+    missing = sorted(names - secrets.keys())
+    if missing:
+        raise RefusedError(
+            f"there is no secret {missing[0]!r} in project {project.name!r}",
+            hint=f"everbell secret set {missing[0]}",
+        )
+    for _, action, names_in_action in recipients(definition):
+        for name in sorted(names_in_action):
+            why = refusal(secrets[name], action)
+            if why:
+                raise RefusedError(why)
+
+
 class SecretReader:
     """Reads secrets for runs. Runs that start together share one query for the same secrets."""
 
@@ -42,7 +64,7 @@ class SecretReader:
         self._store = store
         self._keys = keys
         self._reads: dict[_ReadKey, asyncio.Task[list[Secret]]] = {}
-        self._is_ready = False
+        self._has_cipher = False
 
     async def fill(self, definition: Definition, project: Project) -> Filled:
         """Return the definition with its secrets.
@@ -54,20 +76,13 @@ class SecretReader:
         if not names:
             return Filled(fill(definition, {}), (), Redaction((), _addresses(definition)))
         secrets = {secret.name: secret for secret in await self._read(project.id, names)}
-        if missing := sorted(names - set(secrets)):
-            raise RefusedError(
-                f"there is no secret {missing[0]!r} in project {project.name!r}",
-                hint=f"everbell secret set {missing[0]}",
-            )
-        for _, action, action_names in recipients(definition):
-            for name in sorted(action_names):
-                if refused := refusal(secrets[name], action):
-                    raise RefusedError(refused)
+        _require_usable(definition, project, names, secrets)
         # The first call imports the cipher, which would block the event loop for 65 ms.
-        if self._is_ready and sum(len(secret.sealed) for secret in secrets.values()) <= QUICK_BYTES:
+        sealed_bytes = sum(len(secret.sealed) for secret in secrets.values())
+        if self._has_cipher and sealed_bytes <= QUICK_BYTES:
             return self._filled(definition, secrets, project)
         filled = await asyncio.to_thread(self._filled, definition, secrets, project)
-        self._is_ready = True
+        self._has_cipher = True
         return filled
 
     async def _read(self, project_id: int, names: frozenset[str]) -> list[Secret]:
@@ -77,7 +92,7 @@ class SecretReader:
             task = asyncio.ensure_future(self._store.read_secrets(project_id, names))
             self._reads[key] = task
             task.add_done_callback(partial(self._forget, key))
-        return await asyncio.shield(task)
+        return await asyncio.shield(task)  # a cancelled run must not cancel the others' query
 
     def _forget(self, key: _ReadKey, task: asyncio.Task[list[Secret]]) -> None:
         del self._reads[key]
@@ -85,9 +100,11 @@ class SecretReader:
             task.exception()  # retrieved, even if all runs that waited for it were cancelled
 
     def _filled(
-        self, definition: Definition, found: Mapping[str, Secret], project: Project
+        self, definition: Definition, secrets: Mapping[str, Secret], project: Project
     ) -> Filled:
-        values = {name: unseal(self._keys, secret, project.uuid) for name, secret in found.items()}
+        values = {
+            name: unseal(self._keys, secret, project.uuid) for name, secret in secrets.items()
+        }
         hidden = tuple(sorted(values.values()))
         filled = fill(definition, values)
         return Filled(filled, hidden, Redaction(hidden, _addresses(filled)))
