@@ -114,10 +114,8 @@ async def blocked_by(store: Store, job: Job) -> list[Blocked]:
     needs_by_slot = await read_needs(store, [(slot.job, slot.key) for slot in slots])
     blocked = []
     for slot, needs in zip(slots, needs_by_slot, strict=True):
-        own_needs = [need for need in needs if need.job_id == job.id and need.slot_us is not None]
-        blocked += [
-            Blocked(slot.job, slot.run, need) for need in own_needs if need.state in _BROKEN
-        ]
+        on_job = [need for need in needs if need.job_id == job.id and need.slot_us is not None]
+        blocked += [Blocked(slot.job, slot.run, need) for need in on_job if need.state in _BROKEN]
     return blocked
 
 
