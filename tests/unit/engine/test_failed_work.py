@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from everbell.core.health import health
+from everbell.core.health import records
 from everbell.core.health.health import Examiner
 from everbell.domain.job import US, Definition, Needs, NotifyAction, OnFailure, Then
 from everbell.domain.run_input import RunInput
@@ -128,7 +128,7 @@ def test_retries_that_end_together_share_their_reads_and_writes(monkeypatch):
         for number in range(40):
             await runs.trigger(small.services, job, given=RunInput(data=number))
         await small.ended(job, 40)
-        monkeypatch.setattr(health, "store_record", slowly(health.store_record))
+        monkeypatch.setattr(records, "store_record", slowly(records.store_record))
         monkeypatch.setattr(Examiner, "facts", slowly(Examiner.facts))
         await retry_all(small)
         await small.ended(job, 80)
