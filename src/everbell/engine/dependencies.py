@@ -1,4 +1,8 @@
-"""What a node is built from, and the events that its parts report."""
+"""What a node is built from, and the events that its parts report.
+
+``bootstrap`` passes ``NodeDependencies`` to the engine. The parts that handle runs receive the
+engine as ``RunEvents``, so that they can ask and notify its other services without importing them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,11 @@ from everbell.ports.wakeups import WakeUps, Writes
 
 
 class Transports(NamedTuple):
-    """Connections to other nodes besides the database. All of them are optional and may fail."""
+    """Connections to other nodes besides the database. All of them are optional and may fail.
+
+    ``ready`` offers queued runs to workers, ``wakeups`` make other nodes poll the database now, and
+    ``registry`` lists the running processes. ``writes`` reports writes to the database.
+    """
 
     ready: ReadyQueue | None = None
     wakeups: tuple[WakeUps, ...] = ()
@@ -135,9 +143,10 @@ def look_ahead_us(settings: Settings) -> int:
 def planner_options(settings: Settings, started_us: int) -> PlannerOptions:
     """Return how a node that has started at that time plans slots."""
     grace_s = settings.engine.misfire_grace
+    has_default_grace = grace_s == Engine().misfire_grace
     return PlannerOptions(
         look_ahead_us=look_ahead_us(settings),
         grace_us=int(grace_s * US),
         waits=None if "worker" in settings.node.roles else Wait.NODE,
-        up_since_us=started_us if grace_s == Engine().misfire_grace else None,
+        up_since_us=started_us if has_default_grace else None,
     )

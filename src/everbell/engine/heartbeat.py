@@ -2,7 +2,11 @@
 
 A *lease* is the time for which other nodes treat this node as alive. Each heartbeat extends it.
 After it has expired, they may declare the node dead and take over its runs. A *finishing* node only
-completes its running runs after a restart. ``rest.py`` explains a *rest*.
+completes its running runs after a restart. A node *rests* while it is alone and has nothing to do;
+it then takes a longer lease, and sends fewer heartbeats.
+
+Every node runs this service. The node's other parts ask it whether they may claim and start runs,
+and whether they can judge the leases of other nodes.
 """
 
 from __future__ import annotations
@@ -17,11 +21,11 @@ from everbell.config.schema import NodeSettings
 from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.errors import StoreError
 from everbell.domain.job import US, Record
-from everbell.domain.ledger.rewind import LEASE_MAX_US
-from everbell.domain.records import FINISHING_ROLE, LIVING, Node
+from everbell.domain.records import FINISHING_ROLE, Node
 from everbell.domain.runs.waiting import Wait
 from everbell.engine.dependencies import NodeDependencies
-from everbell.engine.node_clock import STEP_S, NodeClock
+from everbell.engine.node_clock import NodeClock
+from everbell.engine.peer_times import PeerTimes
 from everbell.engine.placement import Placement
 from everbell.engine.run_loop import RunLoop
 from everbell.engine.service import Service
@@ -32,6 +36,8 @@ log = logging.getLogger(__name__)
 
 MEMORY_SHARE = 0.7
 """Share of ``max_memory`` at which a node takes no new work (Scheduler0's documented rule)."""
+SMOOTHING = 0.2
+"""Weight of the newest reading in the CPU use that other nodes see."""
 FINISHING = "finishing its runs after a restart"
 REST_S = 28.0
 """How much longer the lease of a resting node is, and the time until its next heartbeat.
@@ -59,8 +65,21 @@ class Identity(Record, frozen=True):
     program_labels: Callable[[], tuple[str, ...]] = tuple
 
 
-SMOOTHING = 0.2
-"""Weight of the newest reading in the CPU use that other nodes see."""
+class _SmoothedCpu:
+    """The machine's average CPU use over some heartbeats. It leaves out the first reading."""
+
+    def __init__(self) -> None:
+        self._readings = 0
+        self._percent = 0.0
+
+    def update(self, percent: float) -> float:
+        """Add a reading, and return the average."""
+        self._readings += 1
+        if self._readings <= 2:
+            self._percent = percent
+        else:
+            self._percent += SMOOTHING * (percent - self._percent)
+        return self._percent
 
 
 class Heartbeat(Service):
@@ -92,37 +111,46 @@ class Heartbeat(Service):
         self._identity = identity
         self._settings = settings
         self._margin_s = min(settings.heartbeat, settings.lease / 4)
+        """How long before its end this node stops relying on its lease."""
         self._run_loop = run_loop
         self._placement = placement
         # After an outage, nodes check leases as soon as the database is back: renew before that.
         self.retry_max_s = min(settings.heartbeat / 2, self.retry_max_s)
         self.node_id = ""
         self.started_us = clock.now_us()
-        self._joined_s = clock.monotonic()
-        # When (monotonic) the usual lease begins, and that of `last_sent`; at rest, in the future.
-        self._renewed_s = self._sent_begins_s = clock.monotonic()
-        self._sent_s = clock.monotonic()
+        self._peer_times = PeerTimes(clock, settings)
+        self._machine_cpu = _SmoothedCpu()
+
+        # The lease. Times in seconds are monotonic. The long lease of a rest counts as a usual
+        # lease that begins ``REST_S`` in the future.
         self._is_resting = False
-        # The time at the last heartbeat without a jump of the clock.
+        self.last_sent: Node | None = None
+        self._sent_s = clock.monotonic()
+        self._sent_begins_s = clock.monotonic()
+        """When the lease in ``last_sent`` begins, whether or not the database has confirmed it."""
+        self._renewed_s = clock.monotonic()
+        """When the last lease that the database has confirmed begins."""
+        self._stored_us = 0
+        """The same moment as ``_renewed_s``, by the time in the heartbeat."""
+
+        # The wall clock and the monotonic clock at the last heartbeat without a jump between them.
         self._steady_us = clock.now_us()
         self._steady_s = clock.monotonic()
         self.reliable_from_s = clock.monotonic()
-        # When (monotonic) the latest heartbeats of the other nodes were first seen, by their time.
-        self._peer_beats_s: dict[int, float] = {}
-        self._oldest_beat_us: int | None = None
-        self._watch_s = 2 * settings.lease
+        """From when this node can judge the leases of others; see ``lease_checks_reliable``."""
+
+        # Why the node takes no new work.
         self.throttled = ""
         self.overload: Wait | None = None
         """The limit that has throttled the node."""
         self.drained = ""
         self._is_stopping = False
         self.is_finishing = False
+
         self._schema: int | None = None
+        """The version of the database's tables at the first heartbeat."""
         self.newer_schema = ""
-        self._machine_cpu = 0.0
-        self._readings = 0
-        self.last_sent: Node | None = None
-        self._stored_us = 0  # like `_renewed_s`, but by the time in the database
+        """A warning that the tables were upgraded since then; "" = they weren't."""
 
     def take_new_id(self) -> None:
         """Continue as a new node. Other nodes take over the claims of the old id."""
@@ -136,7 +164,8 @@ class Heartbeat(Service):
         """Show the node as finishing, without a port and with the pid of its own process."""
         roles = (*self._identity.roles, FINISHING_ROLE)
         self._identity = replace(self._identity, pid=pid, address="", roles=roles)
-        self._is_stopping = self.is_finishing = True
+        self._is_stopping = True
+        self.is_finishing = True
         self.wake()
 
     def pause_polls(self) -> None:
@@ -146,45 +175,23 @@ class Heartbeat(Service):
     def resume_polls(self) -> None:
         """Return to the usual lease now, before the node has runs again."""
         self._is_resting = False
-        if self._sent_begins_s > self._sent_s:
+        has_long_lease = self._sent_begins_s > self._sent_s
+        if has_long_lease:
             self.wake()
 
     def join(self, nodes: Sequence[Node]) -> None:
         """Note the nodes that started before this one. Their clocks may show other times."""
         self.on_nodes_seen(nodes)
-        self._joined_s = self.clock.monotonic()
-        if living := [node for node in nodes if node.state in LIVING and not node.is_agent]:
-            self._oldest_beat_us = min(node.heartbeat_us for node in living)
-            longest_us = max(node.lease_until_us - node.heartbeat_us for node in living)
-            self._watch_s = max(self._watch_s, min(longest_us, LEASE_MAX_US) / US)
+        self._peer_times.on_joined(nodes)
 
     def on_nodes_seen(self, nodes: Sequence[Node]) -> None:
-        """Remember the time of the other live nodes: they check the lease by it.
-
-        After an administrator sets the clock, one node may follow it ten minutes before another.
-        """
-        peers = (node for node in nodes if node.id != self.node_id and not node.is_agent)
-        beats_us = (node.heartbeat_us for node in peers if node.state in LIVING)
-        now_s = self.clock.monotonic()
-        self._peer_beats_s = {
-            beat_us: self._peer_beats_s.get(beat_us, now_s) for beat_us in beats_us
-        }
-
-    def _lease_start_us(self, now_us: int) -> int:
-        """Return the time (us) of the node that is furthest ahead; a lease must count from it."""
-        now_s = self.clock.monotonic()
-        peer_times_us = (
-            beat_us + round((now_s - seen_s) * US) for beat_us, seen_s in self._peer_beats_s.items()
-        )
-        latest_us = max(peer_times_us, default=0)
-        if latest_us <= now_us + STEP_S * US:
-            return max(now_us, latest_us)
-        return latest_us + int(self._settings.heartbeat * US)  # its age when it was first seen
+        """Remember the time of the other live nodes: they check this node's lease by it."""
+        self._peer_times.on_nodes_seen(nodes, self.node_id)
 
     def lease_times_us(self) -> tuple[int, int]:
         """Return the time of a heartbeat that is stored now, and when its lease starts."""
         now_us = self.clock.now_us() + self.clock.lag_us()
-        return now_us, self._lease_start_us(now_us)
+        return now_us, self._peer_times.lease_start_us(now_us)
 
     def lease_holds(self) -> bool:
         """Return whether the lease is certainly valid, by the monotonic clock.
@@ -230,74 +237,78 @@ class Heartbeat(Service):
         return self.lease_holds() and has_waited and self.clock.agrees_with_database()
 
     def lease_check_time_us(self) -> int:
-        """Return the time (us) to compare the leases of other nodes with; 0 = none has expired.
-
-        A lease that looks expired to a new node may belong to a live node with an earlier time.
-        So no lease expires during the first lease of this node. Then time counts from the oldest
-        heartbeat, until all live nodes must have seen this node and renewed by its time.
-        """
-        watched_s = self.clock.monotonic() - self._joined_s
-        now_us = self.clock.now_us()
-        if watched_s < self._settings.lease:
-            return 0
-        if watched_s < self._watch_s and self._oldest_beat_us is not None:
-            return min(now_us, self._oldest_beat_us + round(watched_s * US))
-        return now_us
+        """Return the time (us) to compare the leases of other nodes with; 0 = none has expired."""
+        return self._peer_times.lease_check_time_us()
 
     def _note_steady_clock(self) -> None:
-        self._steady_us, self._steady_s = self.clock.now_us(), self.clock.monotonic()
+        self._steady_us = self.clock.now_us()
+        self._steady_s = self.clock.monotonic()
 
     async def step(self) -> float:
-        """Renew the lease."""
-        # 1. Send the heartbeat, with load and clock. After a gap, it may be the first of any node.
+        """Renew the lease; return the seconds until the next heartbeat."""
+        # 1. Send the heartbeat.
         now_us, _ = self.lease_times_us()
-        follows_gap = now_us - self._stored_us > self._settings.lease * US
-        if follows_gap and (self._run_loop.is_scheduler or self._run_loop.is_worker):
-            await extend_after_outage(self._store, self._settings, now_us)
-        if self.is_finishing and not (self.last_sent and self.last_sent.is_finishing):
-            await note_finishing(self._store, self.node_id, now_us)
-        rss = self._load.rss_bytes()
-        cpu = self._load.cpu_percent()
-        self._check_load(rss, cpu)
-        begun_s = self._sent_s = self.clock.monotonic()
+        await self._store_before_heartbeat(now_us)
+        rss_bytes = self._load.rss_bytes()
+        cpu_percent = self._load.cpu_percent()
+        self._check_load(rss_bytes, cpu_percent)
         extra_s = REST_S if self._is_resting else 0.0
-        self._sent_begins_s = begun_s + extra_s
+        sent_s = self.clock.monotonic()
+        self._sent_s = sent_s
+        self._sent_begins_s = sent_s + extra_s
         # After a rest, this heartbeat shortens the lease, even if its reply is lost.
         self._renewed_s = min(self._renewed_s, self._sent_begins_s)
-        self.last_sent = self._node(rss, cpu, extra_s)
+        self.last_sent = self._node(rss_bytes, cpu_percent, extra_s)
         reply = await self._store.heartbeat(self.last_sent)
-        # 2. Declared dead: all runs belong to other nodes now. Rejoin as a new node.
         if not reply.accepted:
-            log.error("this node was declared dead while it could not renew its lease; it rejoins")
-            # Claims made before the database knows the new id would be orphans.
-            self._renewed_s = self.clock.monotonic() - self._settings.lease
-            self._run_loop.abandon()
-            self.take_new_id()
-            self._run_loop.wake()
-            self.on_nodes_seen(await self._store.current_nodes())
+            await self._rejoin()
             return 0.0
-        # 3. The lease is valid again only after the claims were checked: some may be gone.
-        self.clock.compare(begun_s, reply.store_us, elsewhere=reply.elsewhere)
+
+        # 2. Rely on the new lease. After a gap, check the claims first: some may be gone.
+        self.clock.compare(sent_s, reply.store_us, elsewhere=reply.elsewhere)
         if not self.lease_holds():
             await self._run_loop.claims.verify()
             self.reliable_from_s = self.clock.monotonic() + self._settings.lease
-        self._renewed_s = begun_s + extra_s
+        self._renewed_s = sent_s + extra_s
         self._stored_us = now_us + int(extra_s * US)
         if self.lease_checks_reliable():
             self._note_steady_clock()
-        # 4. Act on the database's reply.
+
+        # 3. Act on the database's reply.
         self._placement.on_epoch(reply.epoch)
         self._check_schema(reply.schema)
         self._check_drain(reply.drained)
         if self.drained or self.is_finishing:
-            try:
-                await self._run_loop.claims.verify()
-                await self._run_loop.claims.return_all()
-            except StoreError as error:
-                text = "could not return claims, retrying at the next heartbeat: %s"
-                log.warning(text, error)
+            await self._return_unstarted()
         self._run_loop.start_ready()
         return 0.0 if self.needs_new_heartbeat() else self._settings.heartbeat + extra_s
+
+    async def _store_before_heartbeat(self, now_us: int) -> None:
+        """Store what other nodes must know before they see the next heartbeat."""
+        # After a gap, this heartbeat may be the first of any node, and so end an outage.
+        follows_gap = now_us - self._stored_us > self._settings.lease * US
+        if follows_gap and (self._run_loop.is_scheduler or self._run_loop.is_worker):
+            await extend_after_outage(self._store, self._settings, now_us)
+        has_sent_finishing = self.last_sent is not None and self.last_sent.is_finishing
+        if self.is_finishing and not has_sent_finishing:
+            await note_finishing(self._store, self.node_id, now_us)
+
+    async def _rejoin(self) -> None:
+        """Continue as a new node after being declared dead. All runs belong to other nodes now."""
+        log.error("this node was declared dead while it could not renew its lease; it rejoins")
+        # End the lease: claims made before the database knows the new id would have no live node.
+        self._renewed_s = self.clock.monotonic() - self._settings.lease
+        self._run_loop.abandon()
+        self.take_new_id()
+        self._run_loop.wake()
+        self.on_nodes_seen(await self._store.current_nodes())
+
+    async def _return_unstarted(self) -> None:
+        try:
+            await self._run_loop.claims.verify()
+            await self._run_loop.claims.return_all()
+        except StoreError as error:
+            log.warning("could not return claims, retrying at the next heartbeat: %s", error)
 
     def _check_schema(self, schema: int | None) -> None:
         if self._schema is None:
@@ -321,19 +332,28 @@ class Heartbeat(Service):
             self.wake()
         self.drained = drained
 
-    def _node(self, rss: int, cpu: float, extra_s: float) -> Node:
+    def _state_and_reason(self) -> tuple[Literal["up", "draining", "throttled"], str]:
+        """Return the state that other nodes and users see, and its explanation; "" = none."""
+        if self.is_finishing:
+            return "draining", FINISHING
+        if self._is_stopping or self.drained:
+            return "draining", self.drained
+        if self.throttled:
+            return "throttled", self.throttled
+        redis_problem = self._transports.problem
+        return "up", f"redis: {redis_problem}" if redis_problem else ""
+
+    def _node(self, rss_bytes: int, cpu_percent: float, extra_s: float) -> Node:
+        """Return the row that a heartbeat stores. ``extra_s`` is added to the usual lease."""
         lag_us = self.clock.lag_us()
         now_us = self.clock.now_us() + lag_us
+        lease_us = int((self._settings.lease + extra_s) * US)
         inflight = self._run_loop.inflight
-        state: Literal["up", "draining", "throttled"] = "throttled" if self.throttled else "up"
-        if self._is_stopping or self.drained:
-            state = "draining"
-        problem = f"redis: {self._transports.problem}" if self._transports.problem else ""
-        reason = self.drained or ("" if self._is_stopping else self.throttled or problem)
+        state, reason = self._state_and_reason()
         total_bytes, free_bytes = self._load.memory_bytes()
         offset_s = self.clock.offset_s
         certain_us = self.clock.confirmed_us()
-        machine_cpu = self._smoothed(cpu)
+        machine_cpu = self._machine_cpu.update(cpu_percent)
         return Node(
             id=self.node_id,
             name=self._identity.name,
@@ -342,16 +362,15 @@ class Heartbeat(Service):
             version=self._identity.version,
             started_us=self.started_us,
             heartbeat_us=now_us,
-            lease_until_us=self._lease_start_us(now_us)
-            + int((self._settings.lease + extra_s) * US),
+            lease_until_us=self._peer_times.lease_start_us(now_us) + lease_us,
             state=state,
             workers=self._identity.workers,
             running=len(inflight.running),
             queued=inflight.unstarted(),
-            rss_bytes=rss,
-            cpu_percent=cpu,
+            rss_bytes=rss_bytes,
+            cpu_percent=cpu_percent,
             address=self._identity.address,
-            reason=FINISHING if self.is_finishing else reason,
+            reason=reason,
             roles=self._identity.roles,
             cores=self._load.cores(),
             machine_cpu=round(machine_cpu, 1),
@@ -362,28 +381,20 @@ class Heartbeat(Service):
             format=FORMAT,
             schema=self._schema or 0,
             clock_offset_s=None if offset_s is None else round(offset_s, 3),
-            certain_us=certain_us and certain_us + lag_us,
+            certain_us=certain_us + lag_us if certain_us else 0,
         )
 
-    def _smoothed(self, cpu: float) -> float:
-        """Return the machine's average CPU use over some heartbeats, without the first reading."""
-        self._readings += 1
-        if self._readings == 1:
-            return cpu
-        previous_cpu = cpu if self._readings == 2 else self._machine_cpu
-        self._machine_cpu = previous_cpu + SMOOTHING * (cpu - previous_cpu)
-        return self._machine_cpu
-
-    def _check_load(self, rss: int, cpu: float) -> None:
+    def _check_load(self, rss_bytes: int, cpu_percent: float) -> None:
+        """Throttle the node while its memory or CPU use is above the limit."""
         limits = self._settings
         reason = ""
         self.overload = None
-        if limits.max_memory and rss >= MEMORY_SHARE * limits.max_memory * 1024 * 1024:
+        if limits.max_memory and rss_bytes >= MEMORY_SHARE * limits.max_memory * 1024 * 1024:
             limit = f"70 % of node.max_memory ({limits.max_memory:g} MiB)"
-            reason = f"memory {rss >> 20} MiB is above {limit}"
+            reason = f"memory {rss_bytes >> 20} MiB is above {limit}"
             self.overload = Wait.MEMORY
-        elif limits.max_cpu and cpu > limits.max_cpu:
-            reason = f"CPU {cpu:.0f} % is above node.max_cpu ({limits.max_cpu:g} %)"
+        elif limits.max_cpu and cpu_percent > limits.max_cpu:
+            reason = f"CPU {cpu_percent:.0f} % is above node.max_cpu ({limits.max_cpu:g} %)"
             self.overload = Wait.CPU
         if reason and not self.throttled:
             log.warning("taking no new work: %s", reason)

@@ -2,7 +2,12 @@
 
 This is only a hint, so any node may give it, twice or late: the attempt checks the rule itself.
 
-A *waiting run* is a queued run of a job with ``needs``: it waits for the runs of other jobs.
+A *waiting run* is a queued run of a job with ``needs``: it waits for the runs of other jobs. It is
+due at the end of its wait, so to *advance* it means to make it due now. A check either advances a
+run, or finds the job that *blocks* it.
+
+Runs that end on this node cause a check at once. For those that end elsewhere, the service polls
+the waiting runs, one page at a time. A *round* is one pass through all pages.
 """
 
 from __future__ import annotations
@@ -39,9 +44,42 @@ _Versions = dict[RunKey, int]
 """Waiting runs, each with the version of its job."""
 
 
+class _BlockedRuns:
+    """The waiting runs that were checked, by the id of the job that blocks each of them.
+
+    It keeps those of this round and the previous one, so runs that no longer wait are forgotten.
+    """
+
+    def __init__(self) -> None:
+        self._this_round: dict[int, _Versions] = {}
+        self._previous_round: dict[int, _Versions] = {}
+
+    def begin_round(self) -> None:
+        self._previous_round = self._this_round
+        self._this_round = {}
+
+    def add(self, blocking_job_id: int, key: RunKey, version: int) -> None:
+        self._this_round.setdefault(blocking_job_id, {})[key] = version
+
+    def wait_for(self, job_id: int) -> bool:
+        """Return whether a job may block any run."""
+        return job_id in self._this_round or job_id in self._previous_round
+
+    def take(self, job_id: int, from_slot_us: int) -> _Versions:
+        """Remove and return the runs that a job blocks, from a slot on."""
+        taken: _Versions = {}
+        for by_job in (self._previous_round, self._this_round):
+            runs = by_job.get(job_id, {})
+            for key in [key for key in runs if key.slot_us >= from_slot_us]:
+                taken[key] = runs.pop(key)
+        return taken
+
+
 class WaitingRuns(Service):
-    """Checks a waiting run when it is queued here, when a run that it waits for ends here, and
-    when its page is polled. ``on_advanced`` is called when runs have become due.
+    """Checks waiting runs. ``on_advanced`` is called when some have become due.
+
+    A run is checked when it is queued here, when a run that it waits for ends here, and when its
+    page is polled.
     """
 
     name = "needs"
@@ -54,19 +92,20 @@ class WaitingRuns(Service):
         self._catalog = catalog
         self._on_advanced = on_advanced
         self._unchecked: _Versions = {}
-        # By the id of the job that they wait for: from this round through all pages, and from the
-        # one before. So runs that no longer wait are forgotten after two rounds.
-        self._blocked: dict[int, _Versions] = {}
-        self._blocked_before: dict[int, _Versions] = {}
-        self._ended: dict[int, int] = {}  # by job id, the earliest slot
+        self._blocked = _BlockedRuns()
+        self._ended_slots_us: dict[int, int] = {}
+        """By job id, the earliest slot whose run has ended here since the last step."""
         self._is_checking = False
-        self._last: WaitingRun | None = None
-        self._polled_s = self._poll_at_s = -math.inf
+        self._page_end: WaitingRun | None = None
+        """The run after which the next page begins; None = the next poll begins a round."""
+        self._polled_s = -math.inf
+        self._poll_at_s = -math.inf
 
     def poll_soon(self) -> None:
         """Poll as soon as allowed: runs may have been queued, or jobs changed."""
-        if self._poll_at_s > (at_s := self._polled_s + POLL_GAP_S):
-            self._poll_at_s = at_s
+        earliest_s = self._polled_s + POLL_GAP_S
+        if self._poll_at_s > earliest_s:
+            self._poll_at_s = earliest_s
             self.wake()
 
     def on_decided(self, decisions: Iterable[Decision]) -> None:
@@ -81,9 +120,10 @@ class WaitingRuns(Service):
         """Check the runs that may wait for this one, whose result is stored."""
         job_id = key.job_id
         # A check in progress may have read the run before its end.
-        if self._is_checking or job_id in self._blocked or job_id in self._blocked_before:
-            slot_us = (work_in_key(key) or key).slot_us
-            self._ended[job_id] = min(slot_us, self._ended.get(job_id, slot_us))
+        if self._is_checking or self._blocked.wait_for(job_id):
+            first_run = work_in_key(key) or key  # a retry counts for the slot that it repeats
+            earliest_us = self._ended_slots_us.get(job_id, first_run.slot_us)
+            self._ended_slots_us[job_id] = min(earliest_us, first_run.slot_us)
             self.wake()
         self.poll_soon()
 
@@ -98,19 +138,15 @@ class WaitingRuns(Service):
                 now_us = self.clock.now_us()
                 where = RunFilter(job_id=job.id, states=("queued",), future=False, now_us=now_us)
                 queued = await self._store.list_runs(where, QUEUE_MAX)
-                due[index] = replace(job, queued=sum(not is_waiting(run, now_us) for run in queued))
+                not_waiting = [run for run in queued if not is_waiting(run, now_us)]
+                due[index] = replace(job, queued=len(not_waiting))
         return due
 
     async def step(self) -> float:
         """Check one batch of runs; return the seconds until there is more to do."""
-        ended = self._ended
-        self._ended = {}
-        for job_id, slot_us in ended.items():
-            for blocked in (self._blocked_before, self._blocked):
-                runs = blocked.get(job_id, {})
-                self._unchecked |= {
-                    key: runs.pop(key) for key in list(runs) if key.slot_us >= slot_us
-                }
+        for job_id, slot_us in self._ended_slots_us.items():
+            self._unchecked |= self._blocked.take(job_id, slot_us)
+        self._ended_slots_us = {}
         if not self._unchecked and self.clock.monotonic() >= self._poll_at_s:
             await self._poll()
         # The newest first: these are the ones that a hint has just added.
@@ -123,44 +159,48 @@ class WaitingRuns(Service):
             raise
         finally:
             self._is_checking = False
-        if self._unchecked or self._ended:
+        if self._unchecked or self._ended_slots_us:
             return 0.0
         return self._poll_at_s - self.clock.monotonic()
 
     async def _poll(self) -> None:
         """Read the next page of waiting runs."""
-        is_first = self._last is None
+        begins_round = self._page_end is None
         self._polled_s = self.clock.monotonic()
+        # Set before the read, so that a call of ``poll_soon`` during the read isn't overwritten.
         self._poll_at_s = self._polled_s + IDLE_PERIODS * self.period_s
         try:
-            page = await self._store.waiting_runs(self.clock.now_us(), PAGE, self._last)
+            page = await self._store.waiting_runs(self.clock.now_us(), PAGE, self._page_end)
             if await follow_changes(self._store, page, self.clock.now_us()):
                 self._on_advanced()
         except BaseException:
             self._poll_at_s = self._polled_s
             raise
-        if is_first:
-            self._blocked_before = self._blocked
-            self._blocked = {}
-        if page or not is_first:
+        if begins_round:
+            self._blocked.begin_round()
+        has_waiting_runs = bool(page) or not begins_round
+        if has_waiting_runs:
             self._poll_at_s = min(self._poll_at_s, self._polled_s + self.period_s)
-        self._last = page[-1] if len(page) == PAGE else None
+        self._page_end = page[-1] if len(page) == PAGE else None
         self._unchecked |= {run.key: run.version for run in page if is_of_slot(run.key)}
 
     async def _check(self, batch: _Versions) -> None:
         """Advance the runs that can start or be skipped, and note what the others wait for."""
         await self._catalog.load([(key.job_id, version) for key, version in batch.items()])
-        runs: list[tuple[Job, RunKey]] = [
-            (entry.job, key)
-            for key in batch
-            if (entry := self._catalog.latest(key.job_id)) and not entry.job.quarantined
-        ]
+        runs: list[tuple[Job, RunKey]] = []
+        for key in batch:
+            entry = self._catalog.latest(key.job_id)
+            if entry is not None and not entry.job.quarantined:
+                runs.append((entry.job, key))
+        needs_of_runs = await read_needs(self._store, runs)
         ready: list[RunKey] = []
-        for (job, key), needs in zip(runs, await read_needs(self._store, runs), strict=True):
+        for (job, key), needs in zip(runs, needs_of_runs, strict=True):
             if not must_wait(needs):
                 ready.append(key)
-            elif (blocking_need := obstacle(needs)) is not None:
-                self._blocked.setdefault(blocking_need.job_id, {})[key] = job.version
+                continue
+            blocking_need = obstacle(needs)
+            if blocking_need is not None:
+                self._blocked.add(blocking_need.job_id, key, job.version)
                 self._poll_at_s = min(self._poll_at_s, self.clock.monotonic() + self.period_s)
         if ready and await self._store.advance(ready, self.clock.now_us()):
             self._on_advanced()

@@ -1,4 +1,12 @@
-"""One node: builds its services, starts them in order, and stops without losing a run."""
+"""One node: builds its services, starts them in order, and stops without losing a run.
+
+A *service* is a loop that runs in a task of its own (``service.py``). ``bootstrap`` creates one
+``NodeEngine`` for each node. Services that can't refer to each other directly call the engine,
+which passes the event on; that is what its many ``on_...`` methods do.
+
+A node can end in two ways. ``stop`` gives its runs a limited time. After a restart, ``step_aside``
+and ``finish_runs`` let them run to their end, while a new node does all other work.
+"""
 
 from __future__ import annotations
 
@@ -47,6 +55,8 @@ RECENT_CHANGES = 1000
 """How many entries of the audit log a new node checks for times in the future."""
 LEAVE_S = 10.0
 """Time limit for storing the last results when a node stops."""
+KILLED_S = 5.0
+"""How long a node that stops waits for runs after their time to clean up has passed."""
 
 
 class NodeEngine:
@@ -69,10 +79,11 @@ class NodeEngine:
         store = dependencies.store
         transports = dependencies.transports
         self.labels = identity.labels
-        beat_s = settings.node.heartbeat
-        self.clock = clock = NodeClock(dependencies.clock, settings.node.max_clock_offset)
+        heartbeat_s = settings.node.heartbeat
+        clock = NodeClock(dependencies.clock, settings.node.max_clock_offset)
+        self.clock = clock
         # Services that handle runs.
-        self.notifier = PeerNotifier(clock, transports, self._member, beat_s)
+        self.notifier = PeerNotifier(clock, transports, self._member, heartbeat_s)
         self.run_loop = RunLoop(
             clock,
             settings=settings,
@@ -81,7 +92,8 @@ class NodeEngine:
             events=self,
             labels=identity.labels,
         )
-        self.catalog, self.finisher = self.run_loop.catalog, self.run_loop.finisher
+        self.catalog = self.run_loop.catalog
+        self.finisher = self.run_loop.finisher
         self.watcher = ChangeWatcher(
             clock, store, self.run_loop, has_wakeups=bool(transports.wakeups)
         )
@@ -93,7 +105,7 @@ class NodeEngine:
             store=store,
             run_loop=self.run_loop,
             behind_us=look_ahead_us(settings) + BEHIND_US,
-            handover_s=beat_s,
+            handover_s=heartbeat_s,
             on_nodes_seen=self._on_nodes_seen,
         )
         self.heartbeat = Heartbeat(
@@ -119,7 +131,7 @@ class NodeEngine:
             self.intake = Intake(clock, transports.ready, self.run_loop)
         # Services for the whole cluster, which every node runs.
         self.clock_correction = ClockCorrection(
-            clock, store, self.run_loop, heartbeat_s=beat_s, lease_s=settings.node.lease
+            clock, store, self.run_loop, heartbeat_s=heartbeat_s, lease_s=settings.node.lease
         )
         self.recovery = Recovery(
             clock,
@@ -132,32 +144,43 @@ class NodeEngine:
             period_s=max(settings.node.lease / 3, 0.2),
         )
         self.holds = HoldEnds(clock, store, self.on_released, lambda: self.watcher.counter)
-        days = (settings.engine.history_days, settings.api.audit_days)
-        self.retention = Retention(clock, store, *days)
+        self.retention = Retention(
+            clock,
+            store,
+            history_days=settings.engine.history_days,
+            audit_days=settings.api.audit_days,
+        )
         self._earlier_answers = EarlierAnswers(clock, dependencies)
         self.rest = self._new_rest()
         for wakeups in transports.wakeups:
             wakeups.listen(self._on_notified)
 
     def _new_rest(self) -> Rest:
-        loop = self.run_loop
-        dependencies = self.dependencies
-        polling: list[Service] = [self.watcher, self.placement, self.recovery, self.reconciler]
-        polling += [self.clock_correction, self.holds, loop.needs]
+        """Return the service that pauses this node's polls while it has nothing to do."""
+        polling: list[Service] = [
+            self.watcher,
+            self.placement,
+            self.recovery,
+            self.reconciler,
+            self.clock_correction,
+            self.holds,
+            self.run_loop.needs,
+        ]
         # Times that the user has chosen also apply at rest.
         node = self.settings.node
         defaults = Settings()
         if self.settings.engine.poll == defaults.engine.poll:
-            polling.append(loop)
+            polling.append(self.run_loop)
         if (node.heartbeat, node.lease) == (defaults.node.heartbeat, defaults.node.lease):
             polling.append(self.heartbeat)
 
         def is_working() -> bool:
             return self.may_claim() and all(service.healthy for service in polling)
 
-        writes = dependencies.transports.writes
+        store = self.dependencies.store
+        writes = self.dependencies.transports.writes
         return Rest(
-            self.clock, dependencies.store, writes, loop, is_working=is_working, polling=polling
+            self.clock, store, writes, self.run_loop, is_working=is_working, polling=polling
         )
 
     @property
@@ -167,8 +190,13 @@ class NodeEngine:
 
     def services(self) -> tuple[Service, ...]:
         """Return the services in the order in which they start."""
-        services: tuple[Service, ...] = (self.heartbeat, self.notifier, self.placement)
-        services += (self.dispatcher.hints, self._earlier_answers)
+        services: list[Service] = [
+            self.heartbeat,
+            self.notifier,
+            self.placement,
+            self.dispatcher.hints,
+            self._earlier_answers,
+        ]
         if self.run_loop.is_scheduler or self.run_loop.is_worker:
             services += (
                 self.finisher,
@@ -185,22 +213,41 @@ class NodeEngine:
                 self.holds,
                 self.retention,
             )
-            services += () if self.dependencies.transports.writes is None else (self.rest,)
-        return services if self.intake is None else (*services, self.intake)
+            if self.dependencies.transports.writes is not None:
+                services.append(self.rest)
+        if self.intake is not None:
+            services.append(self.intake)
+        return tuple(services)
 
     async def start(self) -> None:
         """Join the cluster and begin. Raises StoreError if the database can't be reached."""
-        store = self.dependencies.store
         self.heartbeat.take_new_id()
-        # The times that earlier nodes left in the database may be the only other clock.
-        nodes = await store.list_nodes()
+        nodes = await self.dependencies.store.list_nodes()
         self.heartbeat.join(nodes)
+        await self._resume_clock(nodes)
+        await self._send_first_heartbeat()
+        await self.run_loop.earlier_jobs.load()
+        await self.catalog.start()
+        if self.recovery in self.services():
+            await self.recovery.catch_up()
+        self._is_running = True
+        for service in self.services():
+            service.start(self.on_failure)
+
+    async def _resume_clock(self, nodes: Sequence[Node]) -> None:
+        """Give the clock the times in the database, which may be the only other clock."""
         certain_us = max((node.certain_us for node in nodes), default=0)
         # Commands may have used a wrong clock while no node was running.
-        changes_us = [entry.at_us for entry in await store.list_audit(None, RECENT_CHANGES)] or [0]
-        newest_us = max(changes_us + [node.heartbeat_us for node in nodes])
-        self.clock.resume(certain_us, newest_us, changes_us[0])
-        # Recovery needs a comparison with the database's clock, and a slow reply doesn't give one.
+        changes = await self.dependencies.store.list_audit(None, RECENT_CHANGES)  # the last first
+        last_change_us = changes[0].at_us if changes else 0
+        times_us = [change.at_us for change in changes] + [node.heartbeat_us for node in nodes]
+        self.clock.resume(certain_us, max(times_us, default=0), last_change_us)
+
+    async def _send_first_heartbeat(self) -> None:
+        """Send heartbeats until one has compared this node's clock with that of the database.
+
+        Recovery needs that comparison, and a slow reply doesn't give one.
+        """
         tries_left = FIRST_HEARTBEAT_TRIES
         while not self.clock.is_compared:
             try:
@@ -210,13 +257,6 @@ class NodeEngine:
                 if not tries_left:
                     raise
                 await self.clock.sleep(self.heartbeat.retry_max_s)
-        await self.run_loop.earlier_jobs.load()
-        await self.catalog.start()
-        if self.recovery in self.services():
-            await self.recovery.catch_up()
-        self._is_running = True
-        for service in self.services():
-            service.start(self.on_failure)
 
     def step_aside(self, pid: int) -> None:
         """Claim nothing new, and show this node as finishing; ``finish_runs`` must follow."""
@@ -243,7 +283,9 @@ class NodeEngine:
         self.heartbeat.announce_stop()
         await self._return_unstarted()
         # 2. Let running runs end, then stop them.
-        await self._end_runs(self.settings.execution.shutdown_grace if grace_s is None else grace_s)
+        if grace_s is None:
+            grace_s = self.settings.execution.shutdown_grace
+        await self._end_runs(grace_s)
         for service in reversed(self.services()):
             if service is not self.finisher:
                 await service.stop()
@@ -269,7 +311,7 @@ class NodeEngine:
             await self.intake.stop()
         await self.run_loop.stop()
         try:
-            await claims.find_lost()
+            await claims.lost.find()
             await claims.verify()
             await claims.return_all()
         except StoreError as error:
@@ -280,6 +322,7 @@ class NodeEngine:
         claims.cancel(waiting_keys, "node_stopped")
 
     async def _end_runs(self, grace_s: float) -> None:
+        """Wait for the runs, then cancel them, and at last abandon those that still run."""
         try:
             async with asyncio.timeout(grace_s):
                 await self.run_loop.wait_until_idle()
@@ -288,7 +331,7 @@ class NodeEngine:
             log.warning("stopping runs that did not end in time: %d", len(running))
             self.run_loop.claims.cancel(running, "node_stopped")
             try:
-                async with asyncio.timeout(self.settings.execution.kill_grace + 5):
+                async with asyncio.timeout(self.settings.execution.kill_grace + KILLED_S):
                     await self.run_loop.wait_until_idle()
             except TimeoutError:
                 self.run_loop.abandon()
@@ -315,7 +358,7 @@ class NodeEngine:
                 self.run_loop.poll_now()
                 self.run_loop.needs.poll_soon()
 
-    # RunEvents --------------------------------------------------------------------------------
+    # RunEvents, which ``dependencies.py`` describes -------------------------------------------
 
     def may_claim(self) -> bool:
         """See RunEvents."""
@@ -432,8 +475,9 @@ class NodeEngine:
         warnings = dict(self._cluster_warnings)
         clock = self.clock
         heartbeat = self.heartbeat
-        if problem := clock.problem or clock.difference() or clock.unconfirmed():
-            warnings["clock"] = problem
+        clock_problem = clock.problem or clock.difference() or clock.unconfirmed()
+        if clock_problem:
+            warnings["clock"] = clock_problem
         elif heartbeat.drained:
             warnings["drained"] = heartbeat.drained
         if heartbeat.newer_schema:

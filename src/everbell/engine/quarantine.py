@@ -1,6 +1,7 @@
 """Quarantines jobs that no node can read, and ends a quarantine when this node can read the job.
 
 A *quarantined* job has a stored problem, and its slots aren't planned until the quarantine ends.
+The run loop passes the due jobs that this node can't plan to ``leave_to_others``.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import contextlib
 import logging
 import math
 from collections.abc import Callable
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,6 +24,7 @@ from everbell.domain.job import Job, compile_schedule
 from everbell.domain.ledger.decision import DueJob
 from everbell.domain.ledger.planner import PLANNING_ERRORS, PlannerOptions, plan, quarantine
 from everbell.domain.machines.machines import matches
+from everbell.domain.records import Node
 from everbell.domain.remembered import Topic, topic
 from everbell.domain.run import RunKey
 from everbell.engine.catalog import Catalog, Entry
@@ -38,6 +41,13 @@ SEARCHES = 2
 """How many times the node searches for quarantined jobs after an event that suggests there are
 some. The second search finds a quarantine that another node stored during the first. A search reads
 all jobs, so the node doesn't search without such an event."""
+
+
+class _Unplanned(NamedTuple):
+    """A due job that this node can't plan. ``entry.problem`` says why."""
+
+    due: DueJob
+    entry: Entry
 
 
 class Quarantine(Service):
@@ -68,63 +78,67 @@ class Quarantine(Service):
         self._events = events
         self._on_ended = on_ended
         self._is_scheduler = is_scheduler
-        self._due: dict[int, tuple[DueJob, Entry]] = {}
-        self._noted: dict[int, int] = {}
+        self._unplanned: dict[int, _Unplanned] = {}
+        """By job id, what the run loop has left to others since the last step."""
+        self._noted_versions: dict[int, int] = {}
+        """By job id, the version for which this node, as ``_node_id``, has stored its note."""
         self._node_id = ""
         self._searches_left = SEARCHES
         self._retry_at_s = -math.inf
 
     def leave_to_others(self, due: DueJob, entry: Entry) -> None:
         """Note that this node can't plan a due job."""
-        self._due[due.id] = (due, entry)
-        if self._noted.get(due.id) != due.version:
+        self._unplanned[due.id] = _Unplanned(due, entry)
+        if self._noted_versions.get(due.id) != due.version:
             self.wake()
 
     async def step(self) -> float:
         """Quarantine due jobs that no node can plan; from time to time, try to read jobs again."""
         if self._node_id != self._events.node_id:  # it has started, or was declared dead
             self._node_id = self._events.node_id
-            self._noted = {}
+            self._noted_versions = {}
             self._searches_left = SEARCHES
-        if self._due:
+        if self._unplanned:
             self._searches_left = SEARCHES
-            unplanned = list(self._due.values())
-            self._due = {}
+            unplanned = list(self._unplanned.values())
+            self._unplanned = {}
+            await self._store_notes(unplanned)
             for due, entry in await self._refused_by_all(unplanned):
                 await self._quarantine(due, entry)
         if self.clock.monotonic() >= self._retry_at_s:
+            # Without their cached entries, these jobs are read and checked again when they are due.
             self._catalog.forget([*self._catalog.unusable, *self._catalog.foreign])
             if self._is_scheduler and self._searches_left:
                 self._searches_left -= 1
                 await self._end_quarantines()
             self._retry_at_s = self.clock.monotonic() + max(RETRY_S, self.period_s)
-        return self.period_s if self._noted else self._retry_at_s - self.clock.monotonic()
+        return self.period_s if self._noted_versions else self._retry_at_s - self.clock.monotonic()
 
-    async def _refused_by_all(self, left: list[tuple[DueJob, Entry]]) -> list[tuple[DueJob, Entry]]:
-        """Store that this node can't plan these jobs; return those that no live node can plan."""
+    async def _store_notes(self, unplanned: list[_Unplanned]) -> None:
+        """Store that this node can't plan these jobs, once for each version."""
         now_us = self.clock.now_us()
-        for due, entry in left:
-            if self._noted.get(due.id) != due.version:
+        for due, entry in unplanned:
+            if self._noted_versions.get(due.id) != due.version:
                 text = "this node leaves job %s to other nodes: %s"
                 log.warning(text, entry.job.name, entry.problem, extra={"job_id": due.id})
                 await self._store.remember(_scope(due), self._node_id, b"", now_us)
-                self._noted[due.id] = due.version
+                self._noted_versions[due.id] = due.version
+
+    async def _refused_by_all(self, unplanned: list[_Unplanned]) -> list[_Unplanned]:
+        """Return the jobs for which every other node that could decide them has stored a note."""
         other_schedulers = [
             node
             for node in await self._store.current_nodes()
             if node.id != self._node_id and node.is_up and "scheduler" in node.roles
         ]
-        notes = await self._store.recall([_scope(due) for due, _ in left])
-        refused = {(scope, node_id) for scope, node_id, _ in notes}
-        return [
-            (due, entry)
-            for due, entry in left
-            if all(
-                (_scope(due), node.id) in refused
-                for node in other_schedulers
-                if "worker" not in node.roles or matches(entry.job.definition.run_on, node.labels)
-            )
-        ]
+        notes = await self._store.recall([_scope(job.due) for job in unplanned])
+        refusals = {(scope, node_id) for scope, node_id, _ in notes}
+        refused = []
+        for job in unplanned:
+            deciders = [node for node in other_schedulers if _may_decide(node, job.entry.job)]
+            if all((_scope(job.due), node.id) in refusals for node in deciders):
+                refused.append(job)
+        return refused
 
     async def _quarantine(self, due: DueJob, entry: Entry) -> None:
         """Quarantine a job, unless it has changed or moved on, and report it as parked."""
@@ -147,7 +161,7 @@ class Quarantine(Service):
                 await enqueue(self._store, self.clock, message_runs)
 
     async def _end_quarantines(self) -> None:
-        """Let the quarantined jobs that this node can plan continue from their cursor."""
+        """Let the quarantined jobs that this node can plan continue where they stopped."""
         async for job in all_jobs(self._store, JobFilter(parked=True)):
             if not job.quarantined:
                 continue
@@ -161,12 +175,18 @@ class Quarantine(Service):
                 self._on_ended()
 
 
+def _may_decide(scheduler: Node, job: Job) -> bool:
+    """Return whether a scheduler counts for a job. A worker only does if it could run the job."""
+    return "worker" not in scheduler.roles or matches(job.definition.run_on, scheduler.labels)
+
+
 def _scope(due: DueJob) -> Topic:
     """Return the name under which the store remembers the nodes that can't plan a job."""
     return topic("unreadable", due.id, due.version)
 
 
 def _can_plan(job: Job, now_us: int) -> bool:
+    """Return whether a trial plan of a job's next slot succeeds on this node."""
     if not is_readable(job):
         return False
     cursor_us = job.next_slot_us or now_us

@@ -1,4 +1,7 @@
-"""Makes sure that this node has every run that the database shows as active on it."""
+"""Makes sure that this node has every run that the database shows as active on it.
+
+Every scheduler and worker runs this service. ``lost_claims.py`` does the comparison.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +32,6 @@ class Reconciler(Service):
             # Drops a waiting retry if the database has gone back to an earlier attempt.
             await claims.verify()
             async with self._run_loop.deciding:  # a claim whose reply is pending isn't lost
-                await claims.find_lost(is_routine=True)
+                await claims.lost.find(is_routine=True)
         self._is_first = False
         return self.period_s

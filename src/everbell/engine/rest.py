@@ -90,13 +90,20 @@ class Rest(Service):
         if self._writes is None or not self._is_idle():
             return AWAKE_S
         self._is_over = False
-        mark = await self._writes.mark()  # first: a write during the reads ends the rest
+        # The mark stands for all writes so far. Take it first, so that a write during the following
+        # reads ends the rest.
+        mark = await self._writes.mark()
         until_us = await self._next_work_us() - EARLY_US
         if until_us <= self.clock.now_us():
             return AWAKE_S
-        written = asyncio.ensure_future(self._writes.wait(mark))
+        await self._rest(until_us, asyncio.ensure_future(self._writes.wait(mark)))
+        return AWAKE_S
+
+    async def _rest(self, until_us: int, written: asyncio.Future[None]) -> None:
+        """Pause the polls until a time, a write to the database, or another interruption."""
         written.add_done_callback(lambda _: self.interrupt())
-        self._ended = ended = asyncio.Event()
+        ended = asyncio.Event()
+        self._ended = ended
         for service in self._polling:
             service.pause_polls()
         try:
@@ -113,7 +120,6 @@ class Rest(Service):
             error = None if written.cancelled() else written.exception()
         if error is not None:
             raise error
-        return AWAKE_S
 
     def _is_idle(self) -> bool:
         # ``difference`` describes how the machine's clock differs from the node's time; "" = none.
@@ -129,9 +135,11 @@ class Rest(Service):
         if due_us is not None and due_us - EARLY_US <= now_us:
             return 0
         self.on_nodes_seen(await store.current_nodes())
-        if await store.list_runs(RunFilter(states=ACTIVE), 1) or await store.waiting_runs(
-            now_us, 1
-        ):
+        if await store.list_runs(RunFilter(states=ACTIVE), 1):
             return 0
-        ends_us = [hold.until_us for hold in await store.list_holds()]
-        return min(at_us for at_us in (due_us, *ends_us, now_us + LONGEST_US) if at_us is not None)
+        if await store.waiting_runs(now_us, 1):  # runs that wait for the jobs in their ``needs``
+            return 0
+        times_us = [hold.until_us for hold in await store.list_holds() if hold.until_us is not None]
+        if due_us is not None:
+            times_us.append(due_us)
+        return min([now_us + LONGEST_US, *times_us])

@@ -1,7 +1,7 @@
 """The life of a run on a node, from its slot to its stored result. Read it from top to bottom.
 
 1. Due: read the jobs whose next slot comes soon. ``due_jobs.py`` does that, also in a burst.
-2. Plan: the domain's rules decide what happens to each slot.
+2. Plan: the domain's rules decide what happens to each slot. ``slot_planner.py`` applies them.
 3. Claim: store the decisions. The slots that this node has won are its runs. It also claims queued
    runs (manual, chained, or taken over).
 4. Wait until the run is due. One timer serves all runs.
@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from functools import partial
@@ -34,16 +33,14 @@ from everbell.domain.errors import StoreUnknownOutcome
 from everbell.domain.job import US, Job, Record
 from everbell.domain.ledger.decision import Decision, DueJob
 from everbell.domain.ledger.marks import LATE_US
-from everbell.domain.ledger.pauses import BLOCKED_S, pause_s
-from everbell.domain.ledger.planner import PLANNING_ERRORS, Plan, plan
-from everbell.domain.machines.machines import matches
+from everbell.domain.ledger.pauses import pause_s
+from everbell.domain.ledger.planner import Plan
 from everbell.domain.pipelines.needs import NEEDS
 from everbell.domain.run import NewRun, Outcome, Run, RunKey, Settlement
-from everbell.domain.runs.waiting import Wait
 from everbell.engine.admission import new_admission
 from everbell.engine.attempt import AttemptRunner
 from everbell.engine.blocked_lanes import BlockedLanes
-from everbell.engine.catalog import Catalog, Entry
+from everbell.engine.catalog import Catalog
 from everbell.engine.claims import Claims
 from everbell.engine.decided_jobs import DecidedJobs
 from everbell.engine.dependencies import NodeDependencies, RunEvents, planner_options
@@ -62,6 +59,7 @@ from everbell.engine.peer_notifier import PeerNotifier
 from everbell.engine.quarantine import Quarantine
 from everbell.engine.queued_runs import QueuedRuns
 from everbell.engine.service import Service, until_available
+from everbell.engine.slot_planner import SlotPlanner
 from everbell.engine.successors import Successors
 from everbell.ports.clock import Clock
 from everbell.ports.observer import LOG_SUBJECT
@@ -69,8 +67,6 @@ from everbell.ports.store import Finish, Finished, Share
 
 log = logging.getLogger(__name__)
 
-SLOTS_PER_PASS = 20_000
-"""How many slots to decide before other services get their turn; an outage leaves many."""
 ONLY_BOUND = Share(shards=(), behind_us=1 << 60)
 """A share without shards. Only the jobs that are bound to machines are in every share."""
 
@@ -136,7 +132,8 @@ class RunLoop(Service):
         )
         self._labels = labels if self.is_worker else None
         self.decided = DecidedJobs(settings.node.roles, labels, self.wake)
-        self._planning = planner_options(settings, clock.now_us())
+        planning = planner_options(settings, clock.now_us())
+        self._look_ahead_us = planning.look_ahead_us
         self._batch_size = settings.engine.batch_size
         self._poll_s = settings.engine.poll
         self._due_jobs = DueJobReader(
@@ -145,7 +142,7 @@ class RunLoop(Service):
             catalog=self.catalog,
             loads=self.loads,
             finisher=self.finisher,
-            look_ahead_us=self._planning.look_ahead_us,
+            look_ahead_us=self._look_ahead_us,
         )
         self.admission = new_admission(
             settings,
@@ -158,6 +155,16 @@ class RunLoop(Service):
             on_due=self._on_due,
             on_unverified=events.on_unverified,
             on_room=self._on_room,
+        )
+        self._planner = SlotPlanner(
+            planning,
+            catalog=self.catalog,
+            inflight=self.inflight,
+            finisher=self.finisher,
+            quarantine=self.quarantine,
+            decided=self.decided,
+            events=events,
+            labels=self._labels,
         )
         self.blocked_lanes = BlockedLanes(clock, store, self.inflight, events.overload)
         self._queued = QueuedRuns(store, settings, self.catalog, self.inflight, self._labels)
@@ -190,8 +197,6 @@ class RunLoop(Service):
         self._mode = Mode.STARTING if self.is_worker else Mode.WORKING
         self._has_overdue = False
         """Whether due work was left after the last pass. A run that ends may make room for it."""
-        self._plan_singly: set[int] = set()
-        """Jobs whose slots can't be stored as one range, because some of them have runs."""
         self._begun_us = 0
         """When the current pass began."""
 
@@ -220,7 +225,7 @@ class RunLoop(Service):
         try:
             return await self._pass()
         except StoreUnknownOutcome:
-            self.claims.expect_lost()
+            self.claims.lost.expect()
             raise
 
     async def _pass(self) -> float:
@@ -230,8 +235,8 @@ class RunLoop(Service):
         node_id = self.node_id
         if not (may_claim or (self.is_worker and self._events.may_claim_alerts())):
             return self._poll_s
-        if self.claims.is_search_due():
-            await self.claims.find_lost()
+        if self.claims.lost.is_search_due():
+            await self.claims.lost.find()
         if not may_claim:
             return await self._overloaded_pass(node_id)
         if self._mode is Mode.IDLE and not self._queued.is_requested:
@@ -324,7 +329,7 @@ class RunLoop(Service):
         """Return jobs whose next slot comes soon, those of this node's share first."""
         until_us = self.clock.now_us()
         if self._claims_ahead():
-            until_us += self._planning.look_ahead_us
+            until_us += self._look_ahead_us
         share = self._decided_share()
         return await self._due_jobs.read(until_us, self._batch_size, share, self.decided.labels)
 
@@ -332,61 +337,8 @@ class RunLoop(Service):
 
     def _plan_jobs(self, due: list[DueJob], free: int) -> list[tuple[DueJob, Plan]]:
         now_us = self.clock.now_us()
-        outdated = self.finisher.outdated(due)
-        self.claims.planned_us = now_us
-        plans: list[tuple[DueJob, Plan]] = []
-        slots_left = SLOTS_PER_PASS
-        waiting = Counter(run.key.job_id for run in self.inflight.select("ready"))
-        for job in due:
-            if slots_left <= 0:
-                break
-            if job.id in waiting:
-                job = replace(job, waiting=waiting[job.id])  # noqa: PLW2901
-            job_plan = self._plan(job, now_us, is_full=free <= 0)
-            if (job.id in outdated or self._events.is_recovering()) and job_plan.skips_or_replaces:
-                job_plan = Plan(None, wait_until_us=now_us + int(BLOCKED_S * US))
-            plans.append((job, job_plan))
-            if (decision := job_plan.decision) is not None:
-                free -= len(decision.claims)
-                slots_left -= len(decision.claims) + sum(mark.count for mark in decision.marks)
-        return plans
-
-    def _plan(self, job: DueJob, now_us: int, *, is_full: bool) -> Plan:
-        """Plan a job's slots. If that fails, leave the job to other nodes."""
-        entry = self.catalog.get(job.id, job.version)
-        if entry is None:
-            return Plan(None)
-        if entry.problem:
-            self.quarantine.leave_to_others(job, entry)
-            return Plan(None)
-        try:
-            options = self._planning
-            if not self._claims_ahead():
-                options = replace(options, look_ahead_us=0)
-            if (wait := self._why_not_here(entry, is_full=is_full)) is not None:
-                options = replace(options, waits=wait)
-            if taken_since_us := self.decided.since_us(entry.job.definition.run_on):
-                options = options.up_from(taken_since_us)
-            if job.id in self._plan_singly:
-                self._plan_singly.discard(job.id)
-                options = replace(options, ranges=False)
-            return plan(job, entry.job.definition, entry.schedule, now_us, options)
-        except PLANNING_ERRORS as error:
-            log.exception("job %s can't be planned", job.id, extra={"job_id": job.id})
-            entry = self.catalog.reject(entry, f"can't be planned: {error}")
-            self.quarantine.leave_to_others(job, entry)
-            return Plan(None)
-
-    def _why_not_here(self, entry: Entry, *, is_full: bool) -> Wait | None:
-        """Return why this node leaves a job's slots in the queue; None = nothing prevents them."""
-        run_on = entry.job.definition.run_on
-        if run_on and not matches(run_on, self._labels or ()):
-            return Wait.MACHINE
-        if entry.job.id in self.catalog.foreign:
-            return Wait.FUNCTION
-        if (wait := self.inflight.ready.why_crowded(entry.lane)) is not None:
-            return wait
-        return Wait.NODE_QUEUE if is_full and self.is_worker else None
+        self.claims.lost.planned_us = now_us
+        return self._planner.plan_jobs(due, now_us, free=free, claims_ahead=self._claims_ahead())
 
     # 3. Claim --------------------------------------------------------------------------------
 
@@ -404,8 +356,7 @@ class RunLoop(Service):
             if answer.outcome == "done":
                 stored.append(decision)
             elif answer.outcome == "overlaps":
-                # Some slots in this range have runs already: decide them one by one.
-                self._plan_singly.add(decision.job_id)
+                self._planner.avoid_ranges(decision.job_id)
                 has_overlaps = True
         self.loads.decided(stored)
         self.needs.on_decided(stored)
@@ -433,7 +384,7 @@ class RunLoop(Service):
             try:
                 runs = await self._queued.take_offered(node_id, self.clock.now_us(), keys)
             except StoreUnknownOutcome:
-                self.claims.expect_lost()
+                self.claims.lost.expect()
                 self.wake()
                 raise
             self._accept(node_id, runs)
@@ -621,7 +572,7 @@ class RunLoop(Service):
     async def _pause(self, progress: Progress) -> float:
         """Return the seconds until more can be decided, and choose the mode of the next pass."""
         now_us = self.clock.now_us()
-        ahead_us = self._planning.look_ahead_us
+        ahead_us = self._look_ahead_us
         next_poll_us = now_us + ahead_us + int(self._poll_s * US)
         next_us = await self.next_due_us(next_poll_us)
         self._has_overdue = next_us is not None and next_us <= now_us

@@ -1,11 +1,15 @@
-"""Base class of a node's background services; and reads that wait for the database."""
+"""The base class of a node's background loops, which are called *services*.
+
+A service does a step, pauses, and repeats. Another part of the node can *wake* it, which ends the
+pause. ``until_available`` gives a single run the same patience with an unavailable database.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import ParamSpec, TypeVar
+from typing import NamedTuple, ParamSpec, TypeVar
 
 from everbell.domain.errors import StoreConflict, StoreError, StoreUnavailable, StoreUnknownOutcome
 from everbell.domain.run import Run
@@ -15,15 +19,17 @@ log = logging.getLogger(__name__)
 
 P = ParamSpec("P")
 T = TypeVar("T")
-RETRY_MAX_S = 1.0
 IDLE_S = 3600.0
 """The pause of a service that only works when it is woken."""
-LOGGED = 8
-"""How many failures in a row are logged; after these, every 30th is."""
-
-
+RETRY_MIN_S = 0.05
+RETRY_MAX_S = 1.0
+"""The pause after a step that couldn't use the database doubles between these limits."""
+LOGGED_FAILURES = 8
+LOG_EVERY = 30
+"""The first failures in a row are all logged; after these, only one in this many is."""
 READ_PAUSE_S = 0.1
 READ_PAUSE_MAX_S = 5.0
+"""The pause of ``until_available`` doubles between these limits."""
 
 
 def until_available(
@@ -68,12 +74,20 @@ class Wakeup:
             await self._clock.sleep(0)
         elif not self._is_set:
             loop = asyncio.get_running_loop()
-            self._waiter, timer = loop.create_future(), loop.call_later(seconds, self.set)
+            self._waiter = loop.create_future()
+            timer = loop.call_later(seconds, self.set)
             try:
                 await self._waiter
             finally:
                 timer.cancel()
         self._is_set = False
+
+
+class DatabaseOutage(NamedTuple):
+    """Since when (monotonic) the steps of a service fail for the database, and the latest error."""
+
+    since_s: float
+    error: StoreError
 
 
 class Service:
@@ -93,8 +107,8 @@ class Service:
         self.clock = clock
         self.wakeup = Wakeup(clock)
         self.healthy = True
-        # While steps fail for the database: since when (monotonic, s), and the latest error.
-        self.outage: tuple[float, StoreError] | None = None
+        self.outage: DatabaseOutage | None = None
+        # ``pause_polls`` sets the first. The second is set when the last step has been done.
         self._must_pause = False
         self.is_paused = False
         self._task: asyncio.Task[None] | None = None
@@ -115,7 +129,9 @@ class Service:
         try:
             await task
         except asyncio.CancelledError:
-            if (current := asyncio.current_task()) is not None and current.cancelling():
+            # That is the expected end of the task, unless the caller itself is being cancelled.
+            caller = asyncio.current_task()
+            if caller is not None and caller.cancelling():
                 raise
 
     def wake(self) -> None:
@@ -132,7 +148,8 @@ class Service:
 
     def resume_polls(self) -> None:
         """Make the next step run now, and the later ones at their usual times."""
-        self._must_pause = self.is_paused = False
+        self._must_pause = False
+        self.is_paused = False
         self.wake()
 
     async def step(self) -> float:
@@ -140,23 +157,25 @@ class Service:
         raise NotImplementedError
 
     async def _run(self, on_failure: Callable[[str, BaseException], None]) -> None:
-        retry_pause_s = 0.05
+        retry_pause_s = RETRY_MIN_S
         failures = 0
         while True:
             try:
                 is_last_before_pause = self._must_pause
                 delay_s = await self.step()
                 self.is_paused = is_last_before_pause and self._must_pause and delay_s > 0
-                delay_s = IDLE_S if self.is_paused else delay_s
-                retry_pause_s = 0.05
+                if self.is_paused:
+                    delay_s = IDLE_S
+                retry_pause_s = RETRY_MIN_S
                 failures = 0
                 self.healthy = True
                 self.outage = None
             except (StoreUnavailable, StoreConflict, StoreUnknownOutcome) as error:
                 self.healthy = False
-                self.outage = (self.outage[0] if self.outage else self.clock.monotonic(), error)
+                since_s = self.outage.since_s if self.outage else self.clock.monotonic()
+                self.outage = DatabaseOutage(since_s, error)
                 failures += 1
-                if failures <= LOGGED or failures % 30 == 0:
+                if failures <= LOGGED_FAILURES or failures % LOG_EVERY == 0:
                     text = "%s: database unavailable, retrying in %.2f s: %s"
                     log.warning(text, self.name, retry_pause_s, error)
                 delay_s = retry_pause_s

@@ -163,7 +163,7 @@ def test_a_running_run_that_its_node_has_forgotten_is_lost_and_not_repeated(stop
             await small.cluster.stop(life, 5)
             small.boot()
         else:
-            life.engine.run_loop.claims.expect_lost()
+            life.engine.run_loop.claims.lost.expect()
         [row] = await small.ended(job, seconds=15)
         assert row.state == "lost"
         assert len(small.calls) == 1

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from everbell.domain.errors import NotFoundError, StoreUnknownOutcome
 from everbell.domain.job import US, Retry
 from everbell.domain.run import RunKey
-from everbell.engine.claims import SEARCH_PAUSES_S
+from everbell.engine.lost_claims import SEARCH_PAUSES_S
 from everbell.ports.observer import Change
 from everbell.ports.store import Decided
 from everbell.shapes.job import Draft
@@ -55,7 +55,7 @@ def test_a_claim_that_ended_while_claims_were_listed_is_not_started_again():
         bench = Bench(ClaimStore(make_job()), FakeExecutor(lasts_s=1))
         bench.store.claims = [make_run()]
         bench.start([make_run()])
-        await bench.claims.find_lost()
+        await bench.claims.lost.find()
         await passes(10)
         return bench.executor.started
 
@@ -70,7 +70,7 @@ def test_a_claim_whose_acknowledgement_was_lost_is_started_also_beside_an_open_e
         bench.start([make_run()])
         await passes(2)
         assert bench.finisher.unstored_jobs() == {1}
-        await bench.claims.find_lost()
+        await bench.claims.lost.find()
         await passes(10)
         return [run.key.slot_us for run in bench.executor.started]
 
@@ -216,9 +216,9 @@ def test_decisions_that_may_still_be_committed_are_checked_for_a_clock_that_was_
         bench, times = Bench(ClaimStore(make_job()), FakeExecutor()), []
         bench.on_stored_time = times.append
         bench.run_loop._plan_jobs([], 1)
-        bench.claims.expect_lost()
+        bench.claims.lost.expect()
         for _ in range(len(SEARCH_PAUSES_S) + 2):
-            await bench.claims.find_lost()
+            await bench.claims.lost.find()
         return times
 
     assert virtually(story()) == [BASE_US] * (len(SEARCH_PAUSES_S) + 1) + [0]
@@ -247,7 +247,7 @@ def test_claims_that_are_being_handed_back_are_not_adopted():
         bench.store.claims = [make_run(slot_us=BASE_US + US)]
         bench.start([make_run(slot_us=BASE_US + US)])
         bench.inflight.drop([RunKey(BASE_US + US, 1)], "returning")
-        await bench.claims.find_lost()
+        await bench.claims.lost.find()
         await passes(10)
         return bench.executor.started
 
@@ -258,7 +258,7 @@ def test_claims_listed_or_won_under_a_dead_name_are_dropped():
     async def story():
         bench = Bench(ClaimStore(make_job()), FakeExecutor())
         bench.store.claims = [make_run()]
-        search = asyncio.get_running_loop().create_task(bench.claims.find_lost())
+        search = asyncio.get_running_loop().create_task(bench.claims.lost.find())
         await passes(1)
         bench.node_id = "n2"
         await search

@@ -138,7 +138,7 @@ def test_a_claim_by_a_wrong_clock_is_corrected_if_it_is_found_only_after_the_cor
         engine, later_us = small.cluster.lives[0].engine, job.next_slot_us + 3600 * US
         wrong = decision(job, claims=(claim(later_us),), next_us=later_us + 10 * US)
         await small.services.store.decide(engine.node_id, [wrong], later_us)
-        engine.run_loop.claims.expect_lost()
+        engine.run_loop.claims.lost.expect()
         await passes(25)
         return await small.rows(job)
 

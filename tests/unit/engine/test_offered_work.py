@@ -141,7 +141,7 @@ def test_a_claim_in_progress_is_not_treated_as_lost():
         offered = bench.run_loop.claim_offered([make_run().key])
         claim = asyncio.get_running_loop().create_task(offered)
         await passes(0.1)
-        await bench.claims.find_lost()
+        await bench.claims.lost.find()
         await claim
         await passes(5)
         return len(bench.executor.started)

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.job import Retry
-from everbell.engine import claims
+from everbell.engine import lost_claims
 from support.engine_bench import passes
 from support.small_cluster import DONE, FAILED, story
 
@@ -50,7 +50,7 @@ def test_a_run_is_recovered_while_its_node_waits_for_an_attempt_that_the_databas
 
 
 def test_the_oldest_run_of_a_busy_node_is_found_and_the_others_are_left_alone(monkeypatch):
-    monkeypatch.setattr(claims, "LISTED_MAX", 2)
+    monkeypatch.setattr(lost_claims, "LISTED_MAX", 2)
 
     async def tell(small):
         job = await small.job("a", overlap="allow")
