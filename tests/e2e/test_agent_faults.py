@@ -109,28 +109,6 @@ def test_an_outage_of_the_proxy_costs_no_work(stack, tmp_path):
     assert {(it["attempt"], it["output_bytes"]) for it in node.runs()} == {(1, len("done\n"))}
 
 
-def test_beside_a_node_of_an_older_release_runs_are_recovered_as_it_does(stack, tmp_path):
-    old = stack(ReleasedNode(WITH_AGENTS, tmp_path / "nodes"))
-    with (old.directory / "everbell.toml").open("a") as settings:
-        settings.write(SHORT_LEASE)
-    old.start()
-    new = stack(old.sibling())
-    new.start()
-    nginx = stack(Nginx(tmp_path / "nginx", [old, as_admin(new)]))
-    agent = stack(AgentProcess(new, tmp_path / "web1", f"https://localhost:{nginx.port}", nginx.ca))
-    start_commands(new, agent.start(), tmp_path)
-    nginx.close()
-    until(lambda: len(new.runs("&state=lost")) == 2, 40, "the older node gives the agent up")
-    nginx.start()
-    starts = tmp_path / "starts"
-    until(lambda: len(starts.read_text().split()) == 6, 30, "the other two are repeated")
-    for length in ("short", "long"):
-        (tmp_path / length).touch()
-    done = until(lambda: (it := new.runs("&state=succeeded"))[1:] and it, 30, "and succeed")
-    assert {(it["job"][-13:], it["attempt"]) for it in done} == {("at_least_once", 2)}
-    assert "Traceback" not in old.log() + agent.log()
-
-
 @pytest.mark.parametrize("release", [None, WITH_AGENTS], ids=str)
 def test_all_output_gets_through_a_proxy_that_refuses_large_requests(stack, tmp_path, release):
     directory = tmp_path / "node"

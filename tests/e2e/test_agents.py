@@ -12,7 +12,7 @@ from everbell.domain.agents.agents import Token
 from support import program
 from support.agents import AgentProcess, as_admin
 from support.nodes import STEADY_NODE, NodeProcess, until
-from support.releases import RELEASES, ReleasedNode
+from support.releases import PREVIOUS, ReleasedNode
 from support.rqlite_cluster import RqliteCluster
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.xdist_group("agents")]
@@ -181,14 +181,12 @@ def test_agents_work_with_rqlite(request, tmp_path):
 def test_a_node_of_the_last_release_keeps_working_beside_agents(postgres_server, tmp_path):
     url = postgres_server.url(postgres_server.new_database())
     with ExitStack() as stack:
-        old = stack.enter_context(closing(ReleasedNode(RELEASES[1], tmp_path / "cluster", url)))
+        old = stack.enter_context(closing(ReleasedNode(PREVIOUS, tmp_path / "cluster", url)))
         old.start()
         new = stack.enter_context(closing(old.sibling()))
         new.start()
         agent = AgentProcess(new, tmp_path / "db1", labels=["role=db"])
         stack.enter_context(closing(agent.start()))
-        project = new.make("/projects", {"name": "shop"})["id"]
-        assert new.call("POST", "/agents", {"name": "x", "project": project})[0] == 409
         runs_on_each_agent(old, "db1")
         # The older node lists the agent, and gives its credential no rights.
         nodes = {it["name"]: it for it in old.call("GET", "/nodes")[1]["data"]}
@@ -199,7 +197,7 @@ def test_a_node_of_the_last_release_keeps_working_beside_agents(postgres_server,
             old.port,
             {"x-api-key": own["key"], "x-secret-key": own["secret"]},
         )
-        assert thief.call("GET", "/jobs")[0] == 403
+        assert thief.call("GET", "/jobs")[0] == 401
         # It still runs its own jobs, and a chain from the agent reaches it.
         new.make(f"/nodes/{os.uname().nodename}:{new.port}/drain", {})
         job(old, "local", "true", "")

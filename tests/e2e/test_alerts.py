@@ -15,7 +15,7 @@ import pytest
 from support import program
 from support.inbox import CONFIG, MailServer
 from support.nodes import FAST_NODE, NodeProcess, until
-from support.releases import RELEASES, ReleasedNode
+from support.releases import PREVIOUS, ReleasedNode
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -203,7 +203,7 @@ def test_nodes_of_two_releases_report_each_failure_and_recovery_once(
     server: MailServer, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     server.start()
-    old = ReleasedNode(RELEASES[2], tmp_path / "cluster")
+    old = ReleasedNode(PREVIOUS, tmp_path / "cluster")
     with (old.directory / "everbell.toml").open("a") as file:
         file.write(CONFIG.replace("MAIL", str(server.port)).format())
     new, flag = old.sibling(), tmp_path / "works"

@@ -7,7 +7,7 @@ import pytest
 
 from support.agents import AgentProcess, as_admin
 from support.nodes import STEADY_NODE, NodeProcess, until
-from support.releases import RELEASES, ReleasedNode
+from support.releases import PREVIOUS, ReleasedNode
 from support.rqlite_cluster import RqliteCluster
 
 pytestmark = pytest.mark.timeout(240)
@@ -100,21 +100,8 @@ def test_an_agent_gets_no_run_whose_needs_failed_until_they_are_repaired(tmp_pat
         assert [name for name, _ in lines(log)] == ["stock", "report"]
 
 
-def test_needs_are_refused_while_a_node_of_the_last_release_is_alive(tmp_path):
-    with closing(ReleasedNode(RELEASES[1], tmp_path / "cluster")) as old:
-        old.start()
-        with closing(old.sibling()) as new:
-            new.start()
-            job = step(tmp_path / "log", "report", ["stock"])
-            status, refusal = new.call("POST", "/jobs", job)
-            assert status == 409
-            assert "the field `needs` can't be used yet" in refusal["detail"]
-            old.stop()
-            new.make("/jobs", job)
-
-
-def test_a_node_of_1_0_follows_a_wait_that_a_new_node_has_moved(tmp_path):
-    with closing(ReleasedNode(RELEASES[2], tmp_path / "cluster")) as old:
+def test_a_node_of_the_previous_release_follows_a_wait_that_a_new_node_has_moved(tmp_path):
+    with closing(ReleasedNode(PREVIOUS, tmp_path / "cluster")) as old:
         old.start()
         with closing(old.sibling()) as new:
             new.start()

@@ -23,6 +23,7 @@ from support import real_cron, untidy_machine
 from support.booted_machine import CHECKOUT, PROGRAM, PYTHON, SUPPORT, Machine, booted
 from support.effort import EFFORT
 from support.nodes import NodeProcess, until
+from support.releases import RELEASES, checkout
 from support.restarts import Gate, output_of
 
 pytestmark = [pytest.mark.timeout(480), pytest.mark.xdist_group("systemd")]
@@ -402,6 +403,51 @@ def test_the_unit_of_1_0_is_replaced_after_a_warning(machine, node, gate, has_sa
         machine.run("systemctl", "is-active", "everbell-tmp", check=False) == "active\n"
     ) == has_sandbox
     assert "nothing to change" in as_root(machine, "service install")
+
+
+@pytest.mark.usefixtures("gate")
+def test_after_a_restart_the_service_waits_for_a_node_of_1_2(machine: Machine) -> None:
+    # Version 1.2 gets a program and a database of its own.
+    shutil.copytree(checkout(RELEASES[4]) / "src", machine.root / "opt/earlier/src")
+    earlier = "/opt/earlier/everbell"
+    python = PYTHON.replace("/opt/checkout/src", "/opt/earlier/src")
+    machine.file(earlier, f'#!/bin/sh\n{python} -m everbell "$@"\n', 0o755)
+    config = machine.root / HOME.lstrip("/") / "everbell.toml"
+    usual = {path: path.read_text() for path in (config, config.with_name(".everbell"))}
+    config.write_text('[database]\nurl = "sqlite:///earlier.db"\n')
+
+    def restart_with(program: str) -> None:
+        # Without `drop_in`, whose other lines would replace the unit's rules for restarts.
+        lines = f"[Service]\nExecStart=\nExecStart={program} start\n"
+        machine.file(f"{UNIT}.d/test.conf", lines)
+        machine.run("systemctl", "daemon-reload")
+        machine.run("systemctl", "restart", "everbell", check=False)
+
+    def as_earlier(words: str) -> str:
+        return machine.run("su", "everbell", "-s", "/bin/sh", "-c", f"cd {HOME}; {earlier} {words}")
+
+    def refusals() -> int:
+        return journal(machine).count("can't be upgraded while it is used by node")
+
+    try:
+        as_earlier("init --new")
+        restart_with(earlier)
+        as_earlier("job create backup -- sh -c 'until [ -e /srv/gates/backup ]; do sleep 1; done'")
+        as_earlier("job run backup")
+        until(lambda: "backup" in as_earlier("run list --state running"), 20, "the job runs")
+        shown = as_root(machine, "service install -y || true")
+        assert "stop every node that is older than 1.3" in shown
+
+        restart_with(PROGRAM)
+        # By default, systemd gives up on the sixth start within ten seconds.
+        until(lambda: refusals() > 6, 60, "systemd keeps trying")
+        (machine.root / "srv/gates/backup").touch()
+        until(lambda: state(machine)[0] == "active", 60, "the new node has started")
+        assert "backup" in as_root(machine, "run list --state succeeded")
+    finally:
+        machine.run("systemctl", "stop", "everbell")
+        for path, text in usual.items():
+            path.write_text(text)
 
 
 def test_an_agent_is_installed_with_one_command(machine: Machine, node: NodeProcess) -> None:

@@ -9,6 +9,8 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
+import tomllib
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -42,6 +44,8 @@ RELEASES = (
     Release("ccf67b6216315df80dcb63829c2f01ca2232682a", format=4),
 )
 """Oldest first. Add a line for each new release; never change or remove one."""
+PREVIOUS = RELEASES[-1]
+"""The only release whose nodes may run beside this version."""
 
 
 @cache
@@ -113,3 +117,11 @@ class ReleasedNode(NodeProcess):
                 start_new_session=True,
             )  # fmt: skip
         until(self.ready, 20, "the node of the release is ready")
+
+    def kill_before_upgrade(self) -> None:
+        """Kill the node, and wait for the end of its lease if the upgrade would refuse it."""
+        self.kill()
+        if self.release != PREVIOUS:
+            settings = tomllib.loads((self.directory / "everbell.toml").read_text())
+            # On SQLite and rqlite, the upgrade reads the clock in whole seconds.
+            time.sleep(settings["node"]["lease"] + 1)

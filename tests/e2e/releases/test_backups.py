@@ -55,11 +55,9 @@ def test_no_answer_of_any_release_stays_plain(url, tmp_path, request):
 
     plant(old, "old")
     assert revealed() == {"old"}
+    assert old.stop() == 0
     plant(node, "new")
-    assert create(old, "old") == create(node, "old") == jobs["old"]
-    assert revealed() == ({"old"} if url.startswith("postgres") else set())
-    assert (old.stop(), node.stop()) == (0, 0)
-    node.start()
+    assert create(node, "old") == jobs["old"]
     until(lambda: not revealed(), 20, "the old answer is encrypted")
     assert node.stop() == 0
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""An administrator upgrades PostgreSQL beside a released node, and goes back as the guide says."""
+"""An administrator upgrades the PostgreSQL database of a release, and goes back as the guide says."""
 
 import json
 import re
@@ -14,7 +14,7 @@ import pytest
 from support.effort import EFFORT
 from support.nodes import until
 from support.postgres_server import programs
-from support.releases import RELEASES, ROOT, ReleasedNode
+from support.releases import PREVIOUS, RELEASES, ROOT, ReleasedNode
 
 pytestmark = [pytest.mark.server, pytest.mark.timeout(300)]
 VERSIONS = {"1.3": RELEASES[5], "1.2": RELEASES[4]}
@@ -89,7 +89,8 @@ def test_an_administrators_upgrade_and_the_way_back(
     monkeypatch.setenv("EVERBELL_CALLBACKS_ALLOW", "127.0.0.1")
     calls, dump = receiver.calls, str(tmp_path / "dump")
     url = postgres_server.url(first, owner)
-    with closing(ReleasedNode(VERSIONS[version], tmp_path / "node", url)) as old:
+    old = ReleasedNode(VERSIONS[version], tmp_path / "node", url)
+    with closing(old), closing(old.sibling()) as new:
         old.start()
         for name, fields in {"tick": {"schedule": "@every 1s"}, "pay": {}}.items():
             action = {"kind": "http", "url": f"http://127.0.0.1:{receiver.server_port}/{name}"}
@@ -100,13 +101,19 @@ def test_an_administrators_upgrade_and_the_way_back(
         await_ticks(calls)
         run_tool(["pg_dump", "--format=custom", "--file", dump, url])
 
+        # A node of 1.3 keeps running. An older one must stop first, and a new node replaces it.
+        must_stop = old.release != PREVIOUS
+        if must_stop:
+            assert old.stop() == 0
         with monkeypatch.context() as administrator:
             administrator.setenv("EVERBELL_DATABASE_URL", postgres_server.url(first))
-            old.sibling().cli("init")
-        old.sibling().cli("hold", "release", str(hold["id"]), "--missed", "skip")
+            new.cli("init")
+        if must_stop:
+            new.start()
+        new.cli("hold", "release", str(hold["id"]), "--missed", "skip")
         until(lambda: set(payments) <= {call.run_id for call in calls}, 20, "both are sent")
         await_ticks(calls)
-        assert old.stop() == 0
+        assert (new if must_stop else old).stop() == 0
         assert "permission denied" not in old.log()
 
         earlier = calls.copy()

@@ -1,4 +1,4 @@
-"""The second promise: what a release has stored opens whole, and its nodes run beside ours."""
+"""The second promise: stored data opens whole, and nodes of the previous release run beside ours."""
 
 import csv
 import io
@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from support.nodes import NodeProcess, until
-from support.releases import RELEASES, ReleasedNode, ask
+from support.releases import PREVIOUS, RELEASES, ReleasedNode, ask
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
@@ -150,7 +150,7 @@ def test_a_database_of_a_killed_node_opens_whole(release, database, url, tmp_pat
     old.start()
     fill(old, is_first)
     before, metrics = stored(old), metric_names(old)
-    old.kill()
+    old.kill_before_upgrade()
     new.start()
     assert_whole(before, new, is_first)
     assert metrics - metric_names(new) == set()
@@ -205,11 +205,9 @@ DEFINED = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    ("release", "database"), [(it, "postgres") for it in RELEASES[2:]], ids=str
-)
-def test_a_node_of_a_release_runs_beside_this_one(release, database, url, tmp_path, nodes):
-    old = ReleasedNode(release, tmp_path / "cluster", url)
+@pytest.mark.parametrize("database", ["postgres"])
+def test_a_node_of_the_previous_release_runs_beside_this_one(database, url, tmp_path, nodes):
+    old = ReleasedNode(PREVIOUS, tmp_path / "cluster", url)
     new = old.sibling()
     nodes += [old, new]
     # The catch-up keeps a slot from being missed because the machine is busy.
@@ -234,19 +232,18 @@ def test_a_node_of_a_release_runs_beside_this_one(release, database, url, tmp_pa
         for name in (names[-1], "before"):
             assert editor.call("PATCH", f"/jobs/{name}", {"description": f"{number}"})[0] == 200
     known = {"kind": "command", "argv": ["echo", "${secret.!A}"], "umask": "027"}
-    later = {"name": "later", "action": TRUE, "leftovers": "stop"}
-    is_known = release.format >= 2
-    status, answer = new.call("POST", "/jobs", later)
-    is_refused = "runs an older version" in answer.get("detail", "")
-    assert (status, is_refused) == ((201, False) if is_known else (409, True))
-    judged = {"name": "judged", "action": TRUE, "expect": {"codes": [0, 24]}}
-    assert new.call("POST", "/jobs", judged)[0] == status
+    new.make("/jobs", {"name": "later", "action": TRUE, "leftovers": "stop"})
+    new.make("/jobs", {"name": "judged", "action": TRUE, "expect": {"codes": [0, 24]}})
+    alert = {"kind": "notify", "to": ["http://127.0.0.1:9/"], "tags": ["!noisy"]}
+    too_new = {"name": "too-new", "action": alert}
+    status, answer = new.call("POST", "/jobs", too_new)
+    assert (status, "runs an older version" in answer["detail"]) == (409, True)
     (tmp_path / "sync.timer").write_text("[Timer]\nOnCalendar=2100-01-01\n")
     (tmp_path / "sync.service").write_text("[Service]\nExecStart=true\nSuccessExitStatus=24\n")
     new.cli("import", "systemd", str(tmp_path / "sync.timer"), "--as-node")
-    assert ("expect" in get(new, "/jobs/sync")) == is_known
+    assert "expect" in get(old, "/jobs/sync")
     new.cli("alert", "create", "ops", "--to", "http://127.0.0.1:9/", "--job", "sync")
-    assert ("short" in get(new, "/jobs/ops")["action"]["on"]) == is_known
+    assert "short" in get(old, "/jobs/ops")["action"]["on"]
     new.make("/jobs", {"name": "known", "action": known, "schedule": "every day at 02:00"})
 
     # Each node alone runs every job.
@@ -256,7 +253,7 @@ def test_a_node_of_a_release_runs_beside_this_one(release, database, url, tmp_pa
         until(partial(runs_all, other), 20, f"node {other} runs every job")
         new.make(f"/nodes/{drained}/resume", {})
     assert old.stop() == 0
-    new.make("/jobs", later | {"name": "last"})
+    new.make("/jobs", too_new)
     assert [job["name"] for job in get(new, "/jobs") if job["quarantined"]] == []
     assert new.runs("&state=missed,skipped,failed,lost") == []
     assert get(new, "/verify")["unexplained"] == 0
@@ -291,20 +288,16 @@ def test_jobs_keep_their_treatment_of_daemons(release, database, url, tmp_path, 
     file = {"owner": "ops", "jobs": [{"name": "before", "action": action}]}
     old.start()
     old.make("/apply", file)
-    new.start()
-    old.make("/jobs", {"name": "meanwhile", "action": action})
+    old.make("/jobs", {"name": "newest", "action": action})
     assert old.stop() == 0
+    new.start()
     assert new.make("/apply", file)["unchanged"] == 1
     kept = [False, not release.format]
-    assert survivors(new, "before") == survivors(new, "meanwhile") == kept
-
-    def is_over(names=(f"after-{number}" for number in range(100))):
-        job = new.make("/jobs", {"name": next(names), "action": action})
-        return survivors(new, job["name"]) == [False, False]
-
-    until(is_over, 20, "new jobs get today's default")
+    assert survivors(new, "before") == survivors(new, "newest") == kept
+    new.make("/jobs", {"name": "after", "action": action})
+    assert survivors(new, "after") == [False, False]
     assert new.stop() == 0
     new.start()
-    assert survivors(new, "meanwhile") == kept
+    assert survivors(new, "newest") == kept
     assert new.call("PATCH", "/jobs/before", {"leftovers": "stop"})[0] == 200
     assert survivors(new, "before") == [False, False]
