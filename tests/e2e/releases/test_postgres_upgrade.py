@@ -1,4 +1,4 @@
-"""An administrator upgrades the PostgreSQL database of a release, and goes back as the guide says."""
+"""An administrator upgrades a release on PostgreSQL, and goes back as the guide says."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""The second promise: stored data opens whole, and nodes of the previous release run beside ours."""
+"""The second promise: stored data opens whole, and the previous release runs beside this one."""
 
 import csv
 import io
