@@ -1,7 +1,12 @@
 """Runs one attempt: prepares it, runs the check, calls the executor, settles the outcome.
 
-A *permit* is the room under the node's limits that one step of an attempt, its check or its action,
-has taken. A *sink* captures the output of the attempt.
+The run loop calls ``perform`` in the task of each attempt. An attempt has up to two *steps*: an
+optional *check*, which skips the run if it finds nothing to do, and the *action*. A *permit* is the
+room under the node's limits that one step has taken. A *sink* captures the output. To *settle* an
+outcome means to decide whether the run ends or gets another attempt.
+
+A run can be *dropped* from this node whenever its attempt waits, for example because its job was
+deleted. So the attempt checks that again after each wait.
 """
 
 from __future__ import annotations
@@ -18,7 +23,7 @@ from everbell.core.attempts.outcomes import (
     result_of,
     settle_attempt,
 )
-from everbell.core.attempts.preparation import Preparation, reads_database
+from everbell.core.attempts.preparation import Preparation, Prepared, reads_database
 from everbell.core.attempts.sequence import Worker, perform
 from everbell.core.secrets.redaction import RedactedSink
 from everbell.domain.attempts.settle import Defaults, stores_its_start
@@ -48,7 +53,7 @@ CHECK_AGAIN_S = 0.1
 
 
 class AttemptRunner:
-    """Runs attempts."""
+    """Runs the attempts of one node. The state of each is in its ``Attempt``."""
 
     def __init__(
         self,
@@ -99,9 +104,9 @@ class AttemptRunner:
                 return Outcome(state="cancelled")
         else:
             prepared = await self._preparation.prepare(run, job, project, has_secrets=False)
-        if prepared.unmet is not None:
+        if prepared.unmet is not None:  # the jobs in its ``needs`` haven't succeeded
             return prepared.unmet
-        if prepared.refusal is not None:
+        if prepared.refusal is not None:  # it can't be prepared, which counts as an attempt
             attempt.started_us = self._clock.now_us()
             return prepared.refusal
         # 2. From here on, secrets are hidden in the run's output and log lines.
@@ -117,10 +122,25 @@ class AttemptRunner:
             return None
         # Up to here, stopping the job stops the run. Don't wait between this and the executor.
         attempt.started_us = self._clock.now_us()
-        salts = self._catalog.salts.get(project.id)
-        secret, old_secret = signing_secrets(
-            self._secret_key, project.uuid, salts, attempt.started_us
+        work = self._request(attempt, job, project, prepared, attempt.started_us)
+        # 4. Its check and its action.
+        worker = Worker(
+            call=partial(self._call, attempt),
+            sink=attempt.sink,
+            redaction=attempt.redaction,
+            clock=self._clock,
+            cancel=attempt.cancel,
+            may_continue=partial(self.may_continue, attempt),
+            after_check=None if check is None else partial(self._after_check, attempt, job),
         )
+        return await perform(worker, work, check, job.definition.expect)
+
+    def _request(
+        self, attempt: Attempt, job: Job, project: Project, prepared: Prepared, started_us: int
+    ) -> AttemptRequest:
+        """Return what the executor receives, and begin the trace of the attempt."""
+        salts = self._catalog.salts.get(project.id)
+        secret, old_secret = signing_secrets(self._secret_key, project.uuid, salts, started_us)
         work = AttemptRequest(
             run=attempt.run,
             job_uuid=job.uuid,
@@ -143,21 +163,12 @@ class AttemptRunner:
             runs_once=job.definition.delivery == "at_most_once",
         )
         if self._tracer is not None:
-            attempt.trace = self._tracer.begin(attempt.run, job, project, attempt.started_us)
+            attempt.trace = self._tracer.begin(attempt.run, job, project, started_us)
             work = replace(work, traceparent=attempt.trace.traceparent)
-        # 4. Its check and its action.
-        worker = Worker(
-            call=partial(self._call, attempt),
-            sink=attempt.sink,
-            redaction=attempt.redaction,
-            clock=self._clock,
-            cancel=attempt.cancel,
-            may_continue=partial(self.may_continue, attempt),
-            after_check=None if check is None else partial(self._after_check, attempt, job),
-        )
-        return await perform(worker, work, check, job.definition.expect)
+        return work
 
     async def _wait_for_turn(self) -> None:
+        """Continue in a later turn of the event loop; see ``RESUMED_MAX``."""
         async with self._turns:
             await self._clock.sleep(0)
 
@@ -242,6 +253,8 @@ class AttemptRunner:
         try:
             outcome = await executor.run(work, attempt.cancel, sink)
         except asyncio.CancelledError:
+            # If only ``stop_overrun`` has cancelled the task, that is a timeout. ``uncancel``
+            # returns how many other requests to cancel it are left.
             task = asyncio.current_task()
             if not attempt.is_overrun or task is None or task.uncancel():
                 raise
@@ -262,7 +275,9 @@ class AttemptRunner:
         self, attempt: Attempt, outcome: Outcome, job: Job | None, now_us: int
     ) -> Settlement:
         """Decide whether the run ends with this outcome, or gets another attempt."""
-        stopped = (attempt.stop_reason or "cancelled") if attempt.cancel.is_set() else ""
+        stopped = ""
+        if attempt.cancel.is_set():
+            stopped = attempt.stop_reason or "cancelled"
         return settle_attempt(attempt.run, outcome, job, self._defaults, now_us, stopped=stopped)
 
     def result(

@@ -1,4 +1,12 @@
-"""A cache of job definitions, so that runs start without reading the database."""
+"""A cache of job definitions, so that runs start without reading the database.
+
+All services of a node share one ``Catalog``. Due jobs and runs carry the version of their job, so
+an entry with another version is read again.
+
+An entry also has what follows from the definition. Its *steps* are the job's check, if it has one,
+and its action. Its *lane* is the group of runs with which its runs wait: those of one project that
+call the same destination or function.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +33,7 @@ from everbell.ports.store import Store
 log = logging.getLogger(__name__)
 
 ENTRIES_MAX = 200_000
+"""The cache is emptied before it would have more jobs than this."""
 
 
 class Entry(Record, frozen=True):
@@ -44,12 +53,14 @@ class Entry(Record, frozen=True):
     def needs_claim(self, retry: Run) -> bool:
         """Return whether the claim of a waiting retry keeps other runs from starting."""
         definition = self.job.definition
-        schedule = self.schedule
-        if definition.limits or definition.overlap == "allow":
-            return bool(definition.limits)
-        if schedule is None or retry.key.trigger_id:
+        if definition.limits:
             return True
-        return schedule.next_us(retry.key.slot_us) is not None
+        if definition.overlap == "allow":
+            return False
+        is_scheduled_run = not retry.key.trigger_id
+        if self.schedule is None or not is_scheduled_run:
+            return True
+        return self.schedule.next_us(retry.key.slot_us) is not None  # a later slot could overlap
 
 
 class Catalog:
@@ -79,6 +90,7 @@ class Catalog:
         self.has_several_projects = False
         self.salts: dict[int, SigningSalt] = {}
         self._salts_sum = 0
+        """A checksum of ``salts``. The store returns them only if it has another sum."""
 
     async def start(self) -> None:
         """Read whether there are jobs of several projects. Raises StoreError."""
@@ -91,13 +103,16 @@ class Catalog:
     async def store_lanes(self, runs: Iterable[Run]) -> None:
         """Store the lanes of these runs' jobs, which earlier releases don't. Raises StoreError."""
         entries = (self.get(run.key.job_id, run.version) for run in runs)
-        if lanes := {entry.job.id: entry.lane for entry in entries if entry is not None}:
+        lanes = {entry.job.id: entry.lane for entry in entries if entry is not None}
+        if lanes:
             await self._store.set_lanes(lanes)
 
     async def read_salts(self) -> None:
         """Read which secrets sign callbacks, if that has changed. Raises StoreError."""
-        if (salts := await self._store.signing_salts(self._salts_sum)) is not None:
-            self.salts, self._salts_sum = salts, sum(row.salt for row in salts.values())
+        salts = await self._store.signing_salts(self._salts_sum)
+        if salts is not None:
+            self.salts = salts
+            self._salts_sum = sum(row.salt for row in salts.values())
 
     def get(self, job_id: int, version: int) -> Entry | None:
         """Return the entry if it has this version."""
@@ -118,7 +133,8 @@ class Catalog:
     def reject(self, entry: Entry, problem: str) -> Entry:
         """Remember that a job can't be planned; return its new entry."""
         entry = replace(entry, problem=problem)
-        self._entries[entry.job.id] = self.unusable[entry.job.id] = entry
+        self._entries[entry.job.id] = entry
+        self.unusable[entry.job.id] = entry
         return entry
 
     def left_to_others(self) -> list[int]:
@@ -134,16 +150,14 @@ class Catalog:
         if len(self._entries) + len(missing) > ENTRIES_MAX:
             self._entries.clear()
         jobs = await self._store.get_jobs(missing)
-        foreign = [
-            job.id
-            for executor in self._selective
-            for job in jobs
-            if not await executor.can_run(job)
-        ]
+        foreign: list[int] = []
+        for executor in self._selective:
+            foreign += [job.id for job in jobs if not await executor.can_run(job)]
         self.foreign.difference_update(job.id for job in jobs)
         self.foreign.update(foreign)
         for job in jobs:
-            entry = self._entries[job.id] = _entry(self._as_it_runs(job), self._uses_thread)
+            entry = _entry(self._as_it_runs(job), self._uses_thread)
+            self._entries[job.id] = entry
             self.unusable.pop(job.id, None)
             if entry.problem:
                 self.unusable[job.id] = entry
@@ -192,7 +206,7 @@ class Catalog:
             # The attempt reads its job first, and then asks again for what it really needs.
             return (Step(lane=Lane(run.project_id, needs_worker=True, number=ANY_LANE)),)
         if len(steps) > 1 and (is_checked or not wants_check(job.definition, run)):
-            return steps[1:]
+            return steps[1:]  # without the check
         return steps
 
     def lane(self, run: Run) -> Lane:
@@ -216,7 +230,8 @@ class Catalog:
                 self._projects[project_id] = await self._store.get_project(project_id)
             except NotFoundError:
                 return None
-            self.has_several_projects |= len(self._projects) > 1
+            if len(self._projects) > 1:
+                self.has_several_projects = True
         return self._projects[project_id]
 
 

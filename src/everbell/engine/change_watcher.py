@@ -1,4 +1,9 @@
-"""Notices what other processes change in the database."""
+"""Notices what other processes change in the database, and applies that to this node's runs.
+
+The database has a *change counter* that moves when, for example, a job is changed or a run is
+cancelled. This service polls it. After each change, it *verifies* the node's claims, so that runs
+of deleted or held jobs don't start. The node starts runs only while the last poll is *fresh*.
+"""
 
 from __future__ import annotations
 
@@ -45,8 +50,11 @@ class ChangeWatcher(Service):
         self.counter: int | None = None
         self._must_verify = False
         self._is_idle = False
+        """Whether it polls at the slow rate, ``IDLE_S``."""
         self._is_distrusted = False
+        """Whether ``distrust`` was called after the last verification began."""
         self._polled_s = -math.inf
+        """When (monotonic) the last poll began whose changes have all been applied."""
 
     def is_fresh(self) -> bool:
         """Return whether the last poll is recent. It isn't after the process was suspended."""
@@ -79,17 +87,11 @@ class ChangeWatcher(Service):
         if has_changed:
             self._run_loop.lingering.wake()
         if has_changed or self._must_verify:
-            self._must_verify = self._is_distrusted = False
-            try:
-                self._run_loop.wake()
-                await claims.verify()
-            except BaseException:
-                self._must_verify = True
-                raise
+            await self._verify_claims()
         elif claims.has_unreturned():
             await claims.return_given_up()
             self._run_loop.wake()
-        if counter != self.counter:
+        if counter != self.counter:  # also at the first poll
             await self._run_loop.catalog.read_salts()
         self.counter = counter
         if self._is_distrusted:
@@ -99,3 +101,14 @@ class ChangeWatcher(Service):
         self._run_loop.start_ready()
         self._is_idle = self._has_wakeups and not inflight.unstarted() and not inflight.running
         return IDLE_S if self._is_idle else self.period_s
+
+    async def _verify_claims(self) -> None:
+        # Reset first, so that a request that arrives during the verification causes another one.
+        self._must_verify = False
+        self._is_distrusted = False
+        try:
+            self._run_loop.wake()
+            await self._run_loop.claims.verify()
+        except BaseException:
+            self._must_verify = True
+            raise

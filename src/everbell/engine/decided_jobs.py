@@ -2,6 +2,8 @@
 
 To *decide* a job means to store, for each due slot, whether it runs, is skipped or is missed. A job
 is *bound* if its ``run_on`` names a label, so that only machines with that label run it.
+The other jobs count as having the label ``UNBOUND``. The run loop reads only the due jobs with a
+label that this node, another worker or an agent has.
 """
 
 from __future__ import annotations
@@ -15,20 +17,21 @@ from everbell.domain.records import Node
 class DecidedJobs:
     """Tracks which jobs the live workers and agents can run.
 
-    ``on_more`` is called when they can run more jobs than before. ``own`` has the labels of this
-    node, which only count if it is a worker.
+    ``on_more`` is called when they can run more jobs than before. The node's ``own_labels``
+    only count if it is a worker.
     """
 
     def __init__(
-        self, roles: Collection[str], own: tuple[str, ...], on_more: Callable[[], None]
+        self, roles: Collection[str], own_labels: tuple[str, ...], on_more: Callable[[], None]
     ) -> None:
         self._is_scheduler = "scheduler" in roles
         self._is_worker = "worker" in roles
-        self._own = dict.fromkeys((UNBOUND, *own), 0) if self._is_worker else {}
+        self._own_since_us = dict.fromkeys((UNBOUND, *own_labels), 0) if self._is_worker else {}
         self._on_more = on_more
         self._workers: Sequence[Node] = ()
         self._agents: Sequence[Node] = ()
-        self._since_us = self._own
+        self._since_us = self._own_since_us
+        """For each label whose jobs this node decides, the result of ``since_us``."""
 
     @property
     def labels(self) -> tuple[str, ...]:
@@ -64,6 +67,6 @@ class DecidedJobs:
         if not self._is_scheduler:
             return
         before = self._since_us
-        self._since_us = taken_since_us((*self._workers, *self._agents)) | self._own
+        self._since_us = taken_since_us((*self._workers, *self._agents)) | self._own_since_us
         if self._since_us.keys() - before.keys():
             self._on_more()

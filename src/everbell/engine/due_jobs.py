@@ -62,7 +62,7 @@ class DueJobReader:
         read_share = partial(self._store.due, until_us, size, labels=labels)
 
         # In a burst, help others only after this share, or all nodes would plan the same jobs.
-        own_share = share and share.own_from(self._burst_slot_us, until_us)
+        own_share = None if share is None else share.own_from(self._burst_slot_us, until_us)
         self._finisher.on_read()
         due = await read_share(own_share)
         if not due and own_share != share:

@@ -1,4 +1,9 @@
-"""Releases holds when they expire. Every node tries; the database lets only one succeed."""
+"""Releases holds when they expire. Every node tries; the database lets only one succeed.
+
+A *hold* pauses the new runs of a job, a project or all jobs. Its ``then`` says what happens to the
+slots that passed during it. The *change counter* is a number in the database that a new hold
+changes. The change watcher polls it anyway, so this service needs few queries of its own.
+"""
 
 from __future__ import annotations
 
@@ -41,9 +46,10 @@ class HoldEnds(Service):
         self._store = store
         self._on_released = on_released
         self._changes = changes
-        # The change counter at which no hold had an end: a new hold moves it.
-        self._idle_at: int | None = None
-        self._read_at_s = 0.0
+        # If the last read found no hold with an end: the change counter at that time. While the
+        # counter stays the same, there is nothing to read until ``_read_again_s``.
+        self._counter_without_ends: int | None = None
+        self._read_again_s = 0.0
 
     async def step(self) -> float:
         """Release expired holds; return the seconds until the next one expires, or ``period_s``."""
@@ -51,34 +57,37 @@ class HoldEnds(Service):
             return self.period_s
         counter = self._changes()
         now_s = self.clock.monotonic()
-        if counter is not None and counter == self._idle_at and now_s < self._read_at_s:
+        is_unchanged = counter is not None and counter == self._counter_without_ends
+        if is_unchanged and now_s < self._read_again_s:
             return self.period_s
         timed_holds = [hold for hold in await self._store.list_holds() if hold.until_us is not None]
-        self._idle_at = None if timed_holds else counter
-        self._read_at_s = now_s + UNCHANGED_S
+        self._counter_without_ends = None if timed_holds else counter
+        self._read_again_s = now_s + UNCHANGED_S
+
+        # In the order of their ends, because the last release decides about the missed slots.
+        timed_holds.sort(key=_end_us)
         now_us = self.clock.certain_us()
-        expired = [
-            hold for hold in timed_holds if hold.until_us is not None and hold.until_us <= now_us
-        ]
-        for hold in sorted(
-            expired, key=lambda hold: hold.until_us or 0
-        ):  # the last release decides
-            await self._end(hold, now_us)
+        expired = [hold for hold in timed_holds if _end_us(hold) <= now_us]
+        for hold in expired:
+            await self._release(hold, now_us)
         if expired:
             self._on_released()
-        waits_us = [(hold.until_us or 0) - now_us for hold in timed_holds if hold not in expired]
-        return min([self.period_s, *(wait_us / US for wait_us in waits_us)])
+        remaining = timed_holds[len(expired) :]
+        if not remaining:
+            return self.period_s
+        return min(self.period_s, (_end_us(remaining[0]) - now_us) / US)
 
-    async def _end(self, hold: Hold, now_us: int) -> None:
+    async def _release(self, hold: Hold, now_us: int) -> None:
         entry = AuditEntry(
             at_us=now_us,
             who="everbell",
             what=f"hold.end.{hold.then}",
             kind="hold",
             before=digest(hold),
-            project_id=hold.target_id if hold.scope == "project" else await self._project_of(hold),
+            project_id=await self._project_of(hold),
         )
         try:
+            # Whether skipped slots of one-time jobs are listed as failed work.
             lists_slots = await may_list_slots(self._store, now_us)
             # The hold applies to slots up to its end; the misfire policy to later ones.
             await self._store.audited(entry).release(
@@ -90,5 +99,12 @@ class HoldEnds(Service):
         log.info("released the hold on %s %d: it has expired", hold.scope, hold.target_id)
 
     async def _project_of(self, hold: Hold) -> int | None:
+        if hold.scope == "project":
+            return hold.target_id
         jobs = await self._store.get_jobs([hold.target_id]) if hold.scope == "job" else []
         return jobs[0].project_id if jobs else None
+
+
+def _end_us(hold: Hold) -> int:
+    assert hold.until_us is not None
+    return hold.until_us

@@ -1,4 +1,9 @@
-"""All runs that this node has claimed: one table, each run with its phase."""
+"""All runs that this node has claimed: one table, each run with its phase.
+
+The usual phases are ``waiting`` until the run is due, ``ready`` until the node's limits have room
+for it, ``running``, and ``ending`` until its result is stored. ``lanes.py`` has all phases, and the
+order in which ready runs start. The run loop and ``claims.py`` move runs between the phases.
+"""
 
 from __future__ import annotations
 
@@ -56,21 +61,24 @@ class Attempt:
     )
 
     def __init__(self, local: LocalRun, sink: CaptureSink, permit: Permit) -> None:
+        # What it works with.
         self.local = local
-        self.permit: Permit | None = permit
         self.run = local.run
+        self.permit: Permit | None = permit
         self.sink = sink
-        self.cancel = asyncio.Event()
-        self.kill = asyncio.Event()
+        self.redaction: Redaction | None = None
+        self.trace: Trace | None = None
         self.task: asyncio.Task[None] | None = None
+        # How far it has come. The run loop, ``AttemptRunner`` and the reporter set these.
         self.has_begun = False
         self.started_us: int | None = None
+        self.is_marked = False
+        # How it is stopped: ``cancel`` gives its action time to clean up, and ``kill`` doesn't.
+        self.cancel = asyncio.Event()
+        self.kill = asyncio.Event()
+        self.stop_reason = ""
         self.deadline_s = math.inf
         self.is_overrun = False
-        self.stop_reason = ""
-        self.is_marked = False
-        self.trace: Trace | None = None
-        self.redaction: Redaction | None = None
         if local.run.cancel_requested:
             self.stop_reason = "cancelled"
             self.cancel.set()
@@ -183,9 +191,11 @@ class InFlight:
                 if previous.phase in {"ready", "running"} and run.token <= previous.run.token:
                     continue
                 self.move(previous, "gone")
-            local = self._runs[key] = LocalRun(run, added_us)
+            local = LocalRun(run, added_us)
+            self._runs[key] = local
             self._counts["waiting"] += 1
-            self.waiting_retries += run.attempt > 1
+            if run.attempt > 1:
+                self.waiting_retries += 1
             if starts:
                 self._wait_until_due(local)
         self.start_due()
@@ -217,6 +227,7 @@ class InFlight:
             self._on_due(due)
 
     def _set_timer(self, now_us: int) -> None:
+        # Remove dropped runs until the earliest time has a run that still waits.
         while self._due_times:
             earliest_runs = self._waiting[self._due_times[0]]
             if earliest_runs[-1].phase == "waiting":
@@ -233,9 +244,10 @@ class InFlight:
             # for single runs.
             due_us = self._due_times[0]
             left_ms = (due_us - now_us) / 1000
-            is_burst = len(self._waiting[due_us]) >= BURST
-            rounded_ms = max(math.ceil(left_ms - WAKE_UP_MS), 1)
-            wait_ms = (math.floor(left_ms) or left_ms) if is_burst else rounded_ms
+            if len(self._waiting[due_us]) >= BURST:
+                wait_ms = math.floor(left_ms) or left_ms
+            else:
+                wait_ms = max(math.ceil(left_ms - WAKE_UP_MS), 1)
             delay_s = min(wait_ms / 1000, RECHECK_S)
             self._timer = asyncio.get_running_loop().call_later(delay_s, self.start_due)
 
@@ -264,7 +276,8 @@ class InFlight:
     def begin(self, local: LocalRun, sink: CaptureSink, permit: Permit) -> Attempt:
         """Start an attempt of a run that was admitted."""
         self.move(local, "running")
-        attempt = self.running[local.run.key] = Attempt(local, sink, permit)
+        attempt = Attempt(local, sink, permit)
+        self.running[local.run.key] = attempt
         return attempt
 
     def release(self, attempt: Attempt) -> None:
@@ -296,15 +309,16 @@ class InFlight:
 
     def drop(self, keys: Iterable[RunKey], phase: Phase = "gone") -> list[Run]:
         """Remove runs that haven't started, and return them."""
-        local_runs = [local for key in keys if (local := self._runs.get(key)) is not None]
-        dropped = [
-            local
-            for local in local_runs
-            if local.phase in {"waiting", "ready"} or self._is_preparing(local)
-        ]
-        had_ready = self._counts["ready"]
+        dropped = []
+        for key in keys:
+            local = self._runs.get(key)
+            if local is None:
+                continue
+            if local.phase in {"waiting", "ready"} or self._is_preparing(local):
+                dropped.append(local)
+        ready_before = self._counts["ready"]
         for local in dropped:
             self.move(local, phase)
-        if had_ready != self._counts["ready"]:
+        if ready_before != self._counts["ready"]:
             self.ready.forget_dropped()
         return [local.run for local in dropped]

@@ -1,8 +1,9 @@
 """Reads the extra facts that decisions about late slots need. Slots on time cost no query.
 
 A *mark* is the part of a decision that records slots which this node doesn't claim, such as queued,
-skipped or missed slots.
+skipped or missed slots. *Failed work* is the list of what a user may still want to retry.
 
+The run loop calls the first function before it plans, and the second before it stores decisions.
 Both functions raise StoreError.
 """
 
@@ -38,9 +39,8 @@ async def with_late_runs(
     if not job_ids:
         return due
     where = RunFilter(job_ids=job_ids, states=("queued",), triggers=("catch_up",), future=None)
-    ids_with_late_run = {
-        run.key.job_id for run in await store.list_runs(where, len(job_ids) + QUEUE_MAX)
-    }
+    late_runs = await store.list_runs(where, len(job_ids) + QUEUE_MAX)
+    ids_with_late_run = {run.key.job_id for run in late_runs}
     return [replace(job, has_late_run=True) if job.id in ids_with_late_run else job for job in due]
 
 

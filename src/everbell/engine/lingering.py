@@ -1,6 +1,8 @@
 """Keeps the database's list of this node's lingering work up to date.
 
 Work is *lingering* if it still runs although its run has ended, such as a thread past its timeout.
+While it is listed, it keeps its run's place under the job's limits. The run loop adds it with
+``keep``, and this service removes it when it has ended.
 """
 
 from __future__ import annotations
@@ -68,12 +70,13 @@ class LingeringWork(Service):
         if not own_work:
             return IDLE_S
         self._claims.cancel([work.key for work in own_work if work.cancel_requested])
-        running = self.threads() | {
-            (key, attempt.run.attempt)
-            for key, attempt in self._inflight.running.items()
-            if not attempt.only_waits
-        }
-        if ended := [work for work in own_work if (work.key, work.attempt) not in running]:
+        # Besides threads, the list can have the running attempts of a job that was deleted.
+        running = self.threads()
+        for key, attempt in self._inflight.running.items():
+            if not attempt.only_waits:
+                running.add((key, attempt.run.attempt))
+        ended = [work for work in own_work if (work.key, work.attempt) not in running]
+        if ended:
             await self._store.end_lingering(ended)
             self._events.on_released()
         return self.period_s

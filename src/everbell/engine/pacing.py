@@ -1,6 +1,7 @@
 """Starts a burst of callbacks in groups, and in smaller groups while the node is short of CPU.
 
-A *turn* is one iteration of the event loop.
+A *callback* is a run that sends an HTTP request. A *turn* is one iteration of the event loop. The
+run loop starts up to ``group_size`` callbacks, and then calls ``pause_after_group``.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ class Pacer:
         self._clock = clock
         self._start = start
         self._turns_left = 0
+        """Turns until ``start`` is called; 0 = no call is planned."""
         self._paused_at_s = 0.0
 
     def group_size(self) -> int:

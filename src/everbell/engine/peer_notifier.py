@@ -23,6 +23,8 @@ OFFERS_MAX = 20_000
 """Maximum keys that wait to be offered; workers find the others in the database."""
 SHUTDOWN_TIMEOUT_S = 1.0
 """Time limit for the last notification when a node stops."""
+REGISTERED_PERIODS = 3
+"""An entry in the registry expires after this many periods without a refresh."""
 
 
 class PeerNotifier(Service):
@@ -77,16 +79,23 @@ class PeerNotifier(Service):
         if keys and self._queue is not None:
             await self._queue.offer(keys)
             # Workers that receive no offers poll the database.
-            self._must_notify = self._must_notify or not self._queue.healthy
+            if not self._queue.healthy:
+                self._must_notify = True
         if self._must_notify:
             await self._notify_all()
             await self.clock.sleep(GATHER_S)
-        now_s = self.clock.monotonic()
-        if self._registry is not None and now_s - self._registered_at_s >= self._period_s / 2:
-            self._registered_at_s = now_s
-            if (member := self._member()) is not None:
-                await self._registry.refresh(member, 3 * self._period_s)
+        await self._refresh_registry()
         return 0.0 if self._offers or self._must_notify else self._period_s
+
+    async def _refresh_registry(self) -> None:
+        """Refresh this node's entry, but not in every step: each notification causes a step."""
+        now_s = self.clock.monotonic()
+        if self._registry is None or now_s - self._registered_at_s < self._period_s / 2:
+            return
+        self._registered_at_s = now_s
+        member = self._member()
+        if member is not None:
+            await self._registry.refresh(member, REGISTERED_PERIODS * self._period_s)
 
     async def _notify_all(self) -> None:
         self._must_notify = False

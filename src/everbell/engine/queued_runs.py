@@ -1,4 +1,10 @@
-"""Claims runs from the queue in the database, as far as this node has room for them."""
+"""Claims runs from the queue in the database, as far as this node has room for them.
+
+The run loop calls ``take`` in each pass. With Redis, other nodes also *offer* the runs that they
+queue, and ``take_offered`` claims those. A *lane* has the runs of one project that call the same
+destination or function. A lane is *crowded* if its runs have waited here for so long that they went
+back to the database. The *room* is a ``Capacity``: how many more runs of each lane fit.
+"""
 
 from __future__ import annotations
 
@@ -49,10 +55,12 @@ class QueuedRuns:
         self._batch_size = min(settings.engine.batch_size, CLAIMS_MAX)
         self._max_queue = settings.engine.max_queue
         self._sweep_us = int(settings.redis.sweep * US)
-        self.is_requested = self.has_more = False
+        self.is_requested = False
+        self.has_more = False
         self.expected_us = NEVER_US
-        self._turn_us = 0
-        self._pausing: set[Lane] = set()
+        self._left_out: set[Lane] = set()
+        """Lanes that have filled whole batches, and get no runs in the next one."""
+        self._left_out_at_us = 0
 
     def space(self) -> int:
         """Return how many more runs may wait on this node. Retries that aren't due don't count."""
@@ -76,31 +84,45 @@ class QueuedRuns:
         ``expected_us`` has passed.
         """
         room = self._room()
-        ready = self._inflight.ready
-        for lane in self._pausing:
+        for lane in self._left_out:
             room.ration(lane, 0)
-        take_all = self.is_requested or self.expected_us <= now_us
-        self.is_requested = False
-        until_us = now_us - (self._sweep_us if receives_offers and not take_all else 0)
+        takes_all = self.is_requested or self.expected_us <= now_us
+        self.is_requested = False  # now, so that a request during the claim isn't lost
+        due_by_us = now_us
+        if receives_offers and not takes_all:
+            due_by_us -= self._sweep_us
         try:
-            taken = await self._claim(node_id, until_us, room)
+            taken = await self._claim(node_id, due_by_us, room)
         except BaseException:
-            self.is_requested |= take_all
+            if takes_all:
+                self.is_requested = True
             raise
         if self.expected_us <= now_us:
             self.expected_us = NEVER_US
+
         lanes = set(map(self._catalog.lane, taken))
         is_whole_batch = len(taken) == self._batch_size
-        self.has_more = is_whole_batch or bool(self._pausing)
-        if not is_whole_batch or len(self._pausing) > CLAIMS_MAX:
-            self._pausing = set()
-        elif self._pausing or abs(now_us - self._turn_us) >= TURN_US:
-            self._pausing = self._pausing | lanes
-            self._turn_us = now_us
-        self.is_requested |= take_all and self.has_more
-        if take_all and not self.has_more and ready.crowded:
-            ready.clear_crowded(room, lanes)
+        self.has_more = is_whole_batch or bool(self._left_out)
+        self._take_turns(lanes, now_us, is_whole_batch=is_whole_batch)
+        if takes_all and self.has_more:
+            self.is_requested = True
+        elif takes_all and self._inflight.ready.crowded:
+            self._inflight.ready.clear_crowded(room, lanes)
         return taken
+
+    def _take_turns(self, served: set[Lane], now_us: int, *, is_whole_batch: bool) -> None:
+        """Choose the lanes that the next batch leaves out, so that no backlog hides other lanes.
+
+        Every ``TURN_US``, the lanes of a whole batch are left out. As long as the next batches are
+        whole too, their lanes are added. After that, all lanes are served again.
+        """
+        if not is_whole_batch or len(self._left_out) > CLAIMS_MAX:
+            self._left_out = set()
+            return
+        is_turn_due = abs(now_us - self._left_out_at_us) >= TURN_US  # the clock may go back
+        if self._left_out or is_turn_due:
+            self._left_out |= served
+            self._left_out_at_us = now_us
 
     async def take_alerts(self, node_id: str, now_us: int) -> list[Run]:
         """Claim only messages to people."""

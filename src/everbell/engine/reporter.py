@@ -3,7 +3,7 @@
 One loop serves them all, so that a run needs no timers of its own. A short run goes from *claimed*
 straight to its result in the database. Only a long run is *marked* as running in between.
 
-A node that has a run loop runs this service. It sleeps while the node has no runs.
+Every scheduler and worker runs this service. It sleeps while the node has no runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Warnings about nodes of one cluster that differ in version, time zone rules or name."""
+"""Warnings about nodes of one cluster that differ in version, time zone rules or name.
+
+Each node logs its own warnings, and the list of nodes shows them. A *finishing* node only completes
+its runs after a restart. It is about to leave, so it neither has nor causes a warning.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,7 @@ from everbell.domain.records import Node
 
 _GONE = frozenset({"dead", "left"})
 WITHOUT_ROLE = {"scheduler": "no runs are scheduled", "worker": "only agents run jobs"}
+"""What happens if no live node has a role."""
 
 
 def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
@@ -16,34 +21,47 @@ def notices(node: Node, others: Iterable[Node], now_us: int) -> dict[str, str]:
     They don't stop a node: two versions plan alike unless time zone rules changed between them, and
     no slot runs twice even if two nodes have the same name.
     """
-    warnings: dict[str, str] = {}
     if node.is_agent or node.is_finishing:
-        return warnings
+        return {}
+    peers = [other for other in others if other.id != node.id and _is_live_node(other, now_us)]
+    peers.sort(key=lambda peer: (peer.name, peer.started_us, peer.id))
+    warnings: dict[str, str] = {}
     roles = set(node.roles)
-    nodes = (it for it in others if not it.is_agent and not it.is_finishing)
-    for other in sorted(nodes, key=lambda it: (it.name, it.started_us, it.id)):
-        if other.id == node.id or other.state in _GONE or other.lease_until_us < now_us:
-            continue
-        roles.update(other.roles)
-        if other.version != node.version:
-            text = f"this node runs {node.version}, node {other.name} runs {other.version}"
-            warnings.setdefault("version", f"{text}: finish the upgrade")
-        elif other.format < node.format:
-            text = f"node {other.name} runs an older version than this node"
-            warnings.setdefault("version", f"{text}: finish the upgrade")
-        if node.tzdata and other.tzdata and other.tzdata != node.tzdata:
-            text = f"time zone rules are {node.tzdata} here and {other.tzdata} on {other.name}"
-            warnings.setdefault("tzdata", f"{text}: install the same tzdata on both")
-        if 0 < node.schema < other.schema:
-            text = f"this node expects schema {node.schema}, node {other.name} expects"
-            warnings.setdefault("schema", f"{text} {other.schema}: upgrade this one")
-        is_namesake = other.name == node.name and group_of(other) != group_of(node)
-        if is_namesake and _were_both_up(node, other):
-            text = f"another live process ({other.host}, pid {other.pid}) has the name"
-            warnings.setdefault("name", f"{text} {node.name!r} too: give each its own node.name")
-    for role, lacking in WITHOUT_ROLE.items():
+    for peer in peers:
+        roles.update(peer.roles)
+        for subject, text in _differences(node, peer).items():
+            warnings.setdefault(subject, text)
+    for role, consequence in WITHOUT_ROLE.items():
         if role not in roles:
-            warnings["roles"] = f"no live node has the role {role}: {lacking}, see node.roles"
+            warnings["roles"] = f"no live node has the role {role}: {consequence}, see node.roles"
+    return warnings
+
+
+def _is_live_node(node: Node, now_us: int) -> bool:
+    if node.is_agent or node.is_finishing:
+        return False
+    return node.state not in _GONE and node.lease_until_us >= now_us
+
+
+def _differences(node: Node, other: Node) -> dict[str, str]:
+    """Return the warnings that one other node causes, by subject."""
+    warnings = {}
+    if other.version != node.version:
+        text = f"this node runs {node.version}, node {other.name} runs {other.version}"
+        warnings["version"] = f"{text}: finish the upgrade"
+    elif other.format < node.format:
+        text = f"node {other.name} runs an older version than this node"
+        warnings["version"] = f"{text}: finish the upgrade"
+    if node.tzdata and other.tzdata and other.tzdata != node.tzdata:
+        text = f"time zone rules are {node.tzdata} here and {other.tzdata} on {other.name}"
+        warnings["tzdata"] = f"{text}: install the same tzdata on both"
+    if 0 < node.schema < other.schema:  # 0 = unknown
+        text = f"this node expects schema {node.schema}, node {other.name} expects"
+        warnings["schema"] = f"{text} {other.schema}: upgrade this one"
+    has_same_name = other.name == node.name and group_of(other) != group_of(node)
+    if has_same_name and _were_both_up(node, other):
+        text = f"another live process ({other.host}, pid {other.pid}) has the name"
+        warnings["name"] = f"{text} {node.name!r} too: give each its own node.name"
     return warnings
 
 
@@ -52,7 +70,10 @@ def group_of(node: Node) -> tuple[object, ...]:
     return (node.name, node.host, node.pid, node.address) if node.address else (node.id,)
 
 
-def _were_both_up(one: Node, two: Node) -> bool:
-    """Return whether both nodes sent a heartbeat since the later one started."""
-    born = max(one.started_us, two.started_us)
-    return min(one.heartbeat_us, two.heartbeat_us) >= born
+def _were_both_up(node: Node, other: Node) -> bool:
+    """Return whether both nodes sent a heartbeat since the later one started.
+
+    If not, the later one may just be a restart of the earlier one.
+    """
+    later_start_us = max(node.started_us, other.started_us)
+    return min(node.heartbeat_us, other.heartbeat_us) >= later_start_us

@@ -1,7 +1,8 @@
 """Assigns jobs to nodes.
 
-Jobs are assigned by shard. Placement only balances the load: any node may decide an overdue job,
-so no job has to wait for its owner.
+Jobs are assigned by *shard*, a fixed group of jobs whose *load* is the sum of their weights.
+Placement only balances the load: any node may decide an overdue job, so no job has to wait for its
+owner. The oldest scheduler calls ``place`` (``engine/assigner.py``).
 
 The formula:
 
@@ -37,7 +38,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from everbell.domain.cluster.resources import NO_USES, Uses, moves, noticeable
+from everbell.domain.cluster.resources import CLEARLY_LESS, NO_USES, Uses, moves, noticeable
 from everbell.domain.job import Record
 from everbell.domain.records import Node
 
@@ -52,14 +53,18 @@ UNEVEN = 1.2
 EVEN = 1.04
 """Rebalancing stops at this ratio."""
 UNEVEN_COUNT = 1.5
+"""Shards without load move if a node has this many times as many shards as another one."""
 MIN_GAIN = 0.05
 """Rebalancing must reduce the spread by this fraction of a mean node's load."""
 SETTLED_US = 1_000_000
 """The CPU readings of a node count from this age (us) on."""
-_IDLE_STEPS = ((0.5, 1.0), (0.25, 0.7), (0.1, 0.4))
-_IDLE_MIN = 0.2
-_MEMORY_STEPS = ((0.15, 1.0), (0.05, 0.5))
-_MEMORY_MIN = 0.1
+_IDLE_FACTORS = {0.5: 1.0, 0.25: 0.7, 0.1: 0.4}
+_IDLE_FACTOR_MIN = 0.2
+"""The factor ``idle`` of the formula, by the fraction of the CPU that is at least idle."""
+_MEMORY_FACTORS = {0.15: 1.0, 0.05: 0.5}
+_MEMORY_FACTOR_MIN = 0.1
+"""The factor ``room`` of the formula, by the fraction of the memory that is at least free."""
+_NO_OWNER = -1
 
 
 def shard_of(job_id: int) -> int:
@@ -85,16 +90,19 @@ def capacity(node: Node) -> float:
     """Return a node's share of the work, as a number without a unit; 0 = none."""
     if node.state != "up" or node.drained or "scheduler" not in node.roles:
         return 0.0
-    idle = _step(1.0 - node.machine_cpu / 100.0, _IDLE_STEPS, _IDLE_MIN)
+    idle = _factor(1.0 - node.machine_cpu / 100.0, _IDLE_FACTORS, _IDLE_FACTOR_MIN)
     room = 1.0
     if node.memory_total_bytes > 0:
         free = node.memory_free_bytes / node.memory_total_bytes
-        room = _step(free, _MEMORY_STEPS, _MEMORY_MIN)
+        room = _factor(free, _MEMORY_FACTORS, _MEMORY_FACTOR_MIN)
     return round(math.sqrt(max(node.workers, 1) * max(node.cores, 1) * idle) * room, 2)
 
 
-def _step(value: float, steps: Iterable[tuple[float, float]], least: float) -> float:
-    return next((level for bound, level in steps if value >= bound), least)
+def _factor(free: float, factors: Mapping[float, float], lowest: float) -> float:
+    for least_free, factor in factors.items():
+        if free >= least_free:
+            return factor
+    return lowest
 
 
 def places(nodes: Iterable[Node], now_us: int) -> list[NodeCapacity]:
@@ -104,22 +112,16 @@ def places(nodes: Iterable[Node], now_us: int) -> list[NodeCapacity]:
     one name, the earlier has no capacity if it sent no heartbeat since the later one started.
     """
     nodes = _of_one_machine(list(nodes), now_us)
-    born: dict[str, int] = {}
+    latest_starts_us: dict[str, int] = {}  # by name
     for node in nodes:
-        born[node.name] = max(born.get(node.name, 0), node.started_us)
-    return [
-        NodeCapacity(
-            id=node.id,
-            name=node.name,
-            capacity=(
-                0.0
-                if node.lease_until_us < now_us
-                or (node.started_us < born[node.name] and node.heartbeat_us < born[node.name])
-                else capacity(node)
-            ),
-        )
-        for node in sorted(nodes, key=attrgetter("id"))
-    ]
+        latest_starts_us[node.name] = max(latest_starts_us.get(node.name, 0), node.started_us)
+    capacities = []
+    for node in sorted(nodes, key=attrgetter("id")):
+        has_expired = node.lease_until_us < now_us
+        is_replaced = max(node.started_us, node.heartbeat_us) < latest_starts_us[node.name]
+        amount = 0.0 if has_expired or is_replaced else capacity(node)
+        capacities.append(NodeCapacity(id=node.id, name=node.name, capacity=amount))
+    return capacities
 
 
 def _of_one_machine(nodes: list[Node], now_us: int) -> list[Node]:
@@ -135,10 +137,11 @@ def _of_one_machine(nodes: list[Node], now_us: int) -> list[Node]:
             readings.setdefault(node.host, []).append(node)
     shared: list[Node] = []
     for node in nodes:
-        cpu, free = 0.0, node.memory_free_bytes
-        if found := readings.get(node.host):
-            cpu = sum(it.machine_cpu for it in found) / len(found)
-            free = sum(it.memory_free_bytes for it in found) // len(found)
+        cpu = 0.0
+        free = node.memory_free_bytes
+        if on_host := readings.get(node.host):
+            cpu = sum(other.machine_cpu for other in on_host) / len(on_host)
+            free = sum(other.memory_free_bytes for other in on_host) // len(on_host)
         shared.append(replace(node, machine_cpu=cpu, memory_free_bytes=free))
     return shared
 
@@ -174,18 +177,19 @@ def place(
 ) -> tuple[str, ...]:
     """Return the id of each shard's owner; empty if no node has any capacity.
 
+    ``loads`` has the load of each shard, and ``previous`` the id of its current owner.
     ``homes``: the name of the node that had a shard before it left; that node gets it back first.
     """
     balancer = _Balancer(nodes, loads)
     if not balancer.nodes:
         return ()
     balancer.inherit(previous, {node.id: node.name for node in nodes})
-    orphans = [shard for shard in range(SHARDS) if balancer.owner[shard] < 0]
+    unowned = [shard for shard in range(SHARDS) if balancer.owner[shard] == _NO_OWNER]
     newcomers = [index for index, count in enumerate(balancer.counts) if not count]
-    balancer.fill(orphans)
+    balancer.fill(unowned)
     for index in newcomers:
         balancer.add_node(index, homes or {})
-    if not orphans and not newcomers:
+    if not unowned and not newcomers:
         balancer.rebalance(noticeable(uses, len(balancer.nodes)))
     return balancer.owners()
 
@@ -198,175 +202,210 @@ Consecutive ids of new jobs would otherwise be on one node.
 
 
 class _Balancer:
-    """Computes an assignment of shards to nodes. Nodes without capacity are left out."""
+    """Computes an assignment of shards to nodes. Nodes without capacity are left out.
+
+    A node is given by its index in ``nodes``. ``weights`` and ``owner`` have an item for each
+    shard. ``loads`` and ``counts`` have one for each node: the load and the number of its shards.
+    """
 
     def __init__(self, nodes: Sequence[NodeCapacity], loads: Mapping[int, float]) -> None:
-        able = [node for node in nodes if node.capacity > 0]
-        self.nodes = sorted(able, key=attrgetter("id"))
+        with_capacity = [node for node in nodes if node.capacity > 0]
+        self.nodes = sorted(with_capacity, key=attrgetter("id"))
         self.weights = [max(loads.get(shard, 0.0), 0.0) for shard in range(SHARDS)]
-        self.owner = [-1] * SHARDS
+        self.owner = [_NO_OWNER] * SHARDS
         self.loads = [0.0] * len(self.nodes)
         self.counts = [0] * len(self.nodes)
-        self._total = sum(node.capacity for node in self.nodes)
+        self._capacities = [node.capacity for node in self.nodes]
+        self._total_capacity = sum(self._capacities)
 
     def owners(self) -> tuple[str, ...]:
         return tuple(self.nodes[index].id for index in self.owner)
 
     def ratio(self, amounts: Sequence[float]) -> float:
-        each = [amount / node.capacity for amount, node in zip(amounts, self.nodes, strict=True)]
-        if not each or max(each) <= 0:
+        """Return the ratio of the largest amount per capacity to the smallest."""
+        relative = self._per_capacity(amounts)
+        if not relative or max(relative) <= 0:
             return 1.0
-        return max(each) / min(each) if min(each) > 0 else math.inf
+        return max(relative) / min(relative) if min(relative) > 0 else math.inf
 
     def inherit(self, previous: Sequence[str], names: Mapping[str, str]) -> None:
-        """Keep the current owners. A restarted node gets the shards of its predecessor."""
-        index_of = {node.id: index for index, node in enumerate(self.nodes)}
-        had = set(previous)
-        heirs: dict[str, int] = {}
-        for index, node in enumerate(self.nodes):
-            if node.id not in had:
-                heirs.setdefault(node.name, index)
-        for shard, owner in enumerate(previous[:SHARDS]):
-            index = index_of.get(owner, -1)
-            if index < 0 and owner in names:
-                index = heirs.get(names[owner], -1)
-            if index >= 0:
-                self.give(shard, index)
+        """Keep the current owners. A restarted node gets the shards of its predecessor.
 
-    def give(self, shard: int, to: int) -> None:
-        before = self.owner[shard]
-        if before >= 0:
-            self.loads[before] -= self.weights[shard]
-            self.counts[before] -= 1
-        self.owner[shard] = to
-        self.loads[to] += self.weights[shard]
-        self.counts[to] += 1
+        ``names`` has the name of each node by its id, also for nodes that have ended.
+        """
+        index_by_id = {node.id: index for index, node in enumerate(self.nodes)}
+        previous_ids = set(previous)
+        newcomers_by_name: dict[str, int] = {}
+        for index, node in enumerate(self.nodes):
+            if node.id not in previous_ids:
+                newcomers_by_name.setdefault(node.name, index)
+        for shard, owner_id in enumerate(previous[:SHARDS]):
+            if owner_id in index_by_id:
+                self.give(shard, index_by_id[owner_id])
+            elif names.get(owner_id) in newcomers_by_name:
+                self.give(shard, newcomers_by_name[names[owner_id]])
+
+    def give(self, shard: int, receiver: int) -> None:
+        donor = self.owner[shard]
+        if donor != _NO_OWNER:
+            self.loads[donor] -= self.weights[shard]
+            self.counts[donor] -= 1
+        self.owner[shard] = receiver
+        self.loads[receiver] += self.weights[shard]
+        self.counts[receiver] += 1
 
     def fill(self, shards: Sequence[int]) -> None:
         """Assign shards without an owner to the least loaded nodes, the heaviest shards first."""
-        for shard in sorted(shards, key=lambda it: (-self.weights[it], it)):
-            load = self.weights[shard]
-            amounts: Sequence[float] = self.loads if load > 0 else self.counts
-            extra = load if load > 0 else 1
-            costs = [
-                (amount + extra) / node.capacity
-                for amount, node in zip(amounts, self.nodes, strict=True)
-            ]
-            self.give(shard, costs.index(min(costs)))
+        for shard in self._heaviest_first(shards):
+            shard_load = self.weights[shard]
+            if shard_load > 0:
+                with_shard = self._per_capacity([load + shard_load for load in self.loads])
+            else:
+                with_shard = self._per_capacity([count + 1 for count in self.counts])
+            self.give(shard, with_shard.index(min(with_shard)))
 
     def add_node(self, index: int, homes: Mapping[int, str]) -> None:
         """Give a new node its fair share at most, starting with shards that it had before."""
-        share = self.nodes[index].capacity / self._total
-        most = math.floor(SHARDS * share)
-        fair = sum(self.weights) * share
+        fraction = self._capacities[index] / self._total_capacity
+        fair_count = math.floor(SHARDS * fraction)
+        fair_load = sum(self.weights) * fraction
         name = self.nodes[index].name
-        own = [shard for shard in range(SHARDS) if homes.get(shard) == name]
-        for shard in sorted(own, key=lambda it: (-self.weights[it], it)):
+        former_shards = [shard for shard in range(SHARDS) if homes.get(shard) == name]
+
+        def has_room() -> bool:
+            return self.counts[index] < fair_count
+
+        # Shards with a load.
+        for shard in self._heaviest_first(former_shards):
             load = self.weights[shard]
-            if load > 0 and self.counts[index] < most and self.loads[index] + load <= fair * EVEN:
+            if load > 0 and has_room() and self.loads[index] + load <= fair_load * EVEN:
                 self.give(shard, index)
-        while self.counts[index] < most and self._move_loaded(index):
-            pass
-        for shard in own:
-            if self.counts[index] >= most:
+        while has_room():
+            if not self._move_loaded(index):
                 break
-            if self.owner[shard] != index and not self.weights[shard]:
+        # Shards without a load.
+        for shard in former_shards:
+            if has_room() and self.owner[shard] != index and not self.weights[shard]:
                 self.give(shard, index)
-        while self.counts[index] < most and self._move_idle(index):
-            pass
+        while has_room():
+            if not self._move_idle(index):
+                break
 
     def rebalance(self, resources: Sequence[Mapping[int, float]]) -> None:
-        """Balance the loads, and then the numbers of shards, if the gain is worth the moves."""
+        """Balance the loads, and then the numbers of shards, if the gain is worth the moves.
+
+        ``resources`` has the amounts of CPU and memory by shard, as far as they matter.
+        """
         if resources:
             work = {shard: load for shard, load in enumerate(self.weights) if load}
-            capacities = [node.capacity for node in self.nodes]
-            for shard, to in moves(capacities, self.owner, [work, *resources]).items():
-                self.give(shard, to)
+            for shard, receiver in moves(self._capacities, self.owner, [work, *resources]).items():
+                self.give(shard, receiver)
         elif self.ratio(self.loads) > UNEVEN:
-            before, kept = self._imbalance(), list(self.owner)
-            for _ in range(4 * SHARDS):
-                to = self._least_loaded(self.loads)
-                if self.ratio(self.loads) <= EVEN or not (self._move_loaded(to) or self._swap(to)):
-                    break
-            if before - self._imbalance() < MIN_GAIN:
-                for shard, index in enumerate(kept):
-                    self.give(shard, index)
+            self._balance_loads()
         if self.ratio(self.counts) > UNEVEN_COUNT:
-            for _ in range(SHARDS):
-                to = self._least_loaded(self.counts)
-                if self.ratio(self.counts) <= EVEN or not self._move_idle(to):
-                    break
+            self._balance_counts()
+
+    def _balance_loads(self) -> None:
+        first_imbalance = self._imbalance()
+        first_owners = list(self.owner)
+        for _ in range(4 * SHARDS):  # only a limit on the time; the loop usually ends earlier
+            if self.ratio(self.loads) <= EVEN:
+                break
+            receiver = self._largest_first(self.loads)[-1]
+            has_moved = self._move_loaded(receiver) or self._swap(receiver)
+            if not has_moved:
+                break
+        if first_imbalance - self._imbalance() < MIN_GAIN:  # undo the moves
+            for shard, index in enumerate(first_owners):
+                self.give(shard, index)
+
+    def _balance_counts(self) -> None:
+        for _ in range(SHARDS):
+            if self.ratio(self.counts) <= EVEN:
+                break
+            receiver = self._largest_first(self.counts)[-1]
+            if not self._move_idle(receiver):
+                break
 
     def _imbalance(self) -> float:
-        """Return the difference between the loads, relative to the mean."""
-        each = [load / node.capacity for load, node in zip(self.loads, self.nodes, strict=True)]
-        mean = sum(self.loads) / self._total
-        return (max(each) - min(each)) / mean if mean > 0 else 0.0
+        """Return the difference between the highest and the lowest load, relative to the mean."""
+        relative = self._per_capacity(self.loads)
+        mean = sum(self.loads) / self._total_capacity
+        return (max(relative) - min(relative)) / mean if mean > 0 else 0.0
 
-    def _least_loaded(self, amounts: Sequence[float]) -> int:
-        return self._by_amount(amounts)[-1]
+    def _per_capacity(self, amounts: Sequence[float]) -> list[float]:
+        return [amount / size for amount, size in zip(amounts, self._capacities, strict=True)]
 
-    def _by_amount(self, amounts: Sequence[float]) -> list[int]:
-        """Return the nodes by amount per capacity, the largest first."""
-        return sorted(
-            range(len(self.nodes)), key=lambda it: (-amounts[it] / self.nodes[it].capacity, it)
-        )
+    def _largest_first(self, amounts: Sequence[float]) -> list[int]:
+        """Return the nodes, sorted by their amount per capacity."""
+        relative = self._per_capacity(amounts)
+        return sorted(range(len(self.nodes)), key=lambda index: (-relative[index], index))
 
-    def _move_loaded(self, to: int) -> bool:
+    def _heaviest_first(self, shards: Sequence[int]) -> list[int]:
+        return sorted(shards, key=lambda shard: (-self.weights[shard], shard))
+
+    def _loaded_shards(self, index: int) -> list[int]:
+        """Return those shards of a node that have a load."""
+        owned = (shard for shard, owner in enumerate(self.owner) if owner == index)
+        return [shard for shard in owned if self.weights[shard]]
+
+    def _move_loaded(self, receiver: int) -> bool:
         """Move the best loaded shard from a node with more load; return False if there is none."""
-        mean = sum(self.loads) / self._total
-        room = self.nodes[to].capacity
-        for donor in self._by_amount(self.loads):
-            weighs = self.nodes[donor].capacity
-            surplus = min(self.loads[donor] - mean * weighs, mean * room - self.loads[to])
-            if donor == to or surplus <= 0:
+        mean = sum(self.loads) / self._total_capacity
+        receiver_capacity = self._capacities[receiver]
+        missing = mean * receiver_capacity - self.loads[receiver]
+        for donor in self._largest_first(self.loads):
+            surplus = self.loads[donor] - mean * self._capacities[donor]
+            ideal_load = min(surplus, missing)
+            if donor == receiver or ideal_load <= 0:
                 return False
-            top = self.loads[donor] / weighs
+            # The receiver must stay below the donor's present level, or the move gains nothing.
+            limit = self.loads[donor] / self._capacities[donor] * CLEARLY_LESS
             fitting = [
-                (abs(load - surplus), shard)
-                for shard, load in enumerate(self.weights)
-                if load > 0
-                and self.owner[shard] == donor
-                and (self.loads[to] + load) / room < top * (1 - 1e-9)
+                shard
+                for shard in self._loaded_shards(donor)
+                if (self.loads[receiver] + self.weights[shard]) / receiver_capacity < limit
             ]
             if fitting:
-                self.give(min(fitting)[1], to)
+                distances = [abs(self.weights[shard] - ideal_load) for shard in fitting]
+                self.give(fitting[distances.index(min(distances))], receiver)
                 return True
         return False
 
-    def _swap(self, to: int) -> bool:
+    def _swap(self, receiver: int) -> bool:
         """Exchange a shard of the most loaded node for a lighter one, if the loads are uneven."""
         if self.ratio(self.loads) <= UNEVEN:
             return False
-        donor, weights = self._by_amount(self.loads)[0], self.weights
+        donor = self._largest_first(self.loads)[0]
 
         def peak(moved_load: float) -> float:
+            """Return the higher load per capacity of the two nodes after a swap."""
             return max(
-                (self.loads[donor] - moved_load) / self.nodes[donor].capacity,
-                (self.loads[to] + moved_load) / self.nodes[to].capacity,
+                (self.loads[donor] - moved_load) / self._capacities[donor],
+                (self.loads[receiver] + moved_load) / self._capacities[receiver],
             )
 
-        def loaded(index: int) -> list[int]:
-            return [
-                shard for shard in range(SHARDS) if weights[shard] and self.owner[shard] == index
-            ]
-
-        pairs = product(loaded(donor), loaded(to))
-        swaps = ((peak(weights[heavy] - weights[light]), heavy, light) for heavy, light in pairs)
-        lowest_peak, heavy, light = min(swaps, default=(math.inf, 0, 0))
-        if lowest_peak >= peak(0) * (1 - 1e-9):
+        best_pair = None
+        lowest_peak = peak(0) * CLEARLY_LESS
+        for heavy, light in product(self._loaded_shards(donor), self._loaded_shards(receiver)):
+            new_peak = peak(self.weights[heavy] - self.weights[light])
+            if new_peak < lowest_peak:
+                best_pair = (heavy, light)
+                lowest_peak = new_peak
+        if best_pair is None:
             return False
-        self.give(heavy, to)
+        heavy, light = best_pair
+        self.give(heavy, receiver)
         self.give(light, donor)
         return True
 
-    def _move_idle(self, to: int) -> bool:
+    def _move_idle(self, receiver: int) -> bool:
         """Move a shard without load from the node with the most; return False if there is none."""
-        for donor in self._by_amount(self.counts):
-            if donor == to:
+        for donor in self._largest_first(self.counts):
+            if donor == receiver:
                 return False
             for shard in SPREAD_SHARDS:
                 if self.owner[shard] == donor and not self.weights[shard]:
-                    self.give(shard, to)
+                    self.give(shard, receiver)
                     return True
         return False

@@ -1,4 +1,8 @@
-"""Balances several resources at once. Pure.
+"""Balances the work, CPU and memory of nodes at once, by moving shards between them. Pure.
+
+A *shard* is a fixed group of jobs that is assigned to a node as a whole. Each shard needs some of
+each *resource*: seconds of work (its *weight*), and its two *uses*, CPU and memory.
+``placement.py`` calls ``moves`` when the uses are large enough to matter.
 
 One combined weight wouldn't do: a node with all computing jobs and a node with all large jobs would
 have the same weight.
@@ -18,14 +22,19 @@ class Uses(NamedTuple):
 
 
 NO_USES = Uses()
-NOTICEABLE = (0.02 * 3600, 16.0 * 3600)
+NOTICEABLE_CPU_S = 0.02 * 3600
+NOTICEABLE_MIB_S = 16.0 * 3600
 """A resource counts above 2 % of a core, or 16 MiB, for each node. Below, noise would move jobs."""
 UNEVEN = 1.2
 """Shards move if a node has this many times its fair share, and this many times any one shard."""
 EVEN = 1.04
+"""Moving stops at this ratio."""
 MIN_GAIN = 0.05
 """The moves are kept only if they lower that ratio by this much."""
 SWEEPS = 8
+"""How many times each shard is considered, at most."""
+CLEARLY_LESS = 1 - 1e-9
+"""A number times this factor is less by more than a rounding error."""
 
 
 def load_rows(
@@ -40,13 +49,19 @@ def load_rows(
 
 def uses_in(rows: Sequence[Any]) -> Uses:
     """Return the uses in rows of a shard, its CPU and its memory."""
-    return Uses(*({row[0]: float(row[at]) for row in rows if row[at]} for at in (1, 2)))
+    cpu = {row[0]: float(row[1]) for row in rows if row[1]}
+    memory = {row[0]: float(row[2]) for row in rows if row[2]}
+    return Uses(cpu=cpu, memory=memory)
 
 
 def noticeable(uses: Uses, nodes: int) -> list[Mapping[int, float]]:
-    """Return the resources that are used enough to be balanced."""
-    pairs = zip(uses, NOTICEABLE, strict=True)
-    return [amounts for amounts, least in pairs if sum(amounts.values()) > least * nodes]
+    """Return the resources that are used enough to be balanced among this many nodes."""
+    resources = []
+    if sum(uses.cpu.values()) > NOTICEABLE_CPU_S * nodes:
+        resources.append(uses.cpu)
+    if sum(uses.memory.values()) > NOTICEABLE_MIB_S * nodes:
+        resources.append(uses.memory)
+    return resources
 
 
 def moves(
@@ -54,46 +69,86 @@ def moves(
 ) -> dict[int, int]:
     """Return new owners for some shards. Nodes are given by their index in ``capacities``.
 
-    Each shard in turn, the heaviest first, goes where it adds least to the sum of squared loads.
+    ``owners`` has the node of each shard, and each of ``resources`` an amount by shard. Each shard
+    in turn, the heaviest first, goes where it adds least to the sum of squared loads.
     """
-    totals = [sum(amounts.values()) or 1.0 for amounts in resources]
-    fair = [capacity / sum(capacities) for capacity in capacities]
-    shares = {
-        shard: [of.get(shard, 0.0) / total for of, total in zip(resources, totals, strict=True)]
-        for shard in sorted({shard for amounts in resources for shard in amounts})
-    }
-    largest: list[float] = [max(column) for column in zip(*shares.values(), strict=True)]
-    loads = [[0.0] * len(resources) for _ in capacities]
-
-    def add(node: int, shard: int, sign: int) -> None:
-        loads[node] = [a + sign * b for a, b in zip(loads[node], shares[shard], strict=True)]
-
-    def cost(node: int, shard: int) -> float:
-        pairs = zip(loads[node], shares[shard], strict=True)
-        return sum(share * (2 * load + share) for load, share in pairs) / fair[node]
-
-    def unevenness() -> float:
-        return max(
-            load / max(part, least)
-            for of_node, part in zip(loads, fair, strict=True)
-            for load, least in zip(of_node, largest, strict=True)
-        )
-
-    for shard in shares:
-        add(owners[shard], shard, 1)
-    if (before := unevenness()) <= UNEVEN:
+    loads = _Loads(capacities, resources)
+    for shard in loads.of_shard:
+        loads.add(owners[shard], shard)
+    first_ratio = loads.unevenness()
+    if first_ratio <= UNEVEN:
         return {}
-    moved: dict[int, int] = {}
-    unmoved, ratio = 0, before
-    for shard in sorted(shares, key=lambda shard: -sum(shares[shard])) * SWEEPS:
-        owner = moved.get(shard, owners[shard])
-        add(owner, shard, -1)
-        lowest, best = min((cost(node, shard), node) for node in range(len(fair)))
-        best = best if lowest < cost(owner, shard) * (1 - 1e-9) else owner
-        add(best, shard, 1)
-        unmoved += 1
-        if best != owner:
-            moved[shard], unmoved, ratio = best, 0, unevenness()
-        if unmoved == len(shares) or ratio <= EVEN:
+
+    heaviest_first = sorted(loads.of_shard, key=lambda shard: -sum(loads.of_shard[shard]))
+    new_owners: dict[int, int] = {}
+    ratio = first_ratio
+    tries_since_move = 0
+    for shard in heaviest_first * SWEEPS:
+        owner = new_owners.get(shard, owners[shard])
+        loads.remove(owner, shard)
+        best = loads.best_node(shard, owner)
+        loads.add(best, shard)
+        if best == owner:
+            tries_since_move += 1
+        else:
+            new_owners[shard] = best
+            tries_since_move = 0
+            ratio = loads.unevenness()
+        has_tried_all = tries_since_move == len(heaviest_first)
+        if has_tried_all or ratio <= EVEN:
             break
-    return moved if ratio <= before - MIN_GAIN else {}
+    return new_owners if ratio <= first_ratio - MIN_GAIN else {}
+
+
+class _Loads:
+    """The loads of shards and nodes.
+
+    A load is a list with one number for each resource: a fraction of that resource's total. So
+    resources with different units can be compared.
+    """
+
+    def __init__(
+        self, capacities: Sequence[float], resources: Sequence[Mapping[int, float]]
+    ) -> None:
+        totals = [sum(amounts.values()) or 1.0 for amounts in resources]
+        shards = sorted({shard for amounts in resources for shard in amounts})
+        self.of_shard: dict[int, list[float]] = {}
+        for shard in shards:
+            pairs = zip(resources, totals, strict=True)
+            self.of_shard[shard] = [amounts.get(shard, 0.0) / total for amounts, total in pairs]
+        by_resource = zip(*self.of_shard.values(), strict=True)
+        self._largest_shard: list[float] = [max(fractions) for fractions in by_resource]
+        self._of_node = [[0.0] * len(resources) for _ in capacities]
+        self._fair_shares = [capacity / sum(capacities) for capacity in capacities]
+
+    def add(self, node: int, shard: int) -> None:
+        for resource, fraction in enumerate(self.of_shard[shard]):
+            self._of_node[node][resource] += fraction
+
+    def remove(self, node: int, shard: int) -> None:
+        for resource, fraction in enumerate(self.of_shard[shard]):
+            self._of_node[node][resource] -= fraction
+
+    def best_node(self, shard: int, owner: int) -> int:
+        """Return where a shard that no node has costs least. Its last ``owner`` wins a tie."""
+        costs = [self._cost(node, shard) for node in range(len(self._of_node))]
+        lowest = min(costs)
+        return costs.index(lowest) if lowest < costs[owner] * CLEARLY_LESS else owner
+
+    def _cost(self, node: int, shard: int) -> float:
+        """Return how much a shard would add to a node's squared loads, per fair share."""
+        pairs = zip(self._of_node[node], self.of_shard[shard], strict=True)
+        # That is (load + added) ** 2 - load ** 2.
+        increase = sum(added * (2 * load + added) for load, added in pairs)
+        return increase / self._fair_shares[node]
+
+    def unevenness(self) -> float:
+        """Return the highest load of any node and resource, as a multiple of what is fair.
+
+        A shard can't be divided, so the largest one counts as fair too.
+        """
+        ratios = []
+        for node_loads, fair_share in zip(self._of_node, self._fair_shares, strict=True):
+            for load, largest in zip(node_loads, self._largest_shard, strict=True):
+                ratios.append(load / max(fair_share, largest))
+        return max(ratios)

@@ -1,7 +1,8 @@
 """An attempt on an agent. It keeps its output and its result until the server has stored them.
 
 A *sync* is one request in which the agent reports its runs. The reply has an *order* for each
-attempt that the agent is to start.
+attempt that the agent is to start. The agent's loop (``loop.py``) asks each attempt for its
+``report``, and later says whether the server has stored it or a proxy has refused it.
 """
 
 from __future__ import annotations
@@ -39,6 +40,10 @@ from everbell.ports.observer import LOG_HIDES, LOG_SUBJECT
 
 StopReason = Literal["", "cancelled", "node_stopped"]
 DROPPED = b"\n[output dropped: a proxy between the agent and the server refused it]\n"
+RESULT_BYTES = 200
+"""What a result needs in a sync, besides its error."""
+BYTES_PER_CHARACTER = 6
+"""What a character of an error needs if JSON escapes it."""
 
 
 class Workplace(NamedTuple):
@@ -51,7 +56,10 @@ class Workplace(NamedTuple):
 
 
 class AgentAttempt:
-    """An attempt. It has the given ``result`` unless it is started."""
+    """An attempt that the server has named to this agent.
+
+    If it is never started, it reports the ``result`` that it was created with.
+    """
 
     def __init__(self, workplace: Workplace, claim: Claim, result: Result) -> None:
         self._workplace = workplace
@@ -61,9 +69,11 @@ class AgentAttempt:
         self._ended_s = self._clock.monotonic()
         self._sink: CaptureSink | None = None
         self._unsent: deque[Piece] = deque()
+        """The output that the server hasn't confirmed. The next piece begins at ``_offset``."""
         self._offset = 0
-        self._has_dropped = False
-        self._cancel, self._kill = asyncio.Event(), asyncio.Event()
+        self._has_dropped_output = False
+        self._cancel = asyncio.Event()
+        self._kill = asyncio.Event()
         self._stop_reason: StopReason = ""
         self._holds: Callable[[], bool] = lambda: True
         self.task: asyncio.Task[None] | None = None
@@ -84,7 +94,7 @@ class AgentAttempt:
         return self._result is not None or bool(self._unsent)
 
     def start(self, order: Order, holds: Callable[[], bool], on_end: Callable[[], None]) -> None:
-        """Run the attempt in a task. ``holds``: see ``AttemptRequest``."""
+        """Run the attempt in a task. ``holds`` returns whether its program may still be started."""
         self._result = None
         self._holds = holds
         self.task = asyncio.get_running_loop().create_task(self._run(order))
@@ -105,20 +115,27 @@ class AgentAttempt:
         if self._sink is not None:
             self._keep(self._sink.drain())
         output: list[Piece] = []
-        is_whole = True
+        has_all_output = True
         for piece in self._unsent:
-            if size := room.take_piece(len(piece.data)):
+            size = room.take_piece(len(piece.data))
+            if size:
                 output.append(replace(piece, data=piece.data[:size]))
-            if not (is_whole := size == len(piece.data)):
+            if size < len(piece.data):
+                has_all_output = False
                 break
-        result = self._result
-        if result and is_whole and room.take_result(6 * len(result.error) + 200):
-            ago_s = result.ago_s + self._clock.monotonic() - self._ended_s
-            result = replace(result, ago_s=ago_s, truncated=result.truncated or self._has_dropped)
-        else:
-            result = None
+        result = self._result_to_send(room) if has_all_output else None
         claim = self._claim
         return Report(run=claim.run, token=claim.token, output=tuple(output), result=result)
+
+    def _result_to_send(self, room: Room) -> Result | None:
+        """Return the result with its present age; None = there is none, or it doesn't fit."""
+        result = self._result
+        if result is None:
+            return None
+        if not room.take_result(RESULT_BYTES + BYTES_PER_CHARACTER * len(result.error)):
+            return None
+        ago_s = result.ago_s + self._clock.monotonic() - self._ended_s
+        return replace(result, ago_s=ago_s, truncated=result.truncated or self._has_dropped_output)
 
     def on_stored(self, report: Report) -> None:
         """Forget the output of a report that the server has answered."""
@@ -134,7 +151,7 @@ class AgentAttempt:
             # The note takes the place of the output, unless it was refused itself.
             is_note = report.output[0].data == DROPPED
             first_piece = self._unsent[0]
-            self._has_dropped = True
+            self._has_dropped_output = True
             self._unsent.clear()
             if not is_note:
                 self._unsent.append(replace(first_piece, stream="err", data=DROPPED))
@@ -161,16 +178,11 @@ class AgentAttempt:
             outcome = replace(outcome, error=redaction.text(outcome.error))
         self._keep(sink.finish())
         self._ended_s = self._clock.monotonic()
-        outcome_reason: Literal["", "nothing_to_do", "refused", "expect"] = ""
-        if outcome.reason == EXPECT:
-            outcome_reason = "expect"
-        elif outcome.reason:
-            outcome_reason = "nothing_to_do" if outcome.state == "skipped" else "refused"
         self._result = Result(
             state=outcome.state,
             code=outcome.code,
             error=outcome.error[:MAX_ERROR].encode(errors="replace").decode(),
-            reason=self._stop_reason or outcome_reason,
+            reason=self._stop_reason or _reason_of(outcome),
             retryable=outcome.retryable,
             output_bytes=sink.total_bytes,
             truncated=sink.truncated,
@@ -207,9 +219,9 @@ class AgentAttempt:
             token=order.token,
             crashes=order.crashes,
         )
-        parent = order.parent and {
-            name: value for name, value in order.parent.items() if name in Parent.__struct_fields__
-        }
+        parent = order.parent
+        if parent:  # a newer server may send fields that this agent doesn't know
+            parent = {name: parent[name] for name in parent if name in Parent.__struct_fields__}
         return AttemptRequest(
             run=run,
             job_uuid=order.job_uuid,
@@ -232,7 +244,8 @@ class AgentAttempt:
 
     async def _call(self, work: AttemptRequest, sink: OutputSink) -> Outcome:
         kind = str(work.action.__struct_config__.tag)
-        if (executor := self._workplace.executors.get(kind)) is None:
+        executor = self._workplace.executors.get(kind)
+        if executor is None:
             return refused(f"this agent can't run {kind} jobs; upgrade Everbell on it")
         try:
             async with asyncio.timeout(work.timeout_s + OVERRUN_GRACE_S):
@@ -241,3 +254,12 @@ class AgentAttempt:
             raise
         except Exception as error:  # noqa: BLE001  (executor boundary)
             return outcome_of_error(error, work)
+
+
+def _reason_of(outcome: Outcome) -> Literal["", "nothing_to_do", "refused", "expect"]:
+    """Return the reason of an outcome as one of the few that a ``Result`` can have."""
+    if not outcome.reason:
+        return ""
+    if outcome.reason == EXPECT:
+        return "expect"
+    return "nothing_to_do" if outcome.state == "skipped" else "refused"

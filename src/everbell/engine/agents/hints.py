@@ -1,7 +1,7 @@
 """Wakes agents for which runs are waiting. One poll of the database serves all of them.
 
 A *hint* tells a waiting agent that there may be work, so that it syncs. A *bound run* is a queued
-run whose job names a label in ``run_on``.
+run whose job names a label in ``run_on``. The dispatcher calls ``wait`` for each idle agent.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
 from everbell.domain.agents.agents import Agent, may_be_sent
 from everbell.engine.catalog import Catalog
@@ -25,7 +26,8 @@ async def bound_runs(
 ) -> list[BoundRun]:
     """Return the runs that wait for these labels, with their jobs read into the catalog."""
     runs = await store.bound_queue(labels, now_us)
-    await catalog.load(list(dict.fromkeys((run.key.job_id, run.version) for run in runs)))
+    distinct_versions = dict.fromkeys((run.key.job_id, run.version) for run in runs)
+    await catalog.load(list(distinct_versions))
     return runs
 
 
@@ -37,6 +39,13 @@ def is_for(agent: Agent, waiting: BoundRun, catalog: Catalog) -> bool:
     return may_be_sent(agent, entry.job)
 
 
+class _Waiter(NamedTuple):
+    """An agent whose request waits for ``answer``: whether there may be work."""
+
+    agent: Agent
+    answer: asyncio.Future[bool]
+
+
 class AgentHints(Service):
     """Wakes one agent for each waiting run, the one that has waited longest first."""
 
@@ -46,7 +55,7 @@ class AgentHints(Service):
         super().__init__(clock)
         self._store = store
         self._catalog = catalog
-        self._waiting: dict[int, tuple[Agent, asyncio.Future[bool]]] = {}
+        self._waiting: dict[int, _Waiter] = {}  # by agent id
         self._is_idle = True
 
     async def wait(self, agent: Agent, seconds: float) -> bool:
@@ -54,8 +63,9 @@ class AgentHints(Service):
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[bool] = loop.create_future()
         if earlier := self._waiting.pop(agent.id, None):
-            _resolve(earlier[1], has_work=False)
-        self._waiting[agent.id] = (agent, answer)
+            _resolve(earlier.answer, has_work=False)
+        waiter = _Waiter(agent, answer)
+        self._waiting[agent.id] = waiter
         timer = loop.call_later(seconds, _resolve, answer)
         if self._is_idle:
             self.wake()
@@ -63,7 +73,7 @@ class AgentHints(Service):
             return await answer
         finally:
             timer.cancel()
-            if self._waiting.get(agent.id, (agent, None))[1] is answer:
+            if self._waiting.get(agent.id) is waiter:
                 del self._waiting[agent.id]
 
     def on_queued(self) -> None:
@@ -78,27 +88,33 @@ class AgentHints(Service):
             return IDLE_S
         begun_s = self.clock.monotonic()
         labels = {label for agent, _ in self._waiting.values() for label in agent.labels}
-        if waiting_runs := await bound_runs(
-            self._store, self._catalog, labels, self.clock.now_us()
-        ):
-            self._wake_agents(waiting_runs)
-        # However often it is woken, and however long the queue is, this takes little of the time.
-        await self.clock.sleep(min(2 * (self.clock.monotonic() - begun_s), POLL_S))
+        queued = await bound_runs(self._store, self._catalog, labels, self.clock.now_us())
+        if queued:
+            self._wake_agents(queued)
+        # Sleep twice as long as the poll took. However often this service is woken, and however
+        # long the queue is, it then takes little of the node's time.
+        took_s = self.clock.monotonic() - begun_s
+        await self.clock.sleep(min(2 * took_s, POLL_S))
         return POLL_S
 
-    def _wake_agents(self, found: Sequence[BoundRun]) -> None:
+    def _wake_agents(self, queued: Sequence[BoundRun]) -> None:
         by_label: dict[str, list[BoundRun]] = defaultdict(list)
-        for waiting in found:
-            by_label[waiting.run_on].append(waiting)
+        for run in queued:
+            by_label[run.run_on].append(run)
         for agent, answer in self._waiting.values():
-            for runs in (by_label[label] for label in agent.labels if label in by_label):
-                in_project = (run for run in runs if agent.project_id in {None, run.project_id})
-                waiting_run = next(
-                    (run for run in in_project if is_for(agent, run, self._catalog)), None
-                )
-                if waiting_run is not None and not answer.done():
-                    runs.remove(waiting_run)
-                    _resolve(answer, has_work=True)
+            if not answer.done() and self._take_run(agent, by_label):
+                _resolve(answer, has_work=True)
+
+    def _take_run(self, agent: Agent, by_label: dict[str, list[BoundRun]]) -> bool:
+        """Remove one run that an agent can run from these lists; return False if there is none."""
+        for label in agent.labels:
+            runs = by_label.get(label, [])
+            for run in runs:
+                serves_project = agent.project_id in {None, run.project_id}
+                if serves_project and is_for(agent, run, self._catalog):
+                    runs.remove(run)
+                    return True
+        return False
 
 
 def _resolve(answer: asyncio.Future[bool], *, has_work: bool = False) -> None:

@@ -1,7 +1,11 @@
 """The loop of an agent: it reports its runs to the server, and does what the reply says.
 
 One such request is a *sync*. Between syncs, an agent with a free worker waits for a *hint*, which
-is the server's signal that there may be work.
+is the server's signal that there may be work. A *session* represents one start of the agent. If
+the server ends it, the agent kills its commands and begins a new one.
+
+Three tasks run side by side: one syncs, one waits for hints, and one waits for the request to shut
+down. ``bootstrap/agent.py`` builds the engine, and ``dispatch.py`` is the server's side.
 """
 
 from __future__ import annotations
@@ -28,6 +32,9 @@ REPORT_S = 1.0
 GAP_S = 0.05
 """Shortest time between two syncs, so that results share one."""
 RETRY_MAX_S = 4.0
+"""The pause after a failed sync doubles up to this limit."""
+LOG_EVERY = 30
+"""After the first failed sync in a row, only one in this many is logged."""
 EMPTY_HINT_MAX_S = 1.0
 """Longest pause after hints that brought no run, as when a shared limit is used up."""
 LEAVE_S = 10.0
@@ -57,18 +64,22 @@ class AgentEngine:
         self._workplace = workplace
         self._clock = workplace.clock
         self._installation = installation
-        self._start = installation.next_start()
+        self._start_number = installation.next_start()
         self._workers = installation.describe().workers
-        self._attempts: dict[tuple[str, int], AgentAttempt] = {}
+        self._attempts: dict[tuple[str, int], AgentAttempt] = {}  # by the id of the run, and token
         # A database that fails over may forget a result, and would have the run started again.
         self._reported: OrderedDict[tuple[str, int], Result] = OrderedDict()
-        self._wakeup = Wakeup(self._clock)
-        self._may_listen = asyncio.Event()
-        self._has_received = False
-        self._is_leaving = False
         self._sizing = Sizing()
+        self._wakeup = Wakeup(self._clock)
+        """Makes the next sync happen now."""
+        self._may_listen = asyncio.Event()
+        """Set while the agent has a free worker, and so waits for a hint."""
+        self._has_received_run = False
+        """Whether a run was started since the last wait for a hint began."""
+        self._is_leaving = False
         self._failures = 0
         self._fresh_until_s = -math.inf
+        """Until when (monotonic) the last reply is recent enough to start programs."""
 
     async def run(self, stop: asyncio.Event, grace_s: float) -> None:
         """Work until ``stop`` is set; then commands have ``grace_s`` to end.
@@ -101,38 +112,47 @@ class AgentEngine:
             except StoreUnavailable as error:
                 if self._is_leaving and not self._attempts:
                     return
-                await self._clock.sleep(GAP_S)
-                is_refused = isinstance(error, Refused)
-                is_suspect = self._sizing.on_failed(message, is_refused=is_refused)
-                if is_suspect and is_refused and not self._failures:
-                    log.warning("%s; sending less output at once", error)
-                else:
-                    await self._wakeup.wait(self._retry_s(error))
+                await self._pause_after_failure(message, error)
                 continue
-            if self._failures:
-                log.warning("the server is available again")
-            self._failures = 0
-            self._installation.on_synced()
-            if refused := self._sizing.on_answered(self._clock.monotonic()):
-                for report in refused.runs:
-                    self._attempts[report.key].on_refused(report)
+            self._on_answered()
             if orders.is_over and self._is_leaving:
                 return
             if orders.is_over:
-                log.error(
-                    "the server has ended this session; the agent kills its commands and rejoins"
-                )
-                self._fresh_until_s = -math.inf
-                await self._kill_all()
-                self._start = self._installation.next_start()
-                await self._clock.sleep(GAP_S)
+                await self._begin_new_session()
                 continue
             self._fresh_until_s = sent_s + orders.fresh_s
             self._follow(message, orders)
-            if self._running() < self._workers and not orders.is_drained:
+            if self._running_count() < self._workers and not orders.is_drained:
                 self._may_listen.set()
             await self._wakeup.wait(self._pause_s(orders))
             await self._clock.sleep(sent_s + GAP_S - self._clock.monotonic())
+
+    async def _pause_after_failure(self, message: Sync, error: StoreUnavailable) -> None:
+        """Wait before the next sync, but only briefly if a smaller one may get through."""
+        await self._clock.sleep(GAP_S)
+        is_refused = isinstance(error, Refused)
+        may_be_content = self._sizing.on_failed(message, is_refused=is_refused)
+        if is_refused and may_be_content and not self._failures:
+            log.warning("%s; sending less output at once", error)
+        else:
+            await self._wakeup.wait(self._retry_s(error))
+
+    def _on_answered(self) -> None:
+        if self._failures:
+            log.warning("the server is available again")
+        self._failures = 0
+        self._installation.on_synced()
+        unsendable = self._sizing.on_answered(self._clock.monotonic())
+        if unsendable is not None:
+            for report in unsendable.runs:
+                self._attempts[report.key].on_refused(report)
+
+    async def _begin_new_session(self) -> None:
+        log.error("the server has ended this session; the agent kills its commands and rejoins")
+        self._fresh_until_s = -math.inf
+        await self._kill_all()
+        self._start_number = self._installation.next_start()
+        await self._clock.sleep(GAP_S)
 
     def _message(self) -> Sync:
         room = self._sizing.room(self._clock.monotonic())
@@ -140,7 +160,7 @@ class AgentEngine:
         ordered = sorted(self._attempts.values(), key=lambda attempt: attempt.is_running)
         return replace(
             self._installation.describe(),
-            start=self._start,
+            start=self._start_number,
             runs=tuple(attempt.report(room) for attempt in ordered),
             is_leaving=self._is_leaving,
         )
@@ -156,60 +176,70 @@ class AgentEngine:
         while len(self._reported) > MAX_REPORTS:
             self._reported.popitem(last=False)
         for claim in orders.stale:
-            if (attempt := self._attempts.get(claim.key)) and not attempt.is_stopped:
+            attempt = self._attempts.get(claim.key)
+            if attempt is not None and not attempt.is_stopped:
                 log.warning("stopping run %s: it was cancelled, taken over or deleted", claim.run)
                 attempt.stop("cancelled")
         for stop in orders.stop:
-            self._known(stop).stop("cancelled", kill=stop.kill)
+            self._attempt_of(stop).stop("cancelled", kill=stop.kill)
         for order in orders.start:
             is_new = order.key not in self._attempts and order.key not in self._reported
-            attempt = self._known(order)
+            attempt = self._attempt_of(order)
             if is_new and self._is_fresh() and not self._is_leaving:
-                self._has_received = True
+                self._has_received_run = True
                 attempt.start(order, self._is_fresh, self._wakeup.set)
 
     def _is_fresh(self) -> bool:
         """Return whether the server has just confirmed the attempts, so programs may start."""
         return self._clock.monotonic() <= self._fresh_until_s
 
-    def _known(self, claim: Claim) -> AgentAttempt:
+    def _attempt_of(self, claim: Claim) -> AgentAttempt:
         """Return the attempt of a claim. A new one counts as returned until it is started."""
         if claim.key not in self._attempts:
             result = self._reported.get(claim.key, Result(state="returned"))
             self._attempts[claim.key] = AgentAttempt(self._workplace, claim, result)
         return self._attempts[claim.key]
 
-    def _running(self) -> int:
+    def _running_count(self) -> int:
         return sum(attempt.is_running for attempt in self._attempts.values())
 
     def _pause_s(self, orders: Orders) -> float:
         if any(attempt.has_unsent for attempt in self._attempts.values()):
             return 0.0
-        return min(orders.again_s, REPORT_S if self._attempts or self._is_leaving else math.inf)
+        if self._attempts or self._is_leaving:
+            return min(orders.again_s, REPORT_S)
+        return orders.again_s
 
     def _retry_s(self, error: StoreUnavailable) -> float:
         """Log a failure, but not each one, and return the pause before the next try."""
         self._failures += 1
-        if self._failures == 1 or self._failures % 30 == 0:
+        if self._failures == 1 or self._failures % LOG_EVERY == 0:
             hint = f"; {error.hint}" if error.hint else ""
             log.warning("server unavailable, retrying; commands continue: %s%s", error, hint)
         # With jitter, so that the agents of a server that has restarted don't all come at once.
-        jitter = 0.5 + self._workplace.entropy.token_bytes(1)[0] / 510
-        return min(0.2 * 2.0 ** min(self._failures, 10), RETRY_MAX_S) * jitter
+        random_fraction = self._workplace.entropy.token_bytes(1)[0] / 255
+        jitter = 0.5 + random_fraction / 2
+        doublings = min(self._failures, 10)  # so that the power can't overflow
+        return min(0.2 * 2.0**doublings, RETRY_MAX_S) * jitter
 
     async def _listen(self) -> None:
         """Wait for hints while a worker is free. A sync follows each wait."""
         pause_s = 0.0
         while True:
             await self._may_listen.wait()
-            pause_s = 0.0 if self._has_received else pause_s
+            if self._has_received_run:
+                pause_s = 0.0
             await self._clock.sleep(pause_s)
-            self._has_received = False
+            self._has_received_run = False
             try:
                 has_work = await self._link.wait()
             except StoreUnavailable:
                 has_work = True  # so the agent polls if a proxy cuts off long requests
-            pause_s = min(max(pause_s * 2, GAP_S), EMPTY_HINT_MAX_S) if has_work else 0.0
+            if has_work:
+                # If this hint brings no run, pause longer than last time before the next wait.
+                pause_s = min(max(pause_s * 2, GAP_S), EMPTY_HINT_MAX_S)
+            else:
+                pause_s = 0.0
             self._may_listen.clear()
             self._wakeup.set()
 
@@ -226,6 +256,7 @@ class AgentEngine:
             for attempt in self._attempts.values():
                 attempt.stop("node_stopped")
             await asyncio.wait(tasks)
+        # Usually the last sync succeeds during this pause, and ``run`` cancels this task.
         await self._clock.sleep(LEAVE_S)
         log.warning("server unavailable; results that it hasn't received are lost")
 

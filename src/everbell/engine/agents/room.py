@@ -1,11 +1,13 @@
 """How much a sync carries. A proxy may refuse requests for their size, or for the text in them.
 
 A *sync* is the request in which an agent reports its runs. A *piece* is a part of a run's output.
+The agent's loop asks ``Sizing`` for the ``Room`` of each sync, and its attempts fill that room.
 """
 
 from __future__ import annotations
 
 import math
+from typing import NamedTuple
 
 from everbell.ports.agents import MAX_PIECES, Sync
 
@@ -25,8 +27,12 @@ class Room:
     """What still fits into a sync."""
 
     def __init__(self, size: int) -> None:
-        self._size = self._free = size
-        self._items = MAX_PIECES if size > LEAST_BYTES else min(size, 1)
+        self._size = size
+        self._free = size
+        if size > LEAST_BYTES:
+            self._items_left = MAX_PIECES
+        else:
+            self._items_left = 1 if size else 0
 
     @property
     def used(self) -> int:
@@ -35,22 +41,31 @@ class Room:
 
     def take_piece(self, size: int) -> int:
         """Reserve room for output; return how many of its bytes fit."""
-        size = max(min(size, self._free - PIECE_BYTES), 0) if self._items else 0
-        if size:
-            self._free -= size + PIECE_BYTES
-            self._items -= 1
-        return size
+        fitting = min(size, self._free - PIECE_BYTES)
+        if not self._items_left or fitting <= 0:
+            return 0
+        self._free -= fitting + PIECE_BYTES
+        self._items_left -= 1
+        return fitting
 
     def take_result(self, size: int) -> bool:
         """Reserve room for a result, and return False if there is none.
 
         A result that is the only item of a sync fits, whatever its size.
         """
-        if not self._items or (self.used and size > self._free):
+        if not self._items_left or (self.used and size > self._free):
             return False
         self._free -= size
-        self._items -= 1
+        self._items_left -= 1
         return True
+
+
+class _Suspect(NamedTuple):
+    """A sync that may have failed because of its content."""
+
+    message: Sync
+    used_bytes: int
+    was_refused: bool
 
 
 class Sizing:
@@ -63,7 +78,7 @@ class Sizing:
     def __init__(self) -> None:
         self._size = MOST_BYTES
         self._shrunk_until_s = -math.inf
-        self._suspect: tuple[Sync, int, bool] | None = None
+        self._suspect: _Suspect | None = None
         self._room = Room(0)
 
     def room(self, now_s: float) -> Room:
@@ -75,18 +90,22 @@ class Sizing:
     def on_failed(self, message: Sync, *, is_refused: bool) -> bool:
         """Note that a sync has failed; return whether its content may be the reason."""
         used = self._room.used
-        is_suspect = used > (0 if is_refused else SLOW_BYTES)
-        self._suspect = (message, used, is_refused) if is_suspect else None
+        harmless_bytes = 0 if is_refused else SLOW_BYTES
+        is_suspect = used > harmless_bytes
+        self._suspect = _Suspect(message, used, is_refused) if is_suspect else None
         return is_suspect
 
     def on_answered(self, now_s: float) -> Sync | None:
         """Note that a sync has succeeded. Return an earlier one whose text can't be sent at all."""
-        if self._suspect is None:
+        suspect = self._suspect
+        if suspect is None:
             return None
-        (message, used, is_refused), self._suspect = self._suspect, None
-        if is_refused and now_s < self._shrunk_until_s and self._size == LEAST_BYTES:
-            self._shrunk_until_s = -math.inf
-            return message
-        self._size = max(used // 2, LEAST_BYTES if is_refused else SLOW_BYTES)
+        self._suspect = None
+        was_smallest = now_s < self._shrunk_until_s and self._size == LEAST_BYTES
+        if suspect.was_refused and was_smallest:
+            self._shrunk_until_s = -math.inf  # the size wasn't the problem
+            return suspect.message
+        least_bytes = LEAST_BYTES if suspect.was_refused else SLOW_BYTES
+        self._size = max(suspect.used_bytes // 2, least_bytes)
         self._shrunk_until_s = now_s + SHRUNK_S
         return None

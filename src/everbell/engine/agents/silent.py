@@ -1,7 +1,9 @@
-"""Applies ``domain.agents.takeover`` to the runs of agents whose leases have expired.
+"""Decides what happens to the runs of agents whose leases have expired. Recovery calls it.
 
-Such an agent is *silent*, and its active runs are *orphans*. A *takeover* queues an orphan again,
-so that another machine can run it.
+Such an agent is *silent*, and its active runs are *orphans*. Silence proves nothing: the command
+may still be running. So an orphan usually stays with the agent's *session*, the row that represents
+one start of the agent. A *takeover* queues it again, but only if a *substitute*, another machine
+with a free worker, can run it at once. The rules are in ``domain/agents/takeover.py``.
 """
 
 from __future__ import annotations
@@ -55,7 +57,9 @@ class SilentAgents:
         self._defaults = job_defaults(settings)
         self._lease_us = int(settings.agents.lease * US)
         self._unreported: dict[RunKey, Job] = {}
+        """Takeovers of runs that had started, for which no alert was sent yet."""
         self._extended_for_s: float | None = None
+        """The heartbeat's ``reliable_from_s`` at the last extension. Each outage changes that."""
         self.waiting = 0
 
     async def extend_after_outage(self) -> bool:
@@ -68,15 +72,16 @@ class SilentAgents:
         if reliable_from_s == self._extended_for_s:
             return False
         nodes = await self._store.current_nodes()
-        until_us = self._heartbeat.lease_times_us()[1] + self._lease_us
-        results = await asyncio.gather(
-            *(
-                self._store.heartbeat(replace(node, lease_until_us=until_us))
-                for node in nodes
-                if node.is_agent and node.state in LIVING and node.lease_until_us < until_us
-            ),
-            return_exceptions=True,
-        )
+        _, lease_start_us = self._heartbeat.lease_times_us()
+        until_us = lease_start_us + self._lease_us
+        sessions = [node for node in nodes if node.is_agent and node.state in LIVING]
+        renewals = [
+            self._store.heartbeat(replace(session, lease_until_us=until_us))
+            for session in sessions
+            if session.lease_until_us < until_us
+        ]
+        # Wait for all of them, even if one fails.
+        results = await asyncio.gather(*renewals, return_exceptions=True)
         for result in results:
             if isinstance(result, BaseException):
                 raise result
@@ -86,7 +91,11 @@ class SilentAgents:
     async def decide(
         self, orphans: Sequence[Run], jobs: Mapping[int, Job]
     ) -> tuple[list[Run], list[Verdict]]:
-        """Return the orphans that are given up, and takeovers. Raises StoreError."""
+        """Return the orphans that no agent is awaited for, and the verdicts of takeovers.
+
+        The caller recovers the former like the runs of a dead node. All other orphans stay with
+        their agents, or were cancelled and have ended. Raises StoreError.
+        """
         self.waiting = 0
         if not any(is_session_id(run.node) for run in orphans):
             return list(orphans), []
@@ -114,15 +123,14 @@ class SilentAgents:
             definition = job.definition if is_readable(job) else None
             state, reason = recover(run, definition, self._defaults, now_us)
             may_move = state == "queued" and not any(hold.covers(job) for hold in holds)
+            # A run that must not be repeated is only given up if it would cost its job a slot.
+            must_give_way = state == "lost" and holds_up_next_slot(job, session, now_us)
             if may_move and substitutes.reserve(job, session):
                 if has_started:
-                    reason, self._unreported[run.key] = NO_CONTACT, job
+                    reason = NO_CONTACT
+                    self._unreported[run.key] = job
                 takeovers.append(Verdict(run=run, state=state, reason=reason))
-            elif (
-                state == "lost"
-                and holds_up_next_slot(job, session, now_us)
-                and substitutes.reserve(job, session)
-            ):
+            elif must_give_way and substitutes.reserve(job, session):
                 abandoned.append(run)
             else:
                 self.waiting += 1
@@ -132,7 +140,8 @@ class SilentAgents:
         """Send alerts about the takeovers from ``decide`` that were stored. Raises StoreError."""
         for key, job in list(self._unreported.items()):
             with contextlib.suppress(NotFoundError):
-                if (await self._store.get_run(key)).reason == NO_CONTACT:
+                run = await self._store.get_run(key)
+                if run.reason == NO_CONTACT:
                     log.warning("run %s of job %r is repeated: %s", key.id, job.name, MAY_STILL_RUN)
                     await self._report(key, job)
             del self._unreported[key]
