@@ -24,8 +24,7 @@ class WaitingStore(Protocol):
       that node is dead or has left, and ``prune_nodes`` deletes them.
     - Lingering work counts as an active run in ``due``, ``take_queued`` and ``list_limits``. It
       keeps the shared limits that its job had when it was stored.
-    - ``delete_job`` stores the job's active runs as lingering work, unless their node has an
-      earlier release, which would never remove it.
+    - ``delete_job`` stores the job's active runs as lingering work, if their node is known.
     """
 
     async def set_lanes(self, lanes: Mapping[int, Lane]) -> None:

@@ -1,38 +1,76 @@
-"""The SQL for answers to requests. ``{0}`` is the sign that begins a numbered parameter."""
+"""The shared operations (``stores.sql``) on answers.
+
+An *answer* is the stored response to a request with an idempotency key. It is *sealed*, that is,
+encrypted with the key ``key_id``. Releases up to 1.2 kept *plain* answers in the table
+``remembered`` instead; ``reseal_answers`` moves them.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from msgspec.structs import astuple
+
+from everbell.domain.secrets.answers import PLAIN, RequestAnswer, plain_answer
 from everbell.ports.store import PAGE_BYTES
+from everbell.stores.sql import Sql
 
 _KEY = "credential_id, route, key"
 _COLUMNS = f"{_KEY}, at_us, key_id, sealed"
+_PAGE_ROWS = 200
 
 
-def _batch(columns: str, source: str) -> str:
-    """Return a query for up to 200 rows. It ends early if their last column has many bytes."""
-    size = f"length({columns.rpartition(' ')[2]})"
-    return (
-        f"SELECT {columns} FROM (SELECT *, sum({size}) OVER (ROWS UNBOUNDED PRECEDING) - {size}"
-        f" AS earlier FROM (SELECT {columns} FROM {source} LIMIT 200) AS batch) AS sized"
-        f" WHERE earlier < {PAGE_BYTES}"
-    )
+async def keep_answer(sql: Sql, answer: RequestAnswer) -> None:
+    """See AnswerStore.keep_answer."""
+    upsert = f"""
+        INSERT INTO request_answers AS earlier ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6)
+        ON CONFLICT ({_KEY}) DO UPDATE
+        SET at_us = excluded.at_us, key_id = excluded.key_id, sealed = excluded.sealed
+        WHERE earlier.at_us < excluded.at_us OR earlier.key_id <> excluded.key_id
+    """
+    await sql.execute(upsert, *astuple(answer))
 
 
-KEEP = (
-    f"INSERT INTO request_answers AS kept ({_COLUMNS})"
-    " VALUES ({0}1, {0}2, {0}3, {0}4, {0}5, {0}6)"
-    f" ON CONFLICT ({_KEY}) DO UPDATE"
-    " SET at_us = excluded.at_us, key_id = excluded.key_id, sealed = excluded.sealed"
-    " WHERE kept.at_us < excluded.at_us OR kept.key_id <> excluded.key_id"
-)
-GET = f"SELECT {_COLUMNS} FROM request_answers WHERE ({_KEY}) = ({{0}}1, {{0}}2, {{0}}3)"
-WITH_KEY = _batch(_COLUMNS, "request_answers WHERE key_id = {0}1")
-REMEMBERED = _batch(
-    "scope, key, at_us, value",
-    "remembered WHERE scope LIKE '% answer' AND substr(scope, 1, 1) BETWEEN '0' AND '9'",
-)
-FORGET = "DELETE FROM remembered WHERE scope = {0}1 AND key = {0}2"
-PURGE = (
-    f"DELETE FROM request_answers WHERE ({_KEY}) IN"
-    f" (SELECT {_KEY} FROM request_answers WHERE at_us < {{0}}1 ORDER BY at_us LIMIT {{0}}2)"
-)
+async def get_answer(sql: Sql, credential_id: int, route: str, key: str) -> RequestAnswer | None:
+    """See AnswerStore.get_answer."""
+    query = f"SELECT {_COLUMNS} FROM request_answers WHERE ({_KEY}) = ($1, $2, $3)"
+    row = await sql.row(query, credential_id, route, key)
+    return None if row is None else RequestAnswer(*row)
+
+
+async def answers_with_key(sql: Sql, key_id: str) -> list[RequestAnswer]:
+    """See AnswerStore.answers_with_key."""
+    if key_id == PLAIN:
+        # Only its scope shows that a value is an answer: it is "<credential id> <route> answer".
+        plain = "remembered WHERE scope LIKE '% answer' AND substr(scope, 1, 1) BETWEEN '0' AND '9'"
+        query = _first_page("scope, key, at_us, value", plain, large_column="value")
+        return [plain_answer(*row) for row in await sql.rows(query)]
+    query = _first_page(_COLUMNS, "request_answers WHERE key_id = $1", large_column="sealed")
+    return [RequestAnswer(*row) for row in await sql.rows(query, key_id)]
+
+
+def _first_page(columns: str, source: str, *, large_column: str) -> str:
+    """Return a query for some rows of ``source``. It ends early if they have many bytes."""
+    size = f"length({large_column})"
+    return f"""
+        SELECT {columns} FROM (
+            SELECT *, sum({size}) OVER (ROWS UNBOUNDED PRECEDING) - {size} AS earlier_bytes
+            FROM (SELECT {columns} FROM {source} LIMIT {_PAGE_ROWS}) AS page
+        ) AS sized
+        WHERE earlier_bytes < {PAGE_BYTES}
+    """
+
+
+async def reseal_answers(sql: Sql, answers: Sequence[RequestAnswer]) -> None:
+    """See AnswerStore.reseal_answers."""
+    delete_plain = "DELETE FROM remembered WHERE scope = $1 AND key = $2"
+    # Sorted, so that nodes that do this at the same time can't deadlock.
+    for answer in sorted(answers, key=astuple):
+        await keep_answer(sql, answer)
+        await sql.execute(delete_plain, answer.topic, answer.key)
+
+
+async def purge_answers(sql: Sql, before_us: int, limit: int) -> None:
+    """Delete up to ``limit`` answers that were stored before an instant, oldest first."""
+    oldest = f"SELECT {_KEY} FROM request_answers WHERE at_us < $1 ORDER BY at_us LIMIT $2"
+    await sql.execute(f"DELETE FROM request_answers WHERE ({_KEY}) IN ({oldest})", before_us, limit)

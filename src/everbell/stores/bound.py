@@ -1,41 +1,51 @@
-"""Finds the queued runs of jobs that are bound to machines, in SQL that all databases accept."""
+"""The shared operation (``stores.sql``) that finds the queued runs of jobs on certain machines.
+
+A job is *bound* to the machines that have the label in its ``run_on``.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Collection
 
 from everbell.ports.store import BOUND_MAX, BoundRun
-from everbell.stores import rows
+from everbell.stores import conditions, rows
+from everbell.stores.sql import Parameters, Sql
 
 _ORDER = "due_us, slot_us, job_id, trigger_id"
-_FIRST_JOB = "SELECT min(job_id) FROM runs WHERE state = 'queued'"
 
 
-def query(takeable: str, has_label: str, now: str) -> str:
-    """Return the statement of ``RunStore.bound_queue`` from the parts that differ.
-
-    It finds each job with queued runs by one lookup in an index, so the long queues of other jobs
-    cost nothing.
+async def bound_queue(sql: Sql, labels: Collection[str], now_us: int) -> list[BoundRun]:
+    """See RunStore.bound_queue."""
+    parameters = Parameters(sql.dialect)
+    now = parameters.add(now_us)
+    query = f"""
+        WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS},
+        -- The jobs with one of the labels, and how many more of their runs may be active.
+        bound AS MATERIALIZED (
+            SELECT id AS job, coalesce(max_active - (
+                SELECT count(*) FROM runs a WHERE a.job_id = id AND a.state IN {rows.ACTIVE_STATES}
+            ), {BOUND_MAX}) AS room
+            FROM with_queued_runs CROSS JOIN jobs
+            WHERE id = job AND run_on {parameters.one_of(labels, "text")}
+        ),
+        -- Their runs that can start, numbered for each job.
+        of_job AS (
+            SELECT {_ORDER}, jobs.project_id, jobs.version, run_on, room,
+                row_number() OVER (PARTITION BY job_id ORDER BY {_ORDER}) AS place
+            FROM bound CROSS JOIN jobs CROSS JOIN runs
+            WHERE room > 0 AND id = job AND job_id = job AND state = 'queued'
+            AND {conditions.NOT_FUTURE.format(now)} AND due_us <= {now} AND {conditions.TAKEABLE}
+        ),
+        -- For each label and project, the jobs take turns.
+        of_label AS (
+            SELECT {_ORDER}, project_id, version, run_on,
+                row_number() OVER (PARTITION BY run_on, project_id ORDER BY place, {_ORDER}) AS turn
+            FROM of_job WHERE place <= room
+        )
+        SELECT {rows.KEY}, project_id, version, run_on FROM of_label
+        WHERE turn <= {BOUND_MAX} ORDER BY {_ORDER}
     """
-    active = f"SELECT count(*) FROM runs a WHERE a.job_id = id AND a.state IN {rows.ACTIVE_STATES}"
-    return (
-        f"WITH RECURSIVE queues (job) AS (SELECT ({_FIRST_JOB})"
-        f" UNION ALL SELECT ({_FIRST_JOB} AND job_id > job) FROM queues WHERE job IS NOT NULL),"
-        f" bound AS MATERIALIZED (SELECT id AS job, coalesce(max_active - ({active}), {BOUND_MAX})"
-        f" AS room FROM queues CROSS JOIN jobs WHERE id = job AND {has_label}),"
-        f" of_job AS (SELECT {_ORDER}, jobs.project_id, jobs.version, run_on, room,"
-        f" row_number() OVER (PARTITION BY job_id ORDER BY {_ORDER}) AS place"
-        " FROM bound CROSS JOIN jobs CROSS JOIN runs WHERE room > 0 AND id = job AND job_id = job"
-        f" AND state = 'queued' AND {rows.NOT_FUTURE.format(now)} AND due_us <= {now}"
-        f" AND {takeable}),"
-        f" of_label AS (SELECT {_ORDER}, project_id, version, run_on, row_number()"
-        f" OVER (PARTITION BY run_on, project_id ORDER BY place, {_ORDER}) AS turn"
-        " FROM of_job WHERE place <= room)"
-        f" SELECT {rows.KEY}, project_id, version, run_on FROM of_label"
-        f" WHERE turn <= {BOUND_MAX} ORDER BY {_ORDER}"
-    )
-
-
-def bound_run(row: Any) -> BoundRun:
-    """Build a waiting run from a row of ``query``."""
-    return BoundRun(key=rows.key(row), project_id=row[3], version=row[4], run_on=row[5])
+    return [
+        BoundRun(key=rows.key(row), project_id=row[3], version=row[4], run_on=row[5])
+        for row in await sql.rows(query, *parameters.values)
+    ]

@@ -1,4 +1,4 @@
-"""Writes the parts of a statement in which SQLite and PostgreSQL differ."""
+"""The parts of a statement in which SQLite and PostgreSQL differ. rqlite uses SQLite's."""
 
 from __future__ import annotations
 
@@ -6,31 +6,66 @@ from typing import NamedTuple
 
 
 class Dialect(NamedTuple):
-    """``mark`` begins a parameter. ``ledger`` is the table or view with all runs."""
+    """Names and expressions of one kind of database."""
 
-    mark: str
+    is_sqlite: bool
     ledger: str
+    """The table or view with all runs. On PostgreSQL, ``runs`` has only the unfinished ones."""
+    is_enabled: str
+    """Whether a job is enabled, spelled as in the condition of the index ``jobs_due``."""
+    is_agent: str
+    """Whether a row of ``nodes`` is the session of an agent."""
+    lease_until: str
+    """The end of the lease of a row of ``nodes``."""
+    by_code_point: str
+    """Append it to a text in ORDER BY, to sort as Python does."""
 
-    def given(self, columns: str, parameter: str = "") -> str:
-        """Return a JSON list of lists, by default the first parameter, as the table ``g``.
+    def given(self, columns: str, parameter: str = "$1") -> str:
+        """Return the table ``g``, which reads a parameter that is a JSON list of lists.
 
-        Columns are numbers, unless their name is followed by ``:text``.
+        ``columns`` names the items of each inner list. They are numbers, unless their name is
+        followed by ``:text``, as in ``"slot job trigger:text"``.
         """
         fields = []
-        for place, column in enumerate(columns.split()):
+        for position, column in enumerate(columns.split()):
             name, _, kind = column.partition(":")
-            fields.append(f"CAST(value ->> {place} AS {kind or 'bigint'}) AS {name}")
-        source = "json_each" if self == SQLITE else "jsonb_array_elements"
-        return f"(SELECT {', '.join(fields)} FROM {source}({parameter or self.mark + '1'})) g"
+            fields.append(f"CAST(value ->> {position} AS {kind or 'bigint'}) AS {name}")
+        source = "json_each" if self.is_sqlite else "jsonb_array_elements"
+        return f"(SELECT {', '.join(fields)} FROM {source}({parameter})) g"
 
-    def lookup(self, table: str, name: str, condition: str) -> str:
+    def lookup(self, table: str, alias: str, condition: str) -> str:
         """Return a join that searches an index for each row, whatever the statistics say."""
-        if self == SQLITE:
-            return f" CROSS JOIN {table} {name} ON {condition}"
-        return (
-            f" CROSS JOIN LATERAL (SELECT * FROM {table} {name} WHERE {condition} OFFSET 0) {name}"
-        )
+        if self.is_sqlite:
+            return f"CROSS JOIN {table} {alias} ON {condition}"
+        # OFFSET 0 keeps PostgreSQL from merging the subquery into an ordinary join.
+        matches = f"SELECT * FROM {table} {alias} WHERE {condition} OFFSET 0"
+        return f"CROSS JOIN LATERAL ({matches}) {alias}"
+
+    def indexed_by(self, index: str) -> str:
+        """Return the words after a table's name that make SQLite use an index."""
+        return f"INDEXED BY {index}" if self.is_sqlite else ""
+
+    def unindexed(self, column: str) -> str:
+        """Return a column in a form for which SQLite uses no index."""
+        return f"+{column}" if self.is_sqlite else column
 
 
-SQLITE = Dialect("?", "runs")
-POSTGRES = Dialect("$", "ledger")
+SQLITE = Dialect(
+    is_sqlite=True,
+    ledger="runs",
+    is_enabled="enabled = 1",
+    is_agent="roles LIKE '%agent%'",  # the roles are one text, and no other contains this word
+    lease_until="lease_until_us",
+    by_code_point="",
+)
+POSTGRES = Dialect(
+    is_sqlite=False,
+    ledger="ledger",
+    is_enabled="enabled",
+    is_agent="'agent' = ANY (roles)",
+    # While another session locks its row, a node renews its lease in `spare_leases`.
+    lease_until=(
+        "greatest(lease_until_us, (SELECT until_us FROM spare_leases WHERE node = nodes.id))"
+    ),
+    by_code_point=' COLLATE "C"',
+)

@@ -1,75 +1,92 @@
-"""The parts of the statements of ``NeedsStore`` that are the same on all databases."""
+"""What all databases share of ``NeedsStore``, which serves jobs that wait for other jobs.
+
+A run of a job with ``needs`` is queued with the reason ``needs``, and is due when it would give up.
+Each database searches and moves these runs in its own ``needs`` module.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import islice
 from typing import Any
 
 import msgspec
+from msgspec.structs import astuple
 
 from everbell.domain.job import Job, needed_names
 from everbell.domain.reasons import NEEDS
 from everbell.domain.run import Run
 from everbell.ports.needs import MovedWait, WaitingRun
-from everbell.stores import rows
+from everbell.stores import conditions, rows
 from everbell.stores.reasons import has_code
+from everbell.stores.sql import Sql
 
-_OF_SLOT = f"(trigger_id = '' OR {rows.IS_RETRY} OR cause = 'backfill')"
-HAS_WAITED = f"({has_code(NEEDS)} AND {_OF_SLOT})"
-WAITS = f"attempt = 1 AND {HAS_WAITED}"
+WAITS = (
+    f"attempt = 1 AND {has_code(NEEDS)}"
+    f" AND (trigger_id = '' OR {conditions.IS_RETRY} OR cause = 'backfill')"
+)
+"""Whether a queued run waits for other jobs. Only runs of a slot do."""
 FIELD = """'"needs":{"jobs":['"""
-"""What the stored definition of a job with ``needs`` contains. Both databases index these."""
+"""What the stored definition of a job with ``needs`` contains. Both databases index these jobs.
+
+It is a search in the text, because an index with a JSON function would refuse a damaged row.
+"""
 SIMILAR_MAX = 100
 """How many further jobs ``needing_jobs`` reads, in case some only look like those it wants."""
-_ORDER = f"due_us, {rows.KEY}"
 
 
-def waiting_query(runs: str, mark: str) -> str:
-    """Return the query of ``waiting_runs``. ``mark``: the first character of a parameter."""
-    limit, due, slot, job, trigger = (f"{mark}{number}" for number in range(1, 6))
-    return (
-        f"SELECT {rows.KEY}, due_us, (SELECT version FROM jobs WHERE id = job_id), version"
-        f" FROM {runs} WHERE state = 'queued' AND ({_ORDER}) > ({due}, {slot}, {job}, {trigger})"
-        f" AND {rows.WAITING_FROM} = 0 AND {WAITS} ORDER BY {_ORDER} LIMIT {limit}"
-    )
-
-
-def position(now_us: int, after: WaitingRun | None) -> tuple[int, int, int, str]:
-    """Return the parameters of ``waiting_query`` that follow the limit."""
+async def waiting_runs(
+    sql: Sql, now_us: int, limit: int, after: WaitingRun | None = None
+) -> list[WaitingRun]:
+    """See NeedsStore.waiting_runs."""
     if after is None or after.due_us <= now_us:
-        return now_us, rows.MAX_ID, 0, ""
-    return after.due_us, after.key.slot_us, after.key.job_id, after.key.trigger_id
+        start = (now_us, rows.MAX_ID, 0, "")  # after every run that is due now
+    else:
+        start = (after.due_us, *astuple(after.key))
+    query = f"""
+        SELECT {rows.KEY}, due_us, (SELECT version FROM jobs WHERE id = job_id), version
+        FROM runs {sql.dialect.indexed_by("runs_by_waiting_from")}
+        WHERE state = 'queued' AND (due_us, {rows.KEY}) > ($2, $3, $4, $5)
+        -- This leaves out future runs without reading them.
+        AND {conditions.WAITING_FROM} = 0
+        AND {WAITS}
+        ORDER BY due_us, {rows.KEY} LIMIT $1
+    """
+    return [
+        WaitingRun(key=rows.key(row), due_us=row[3], version=row[4], wait_version=row[5])
+        for row in await sql.rows(query, limit, *start)
+    ]
 
 
-def waiting_run(row: Any) -> WaitingRun:
-    """Build a waiting run from a row of ``waiting_query``."""
-    return WaitingRun(key=rows.key(row), due_us=row[3], version=row[4], wait_version=row[5])
-
-
-def move_values(move: MovedWait) -> tuple[int, int, str, int, int, int, int]:
+def move_values(move: MovedWait) -> tuple[int | str, ...]:
     """Return the key of a run, its due time and version as they were read, and the new ones."""
     run = move.run
-    key = move.run.key
-    stored = (run.due_us, run.wait_version)
-    return key.slot_us, key.job_id, key.trigger_id, *stored, move.due_us, move.version
+    return *astuple(run.key), run.due_us, run.wait_version, move.due_us, move.version
 
 
 def latest_slots(ledger: str) -> tuple[str, str]:
-    """Return the subqueries for the two slots of ``slot_runs``; they read ``job`` and ``at_us``."""
-    query = (
-        f"(SELECT slot_us FROM {ledger} WHERE job_id = job AND slot_us <= at_us AND {{}}"
-        " ORDER BY job_id DESC, slot_us DESC LIMIT 1)"
-    )
-    return query.format("trigger_id = ''"), query.format("(trigger_id = '' OR cause = 'backfill')")
+    """Return the subqueries for the two slots of ``slot_runs``; they read ``job`` and ``at_us``.
+
+    One finds the latest slot that a node decided. The other also counts backfilled slots.
+    """
+
+    def latest(condition: str) -> str:
+        return (
+            f"(SELECT slot_us FROM {ledger} WHERE job_id = job AND slot_us <= at_us AND {condition}"
+            " ORDER BY job_id DESC, slot_us DESC LIMIT 1)"
+        )
+
+    return latest("trigger_id = ''"), latest("(trigger_id = '' OR cause = 'backfill')")
 
 
-def by_place(found: Iterable[Any], count: int) -> list[list[Run]]:
-    """Sort rows, which begin with the index of their question, into one list for each question."""
-    answers: list[list[Run]] = [[] for _ in range(count)]
-    for row in found:
-        answers[row[0]].append(rows.run(row[1:]))
-    return [sorted(runs, key=lambda run: run.key) for runs in answers]
+def by_place(run_rows: Iterable[Any], count: int) -> list[list[Run]]:
+    """Return one list of runs for each of the ``count`` items that ``slot_runs`` was given.
+
+    Each row begins with the position of its item.
+    """
+    runs_of_item: list[list[Run]] = [[] for _ in range(count)]
+    for row in run_rows:
+        runs_of_item[row[0]].append(rows.run(row[1:]))
+    return [sorted(runs, key=lambda run: run.key) for runs in runs_of_item]
 
 
 def stored_name(name: str | None) -> str:
@@ -77,7 +94,11 @@ def stored_name(name: str | None) -> str:
     return '"' if name is None else msgspec.json.encode(name).decode()
 
 
-def needing(found: Iterable[Any], name: str | None, limit: int) -> list[Job]:
-    """Build the jobs that really need a job: their data may contain the same text."""
-    named = ((job, needed_names(job.definition)) for job in map(rows.job, found))
-    return list(islice((job for job, names in named if names and name in {None, *names}), limit))
+def needing(job_rows: Iterable[Any], name: str | None, limit: int) -> list[Job]:
+    """Build the jobs that really need a job: the data of others may contain the same text."""
+    jobs = []
+    for job in map(rows.job, job_rows):
+        names = needed_names(job.definition)
+        if names and (name is None or name in names):
+            jobs.append(job)
+    return jobs[:limit]

@@ -18,7 +18,7 @@ from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Verdict
 from everbell.stores.postgres import PostgresStore, cluster, connection
-from everbell.stores.postgres.session import Pool, Session, Sql
+from everbell.stores.postgres.session import Pool, PostgresSql, Session
 from support.contracts.history import chunk
 from support.contracts.making import (
     NOW,
@@ -245,7 +245,7 @@ async def test_a_node_does_not_renew_its_lease_while_it_is_declared_dead(
     """The row is locked by the very statement that declares the node dead."""
     await store.heartbeat(node("n1"))
     async with con.transaction():
-        assert await cluster.declare_dead(Sql(con), NOW + 11 * SEC, ()) == ["n1"]
+        assert await cluster.declare_dead(PostgresSql(con), NOW + 11 * SEC, ()) == ["n1"]
         beat = asyncio.create_task(store.heartbeat(node("n1", lease=NOW + 20 * SEC)))
         await asyncio.sleep(0.1)
     assert not (await beat).accepted
@@ -267,7 +267,7 @@ async def test_the_server_undoes_the_change_of_a_node_that_stops_in_the_middle(
     pool = Pool(connection.Target(url), None, 1)
     idle = "SELECT 1 FROM pg_stat_activity WHERE state = 'idle in transaction'"
 
-    async def change(sql: Sql) -> None:
+    async def change(sql: PostgresSql) -> None:
         await sql.change("INSERT INTO meta VALUES ('a', 'b')")
         while await con.fetchval(idle):
             pass

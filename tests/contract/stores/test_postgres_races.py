@@ -180,3 +180,18 @@ async def test_a_hold_of_everything_waits_for_the_claims_that_it_meets(
     await transaction.commit()
     await holding
     assert await store.due(NOW + 99 * SEC, 9) == []
+
+
+async def test_a_slow_deletion_leaves_no_output_of_its_job(
+    store: PostgresStore, con: Any, watch: Any
+) -> None:
+    deleted, staying = await add_job(store, "deleted"), await add_job(store, "staying")
+    runs = [await claimed(store, job) for job in (deleted, staying)]
+    async with con.transaction():
+        # The deletion stops here, after it has deleted the output, and before the job itself.
+        await con.execute("LOCK TABLE holds IN EXCLUSIVE MODE")
+        deletion = asyncio.create_task(store.delete_job(deleted.id))
+        await waits(watch)
+        await store.append_output([chunk(run.key, 0, b"late") for run in runs])
+    await deletion
+    assert [row[0] for row in await con.fetch("SELECT job_id FROM output")] == [staying.id]

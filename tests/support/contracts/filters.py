@@ -140,7 +140,7 @@ class FiltersContract:
 
     @pytest.mark.parametrize("most_sorted", [0, 100])
     async def test_pages_by_attention_are_parts_of_one_list(self, store, monkeypatch, most_sorted):
-        monkeypatch.setattr("everbell.stores.postgres.jobs.SORTED", most_sorted)
+        monkeypatch.setattr("everbell.stores.postgres.job_lists.SORTED", most_sorted)
         states = {"e": {"failures": 1}, "D": {"failures": 2}, "f": {"parked": "failed"}}
         for name in "cDaeBf":
             job = await add_job(store, name)

@@ -2,7 +2,6 @@
 
 from msgspec.structs import replace
 
-from everbell.domain.cluster.formats import FORMAT
 from everbell.domain.job import HttpAction, NotifyAction
 from everbell.domain.projects.sharing import Capacity
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, ANY_PROJECT, Lane, lane_of
@@ -156,11 +155,10 @@ class WaitingContract:
         assert await take(store) == [job.id]
 
     async def test_the_run_of_a_deleted_job_keeps_its_shared_limit(self, store):
-        await store.heartbeat(node("new", format=FORMAT))
-        await store.heartbeat(node("old", format=3))
+        await store.heartbeat(node("new"))
         a, b, c = [await add_job(store, name, limits=("db",)) for name in "abc"]
         run = await claimed(store, a, "new")
-        await claimed(store, b, "old")
+        await claimed(store, b, "gone")
         await store.enqueue(new_run(c), NOW)
         for job in (a, b):
             await store.delete_job(job.id)

@@ -58,7 +58,7 @@ def _keep(data, work):
 
 def keep_active_runs(data, job):
     for run in data.unfinished_of(job.id):
-        if run.state in ACTIVE and run.node in data.nodes and data.nodes[run.node].format >= 4:
+        if run.state in ACTIVE and run.node in data.nodes:
             work = Lingering(
                 key=run.key,
                 attempt=run.attempt,

@@ -56,9 +56,9 @@ def _layout(kind: type[Record]) -> tuple[dict[str, Any], tuple[str, ...], tuple[
     return tag, kind.__struct_encode_fields__, tuple(defaults)
 
 
-def encode_outline(text: str | None, name: str, *, for_older: bool = False) -> str:
+def encode_outline(text: str | None, name: str) -> str:
     """Return the stored form of the ``outline`` of a stored definition."""
-    return encode(outline(decode(text, name)[0]), for_older=for_older)
+    return encode(outline(decode(text, name)[0]))
 
 
 def outline(definition: Definition) -> Definition:

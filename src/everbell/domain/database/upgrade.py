@@ -75,8 +75,8 @@ def _refuse_older_nodes(where: str, live_nodes: Iterable[LiveNode]) -> None:
     oldest = VERSIONS[OLDEST_NODE_FORMAT].rstrip(".")
     message = f"{where} can't be upgraded while it is used by {', '.join(sorted(names))}"
     hint = (
-        f"stop every node that is older than {oldest}, with `systemctl stop everbell` or"
-        " `everbell stop`, and try again; a node that was killed counts until its lease ends"
+        f"stop every node that is older than {oldest} with `everbell stop`, and try again;"
+        " a node that was killed counts until its lease ends"
     )
     # Not a ConfigError: the system service retries this, while the old node finishes its runs.
     raise ConflictError(message, hint=hint)

@@ -23,8 +23,6 @@ _KINDS |= dict.fromkeys(
     ("trigger_id", "state", "cause", "reason", "node", "error", "parent", "waited_for"), "text"
 )
 _KINDS |= dict.fromkeys(("truncated", "cancel_requested"), "boolean")
-RUN_OF = ", ".join(f"r.{name}" for name in _RUN)
-"""The columns of a run in the table with the alias ``r``: ``r.slot_us, r.job_id, ...``."""
 RUN_IN = ", ".join(f"(run).{name}" for name in _RUN)
 """The columns of a row that a function returns as ``run``: ``(run).slot_us, ...``."""
 BY_KEY = (

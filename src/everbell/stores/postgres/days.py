@@ -32,7 +32,7 @@ _FOUND = (
 _MOVE = (
     "WITH gone AS (DELETE FROM runs r USING unnest($1::bigint[], $2::bigint[], $3::text[])"
     " AS a (slot, job, trigger) WHERE r.slot_us = a.slot AND r.job_id = a.job"
-    f" AND r.trigger_id = a.trigger AND {_ENDED} RETURNING {arrays.RUN_OF}, r.input)"
+    f" AND r.trigger_id = a.trigger AND {_ENDED} RETURNING {rows.RUN_OF_R}, r.input)"
     f" INSERT INTO ended_runs ({rows.RUN}, input) SELECT * FROM gone ON CONFLICT DO NOTHING"
 )
 

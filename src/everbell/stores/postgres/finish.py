@@ -12,10 +12,10 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Finish, Finished
 from everbell.stores import rows
+from everbell.stores.failed_work import failures_json, failures_of
 from everbell.stores.postgres import arrays
 from everbell.stores.postgres.session import NeedsFullPath, Session
 from everbell.stores.rows import ended
-from everbell.stores.work import failures_json, failures_of
 
 _ENDS = arrays.from_literals(
     "int8 int8 text int8 int8 text int8 int8 int8 text text int8 bool text int8 int8 int8"

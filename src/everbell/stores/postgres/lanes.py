@@ -1,18 +1,17 @@
-"""The lanes in which runs wait, and lingering work."""
+"""Stores the lane of each job and queued run (``stores.waiting``), and what a run waited for.
+
+Both statements skip locked rows, because nodes call them while they start runs (``stores.locks``).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Concatenate, ParamSpec
+from collections.abc import Mapping, Sequence
 
 from everbell.domain.run import Run
 from everbell.domain.runs.lanes import Lane
-from everbell.domain.runs.waiting import BlockedLane, Lingering
-from everbell.stores import rows, waiting
+from everbell.stores import rows
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import Sql
-
-P = ParamSpec("P")
+from everbell.stores.postgres.session import PostgresSql
 
 _SET_LANES = f"""
     WITH wrong AS MATERIALIZED (
@@ -43,50 +42,13 @@ _SET_WAITED_FOR = f"""
 """
 
 
-def _executing(
-    statements: Callable[P, Iterable[waiting.Statement]], *, affects_claims: bool = False
-) -> Callable[Concatenate[Sql, P], Awaitable[None]]:
-    async def execute(sql: Sql, /, *args: P.args, **named: P.kwargs) -> None:
-        for text, values in statements(*args, **named):
-            await sql.change(text, *values)
-        sql.affects_claims |= affects_claims
-
-    return execute
-
-
-set_blocked_lanes = _executing(waiting.set_blocked_lanes)
-add_lingering = _executing(waiting.add_lingering)
-keep_active_runs = _executing(waiting.keep_active_runs)
-cancel_lingering = _executing(waiting.cancel_lingering, affects_claims=True)
-end_lingering = _executing(waiting.end_lingering)
-forget_ended_nodes = _executing(waiting.forget_ended_nodes)
-
-
-async def set_lanes(sql: Sql, lanes: Mapping[int, Lane]) -> None:
+async def set_lanes(sql: PostgresSql, lanes: Mapping[int, Lane]) -> None:
     """See WaitingStore.set_lanes."""
     wanted = ((job_id, lane.line, lane.lane_hash) for job_id, lane in lanes.items())
     await sql.change(_SET_LANES, *arrays.columns(wanted, 3))
 
 
-async def has_table(sql: Sql, name: str) -> bool:
-    """Return whether a table exists: a command that only reads upgrades no database."""
-    return bool(await sql.value("SELECT to_regclass($1) IS NOT NULL", name))
-
-
-async def blocked_lanes(sql: Sql, lane: Lane) -> list[BlockedLane]:
-    """See WaitingStore.blocked_lanes."""
-    if not await has_table(sql, "blocked_lanes"):
-        return []
-    return waiting.blocked_lanes(lane, await sql.rows(waiting.BLOCKED_LANES, *lane))
-
-
-async def set_waited_for(sql: Sql, runs: Sequence[Run]) -> None:
+async def set_waited_for(sql: PostgresSql, runs: Sequence[Run]) -> None:
     """See WaitingStore.set_waited_for."""
     waits = ((*rows.key_of(run), run.token, run.waited_for) for run in runs)
     await sql.change(_SET_WAITED_FOR, *arrays.columns(waits, 5))
-
-
-async def list_lingering(sql: Sql) -> list[Lingering]:
-    """See WaitingStore.list_lingering."""
-    stored = await sql.rows(waiting.LIST) if await has_table(sql, "lingering") else []
-    return [waiting.lingering(row) for row in stored]

@@ -6,17 +6,17 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.domain.errors import NotFoundError
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.run_rules import cancel_reason, may_cancel
 from everbell.ports.store import Marked, Verdict
-from everbell.stores import rows
+from everbell.stores import conditions, rows
+from everbell.stores.failed_work import failures_json, failures_of
+from everbell.stores.history import get_run
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.claims import ACTIVE
 from everbell.stores.postgres.cluster import LEASE
-from everbell.stores.postgres.session import Session, Sql
-from everbell.stores.work import failures_json, failures_of
+from everbell.stores.postgres.session import PostgresSql, Session
 
+ACTIVE = f"state IN {rows.ACTIVE_STATES}"
 _SAME_KEY = "r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.trigger"
 # `|| ''` prevents the planner from using the partial index on active runs: rows are found by their
 # key, one by one, even if the plan was made while the table was empty.
@@ -39,21 +39,7 @@ async def mark_running(
     return list(answers)
 
 
-async def get_run(sql: Sql, key: RunKey) -> Run:
-    """See RunStore.get_run."""
-    row = await sql.row(
-        f"SELECT {rows.RUN} FROM ledger WHERE ({rows.KEY}) = ($1, $2, $3)",
-        key.slot_us,
-        key.job_id,
-        key.trigger_id,
-    )
-    if row is None:
-        message = f"no run {key.id!r}"
-        raise NotFoundError(message, hint="it may be older than what is kept; see `run list`")
-    return rows.run(row)
-
-
-async def request_cancel(sql: Sql, key: RunKey, now_us: int) -> Run:
+async def request_cancel(sql: PostgresSql, key: RunKey, now_us: int) -> Run:
     """See RunStore.request_cancel."""
     # Nodes cancel runs that are replaced. A locked run must not delay their other jobs.
     await sql.value("SELECT set_config('lock_timeout', $1, true)", CANCEL_WAIT)
@@ -70,11 +56,11 @@ async def request_cancel(sql: Sql, key: RunKey, now_us: int) -> Run:
     return run
 
 
-async def orphans(sql: Sql, now_us: int, limit: int) -> list[Run]:
+async def orphans(sql: PostgresSql, now_us: int, limit: int) -> list[Run]:
     """See RunStore.orphans."""
     run_rows = await sql.rows(
         f"SELECT {rows.RUN} FROM runs WHERE {ACTIVE} AND node <> ALL (ARRAY("
-        f"SELECT id FROM nodes WHERE {LEASE} >= $1 AND {rows.IS_LIVING}))"
+        f"SELECT id FROM nodes WHERE {LEASE} >= $1 AND {conditions.IS_LIVING}))"
         f" ORDER BY {rows.KEY} LIMIT $2",
         now_us,
         limit,
@@ -90,7 +76,7 @@ async def recover(session: Session, verdicts: Sequence[Verdict], now_us: int) ->
     return int(count)
 
 
-async def still_claimed(sql: Sql, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
+async def still_claimed(sql: PostgresSql, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
     """See RunStore.still_claimed."""
     wanted = ((key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims)
     key_rows = await sql.rows(
@@ -103,7 +89,7 @@ async def still_claimed(sql: Sql, claims: Sequence[tuple[RunKey, int]]) -> list[
     return [rows.key(row) for row in key_rows]
 
 
-async def cancel_flags(sql: Sql, node: str) -> list[RunKey]:
+async def cancel_flags(sql: PostgresSql, node: str) -> list[RunKey]:
     """See RunStore.cancel_flags."""
     key_rows = await sql.rows(
         f"SELECT {rows.KEY} FROM runs WHERE cancel_requested AND node = $1 AND {ACTIVE}"

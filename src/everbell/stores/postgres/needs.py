@@ -1,4 +1,4 @@
-"""Runs that wait for other jobs, and the runs that they wait for."""
+"""The operations of ``NeedsStore`` that differ between databases; see ``stores.needs``."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
-from everbell.ports.needs import MovedWait, WaitingRun
+from everbell.ports.needs import MovedWait
 from everbell.stores import needs, rows
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import Session, Sql
+from everbell.stores.postgres.session import PostgresSql, Session
 
-_WAITING = needs.waiting_query("runs", "$")
+# `|| ''` and `+ 0` make PostgreSQL find each run by its key, instead of by another index.
 _ADVANCE = (
     "WITH locked AS MATERIALIZED (SELECT a.* FROM unnest($2::bigint[], $3::bigint[], $4::text[])"
     " AS a (slot, job, what) CROSS JOIN LATERAL (SELECT 1 FROM runs"
@@ -32,6 +32,7 @@ _MOVE = (
     " WHERE slot_us = ANY (ARRAY[slot]) AND job_id = ANY (ARRAY[job]) AND trigger_id = what"
     " RETURNING 1"
 )
+# For arrays of project ids and names: these jobs, and their copies on machines.
 _NAMED = (
     "WITH named AS MATERIALIZED (SELECT (SELECT job_id FROM definitions WHERE owner_id = a.project"
     " AND name = a.wanted) AS job FROM unnest($1::bigint[], $2::text[]) AS a (project, wanted))"
@@ -46,19 +47,11 @@ _NEEDING = (
 )
 # OFFSET 0 keeps each step a lookup in an index, whatever the statistics of the tables say.
 _SLOT_RUNS = (
-    f"SELECT place - 1, {arrays.RUN_OF} FROM unnest($1::bigint[], $2::bigint[])"
+    f"SELECT place - 1, {rows.RUN_OF_R} FROM unnest($1::bigint[], $2::bigint[])"
     " WITH ORDINALITY AS a (job, at_us, place)"
     f" CROSS JOIN LATERAL ({' UNION '.join(needs.latest_slots('ledger'))}) AS s (slot)"
     " CROSS JOIN LATERAL (SELECT * FROM ledger WHERE job_id = job AND slot_us = slot OFFSET 0) r"
 )
-
-
-async def waiting_runs(
-    sql: Sql, now_us: int, limit: int, after: WaitingRun | None = None
-) -> list[WaitingRun]:
-    """See NeedsStore.waiting_runs."""
-    waiting_rows = await sql.rows(_WAITING, limit, *needs.position(now_us, after))
-    return [needs.waiting_run(row) for row in waiting_rows]
 
 
 async def advance(session: Session, keys: Sequence[RunKey], now_us: int) -> int:
@@ -72,12 +65,14 @@ async def move_waits(session: Session, moves: Sequence[MovedWait]) -> int:
     return len(await session.fetch_all(_MOVE, *arrays.columns(map(needs.move_values, moves), 7)))
 
 
-async def named_jobs(sql: Sql, names: Sequence[tuple[int, str]]) -> list[Job]:
+async def named_jobs(sql: PostgresSql, names: Sequence[tuple[int, str]]) -> list[Job]:
     """See NeedsStore.named_jobs."""
     return [rows.job(row) for row in await sql.rows(_NAMED, *arrays.columns(names, 2))]
 
 
-async def needing_jobs(sql: Sql, project_id: int | None, name: str | None, limit: int) -> list[Job]:
+async def needing_jobs(
+    sql: PostgresSql, project_id: int | None, name: str | None, limit: int
+) -> list[Job]:
     """See NeedsStore.needing_jobs."""
     projects = (0, rows.MAX_ID) if project_id is None else (project_id, project_id)
     job_rows = await sql.rows(
@@ -86,6 +81,6 @@ async def needing_jobs(sql: Sql, project_id: int | None, name: str | None, limit
     return needs.needing(job_rows, name, limit)
 
 
-async def slot_runs(sql: Sql, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:
+async def slot_runs(sql: PostgresSql, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:
     """See NeedsStore.slot_runs."""
     return needs.by_place(await sql.rows(_SLOT_RUNS, *arrays.columns(wanted, 2)), len(wanted))

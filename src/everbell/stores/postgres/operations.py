@@ -5,31 +5,46 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from everbell.domain.audit import AuditEntry
-from everbell.domain.errors import DatabaseOutdated
+from everbell.stores.common import CommonStore
 from everbell.stores.postgres.audit import with_entry
-from everbell.stores.postgres.session import Pool, Session, Sql
+from everbell.stores.postgres.session import Pool, PostgresSql, Session
+from everbell.stores.sql import Operation
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Connected:
+class Connected(CommonStore):
     """A store whose methods run operations.
 
     ``_session`` is for the frequent operations of nodes, ``_queries`` for those that may take
-    longer; a store for requests limits how many of these run at once. ``_entry``: the audit entry
-    that is stored with each change.
+    longer; a store for requests limits how many of these run at once.
     """
 
-    _entry: AuditEntry | None = None
-
     def __init__(self, pool: Pool) -> None:
-        self._session = self._queries = Session(pool)
+        self._session = Session(pool)
+        self._queries = self._session
+
+    async def _read_shared(self, operation: Operation[T], *, quick: bool) -> T:
+        session = self._session if quick else self._queries
+        return await session.read(operation, quick=quick)
+
+    async def _write_shared(
+        self,
+        operation: Operation[T],
+        *,
+        affects_claims: bool,
+        erases: bool,  # noqa: ARG002 - PostgreSQL's log can't be emptied from here
+    ) -> T:
+        async def change(sql: PostgresSql) -> T:
+            sql.affects_claims = affects_claims
+            return await operation(sql)
+
+        return await self._queries.write(with_entry(self._entry, change))
 
 
 def reads(
-    operation: Callable[Concatenate[Sql, P], Awaitable[T]], *, quick: bool = False
+    operation: Callable[Concatenate[PostgresSql, P], Awaitable[T]], *, quick: bool = False
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
     """Return a method for an operation that changes nothing; ``quick``: see Session.read."""
 
@@ -40,23 +55,8 @@ def reads(
     return call
 
 
-def reads_new_table(
-    operation: Callable[Concatenate[Sql, P], Awaitable[T]], empty: Callable[[], T]
-) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
-    """Like ``reads``, but a database that isn't upgraded yet answers as if the table were empty."""
-    read = reads(operation)
-
-    async def call(self: Connected, /, *args: P.args, **named: P.kwargs) -> T:
-        try:
-            return await read(self, *args, **named)
-        except DatabaseOutdated:
-            return empty()
-
-    return call
-
-
 def writes(
-    operation: Callable[Concatenate[Sql, P], Awaitable[T]],
+    operation: Callable[Concatenate[PostgresSql, P], Awaitable[T]],
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
     """Return a method that runs an operation in a transaction."""
 

@@ -22,7 +22,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from everbell.domain.errors import EverbellError
-from everbell.stores import rows
+from everbell.stores import conditions
 from everbell.stores.postgres.session import FAILURES, NeedsFullPath, Session
 
 GRACE_S = 2.0
@@ -54,7 +54,7 @@ _SET_PRESENCE = (
 _LIVENESS = (
     "SELECT id, lease_until_us < $1, coalesce(pg_try_advisory_xact_lock_shared(presence), false),"
     " clock_timestamp() - pg_postmaster_start_time() > make_interval(secs => $2)"
-    f" FROM nodes WHERE {rows.IS_LIVING}"
+    f" FROM nodes WHERE {conditions.IS_LIVING}"
 )
 
 

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from everbell.stores import restoring
-from everbell.stores.postgres import locks
-from everbell.stores.postgres.session import Sql
+from everbell.stores import locks, restoring
+from everbell.stores.postgres.session import PostgresSql
 
 _SKIP_AUDIT_IDS = "SELECT setval('audit_id_seq', nextval('audit_id_seq') + $1)"
 _COMMAND = r"\bpg_(dump|dumpall|basebackup)\b"
 
 
-async def restarts(sql: Sql, now_us: int) -> restoring.Restarts:
+async def restarts(sql: PostgresSql, now_us: int) -> restoring.Restarts:
     """Return the jobs that a node would start."""
     late = await sql.rows(restoring.LATE_JOBS.format(now_us))
     return restoring.restarts(await sql.rows(restoring.ACTIVE_JOBS), late, _COMMAND)
 
 
-async def settle(sql: Sql) -> None:
+async def settle(sql: PostgresSql) -> None:
     """Continue tokens and ids after any that were used since the backup, and end its nodes."""
     await locks.lock_definitions(sql)
     await sql.value("SELECT setval('fence', nextval('fence') + $1)", restoring.UNKNOWN_TOKENS)
@@ -24,7 +23,7 @@ async def settle(sql: Sql) -> None:
         if table == "audit":  # the only one with a sequence instead of a row in `counters`
             await sql.value(_SKIP_AUDIT_IDS, restoring.UNKNOWN_IDS)
         else:
-            await locks.new_ids(sql, table, restoring.UNKNOWN_IDS)
+            await sql.new_ids(table, restoring.UNKNOWN_IDS)
     for statement in restoring.SETTLE:
         await sql.change(statement)
     sql.changed = True

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.stores import rows
 from everbell.stores.postgres import arrays
-from everbell.stores.postgres.session import Sql
+from everbell.stores.postgres.session import PostgresSql
 
 # The planner never turns this subquery into a join, so it is one lookup by key for each row.
 _NOT_IN = (
@@ -33,7 +33,7 @@ _TWICE = (
 )
 
 
-async def insert(sql: Sql, runs: Iterable[Run]) -> set[RunKey]:
+async def insert(sql: PostgresSql, runs: Iterable[Run]) -> set[RunKey]:
     """Store runs with new keys; return these keys."""
     parts: dict[bool, list[Run]] = {False: [], True: []}
     for run in runs:
@@ -48,7 +48,7 @@ async def insert(sql: Sql, runs: Iterable[Run]) -> set[RunKey]:
     return made
 
 
-async def only_new(sql: Sql, keys: set[RunKey]) -> set[RunKey]:
+async def only_new(sql: PostgresSql, keys: set[RunKey]) -> set[RunKey]:
     """Delete rows just inserted into ``runs`` if the run was being moved at the same time."""
     if not keys:
         return keys

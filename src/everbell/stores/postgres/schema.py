@@ -10,9 +10,15 @@ from typing import Any
 
 import asyncpg
 
-from everbell.domain.database.upgrade import Announce, LiveNode, announce_upgrade, needs_upgrade, unannounced
+from everbell.domain.database.upgrade import (
+    Announce,
+    LiveNode,
+    announce_upgrade,
+    needs_upgrade,
+    unannounced,
+)
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
-from everbell.stores import rows
+from everbell.stores import conditions
 from everbell.stores.postgres import ownership
 
 MIGRATION_S = 3600.0
@@ -25,7 +31,7 @@ TRIES = 60
 OLDEST = 14
 _OPTIONAL_RUN_COLUMNS = ("cpu_ms", "memory_bytes", "waited_for")
 _MIGRATING = 0x45564231
-_LIVE_NODES = rows.LIVE_NODES + "extract(epoch FROM clock_timestamp()) * 1000000"
+_LIVE_NODES = conditions.LIVE_NODES + "extract(epoch FROM clock_timestamp()) * 1000000"
 _CREATED = re.compile(
     r"(?:CREATE (?:OR REPLACE |UNLOGGED )?(?:TABLE|VIEW|SEQUENCE|FUNCTION)|RENAME TO) (\w+)"
 )

@@ -13,19 +13,19 @@ from everbell.domain.errors import StoreUnavailable
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import Run, RunKey
 from everbell.domain.runs.lanes import ALERTS, Lane
-from everbell.stores import rows, waiting
+from everbell.stores import conditions, waiting
 from everbell.stores.postgres import arrays, queue
-from everbell.stores.postgres.claims import MATCHES_LABELS, TAKEABLE
-from everbell.stores.postgres.session import Session, Sql
+from everbell.stores.postgres.due_jobs import MATCHES_LABELS
+from everbell.stores.postgres.session import PostgresSql, Session
 
 _COLUMNS = (
     "r.slot_us, r.job_id, r.trigger_id, r.due_us, r.project_id, needs_worker,"
-    f" {rows.MAX_ACTIVE}, {waiting.LANE.format('jobs')}"
+    f" {conditions.MAX_ACTIVE}, {waiting.LANE.format('jobs')}"
 )
 _ORDER = "r.due_us, r.slot_us, r.job_id, r.trigger_id"
 _FIRST_RUNS = (
     f"SELECT {_COLUMNS} FROM runs r JOIN jobs ON id = r.job_id WHERE r.state = 'queued' AND {{}}"
-    f" AND r.due_us <= $1 AND r.job_id <> ALL ($2::bigint[]) AND {TAKEABLE}"
+    f" AND r.due_us <= $1 AND r.job_id <> ALL ($2::bigint[]) AND {conditions.TAKEABLE}"
     f" AND {MATCHES_LABELS.format('$3')} ORDER BY {{}}{_ORDER} LIMIT $4"
 )
 _LANE = waiting.LANE.format("r")
@@ -62,8 +62,8 @@ _WANTED = (
     f"SELECT {_COLUMNS} FROM unnest($4::bigint[], $5::bigint[], $6::text[]) AS a (slot, job, what)"
     " JOIN runs r ON r.slot_us = a.slot AND r.job_id = a.job AND r.trigger_id = a.what"
     " JOIN jobs ON id = r.job_id WHERE r.state || '' = 'queued' AND r.due_us <= $1"
-    f" AND r.job_id <> ALL ($2::bigint[]) AND {TAKEABLE} AND {MATCHES_LABELS.format('$3')}"
-    f" ORDER BY {_ORDER}"
+    f" AND r.job_id <> ALL ($2::bigint[]) AND {conditions.TAKEABLE}"
+    f" AND {MATCHES_LABELS.format('$3')} ORDER BY {_ORDER}"
 )
 
 
@@ -138,7 +138,7 @@ class QueueClaimer:
                 del self._lanes[key]
         return taken
 
-    async def _choose(self, sql: Sql, limit: int) -> list[RunKey]:
+    async def _choose(self, sql: PostgresSql, limit: int) -> list[RunKey]:
         """Return runs to claim. They aren't locked, so another node may be faster."""
         while True:
             full = len(self._full)
@@ -154,13 +154,13 @@ class QueueClaimer:
             if chosen or len(self._full) == full:
                 return chosen
 
-    async def _find(self, sql: Sql, limit: int) -> list[Any]:
+    async def _find(self, sql: PostgresSql, limit: int) -> list[Any]:
         at = (self._now_us, list(self._full), self._labels)
         if self._key_columns:
             return await sql.rows(_WANTED, *at, *self._key_columns)
         return await sql.rows(_WAITING, *at, max(limit, PAGE))
 
-    async def _past_full(self, sql: Sql, page: list[Any], limit: int) -> list[Any]:
+    async def _past_full(self, sql: PostgresSql, page: list[Any], limit: int) -> list[Any]:
         """Return the first page of a project's runs, and the runs that full lanes hide in it."""
         size = max(limit, PAGE)
         if len(page) < size or self._key_columns:

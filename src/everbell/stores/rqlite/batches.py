@@ -25,13 +25,14 @@ from everbell.domain.ledger.decision import Decision, claimed
 from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
 from everbell.ports.store import Decided, Finish, Finished, HeartbeatReply, Marked
-from everbell.stores import rows
+from everbell.stores import conditions, limits, rows
+from everbell.stores.failed_work import failures_json, failures_of, listed_marks
 from everbell.stores.rqlite.client import Client, Result, statement
 from everbell.stores.rqlite.replay import GUARD, SENT_BEFORE
-from everbell.stores.sqlite import cluster, ledger, limits, marks
-from everbell.stores.sqlite.claims import BLOCKED, DONE, MATCHES_LABELS, OVERLAPS, STALE, TAKEABLE
-from everbell.stores.sqlite.work import listing_statement
-from everbell.stores.work import failures_json, failures_of, listed_marks
+from everbell.stores.sqlite import cluster, ledger, marks
+from everbell.stores.sqlite.claims import BLOCKED, DONE, OVERLAPS, STALE
+from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
+from everbell.stores.sqlite.failures import listing_statement
 
 _NAME = re.compile(r":([a-z_]+)")
 _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
@@ -225,17 +226,17 @@ _TAKE = (
     f" token = {_NUMBER.format('c.place')}, version = (SELECT version FROM jobs WHERE id = job_id)"
     f" FROM {_CHOSEN} c WHERE slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger"
     " AND state = 'queued' AND EXISTS (SELECT 1 FROM jobs WHERE id = job_id"
-    f" AND {TAKEABLE}{{}})"
+    f" AND {conditions.TAKEABLE} AND {MATCHES_LABELS})"
 )
 _ALL_TAKEN = GUARD + "changes() <> :count"
 _JOB_LIMIT = (
     f"{GUARD}EXISTS (SELECT 1 FROM {_CHOSEN} c CROSS JOIN jobs j ON j.id = c.job WHERE"
     f" j.max_active < (SELECT count(*) FROM runs r WHERE r.job_id = j.id AND r.{_ACTIVE}"
-    f" AND NOT {rows.IS_TEST.format(job='j')}))"
+    f" AND NOT {conditions.IS_TEST.format(job='j')}))"
 )
 _SHARED_LIMIT = (
     f"{GUARD}EXISTS (SELECT 1 FROM {_CHOSEN} c CROSS JOIN job_limits l ON l.job_id = c.job"
-    f" WHERE {limits.MAXIMUM.format('l')} < {limits.ACTIVE.format('l')})"
+    f" WHERE {limits.MAXIMUM} < {limits.IN_USE})"
 )
 _TAKEN = (
     f"SELECT {rows.RUN} FROM {_CHOSEN} c CROSS JOIN runs ON slot_us = c.slot AND job_id = c.job"
@@ -261,10 +262,9 @@ async def take_queued(
         "node": node,
         "now": now_us,
         "count": len(chosen),
-        "labels": _json(list(labels or ())),
+        "labels": optional_json(labels),
     }
-    take = _TAKE.format("" if labels is None else MATCHES_LABELS.format(":labels"))
-    texts = (take, _ALL_TAKEN, _JOB_LIMIT, _SHARED_LIMIT, _USE_TOKENS)
+    texts = (_TAKE, _ALL_TAKEN, _JOB_LIMIT, _SHARED_LIMIT, _USE_TOKENS)
     [result] = await store(client, texts, values, _TAKEN)
     return [rows.run(row) for row in result.rows()]
 
@@ -283,7 +283,7 @@ _JUDGE = (
     "SELECT json_group_object(e.place, 'stale') FROM {} e"
     f" WHERE NOT EXISTS (SELECT 1 FROM runs WHERE {_FENCE.format('runs')}{{}})"
 )
-_MAY_START = f" AND EXISTS (SELECT 1 FROM jobs WHERE id = runs.job_id AND {TAKEABLE})"
+_MAY_START = f" AND EXISTS (SELECT 1 FROM jobs WHERE id = runs.job_id AND {conditions.TAKEABLE})"
 _START = (
     f"UPDATE runs SET state = 'running', started_us = e.started FROM {_STARTS} e"
     f" WHERE {_FENCE.format('runs')} AND {_ALLOWED.format('e.place')}"

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from everbell.ports.checkup import Checkup
+from everbell.stores.checkup import examine
 from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import Replay
-from everbell.stores.sqlite import checkup
 from everbell.stores.sqlite.connection import migrations
+from everbell.stores.sqlite.shared import run_shared
 
 
 async def check_up(client: Client) -> Checkup:
@@ -16,8 +15,8 @@ async def check_up(client: Client) -> Checkup:
     [version_result] = await client.query([["PRAGMA user_version"]])
     version = int(version_result.rows()[0][0])
     newest = migrations()[-1][0]
+    checkup = Checkup(schema=version, newest=newest, server=client.where)
     if version != newest:
-        return Checkup(schema=version, newest=newest, server=client.where)
+        return checkup
     now_us = client.clock.now_us()
-    result = await Replay(client).call(lambda sql: checkup.examine(sql, now_us))
-    return replace(result, server=client.where)
+    return await Replay(client).call(lambda sql: run_shared(sql, examine, checkup, now_us))

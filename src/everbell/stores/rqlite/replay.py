@@ -60,8 +60,8 @@ class _Step:
 class Rows:
     """The rows of a statement, with the methods of ``apsw.Cursor``."""
 
-    def __init__(self, found: Iterable[tuple[Any, ...]]) -> None:
-        self._rows = iter(found)
+    def __init__(self, rows: Iterable[tuple[Any, ...]]) -> None:
+        self._rows = iter(rows)
 
     def __iter__(self) -> Iterator[tuple[Any, ...]]:
         return self._rows
@@ -176,10 +176,10 @@ class Recording:
 def _guards_of_rows(step: _Step, result: Result) -> list[Statement]:
     """Return conditions that fail if the statement would return other rows now."""
     if step.is_write:
-        # Other columns were given or read before; see ``everbell.stores.sqlite.operations``.
+        # Other columns were given or read before; see ``everbell.stores.sql``.
         rows = result.values or []
         condition = f"changes() <> {len(rows)}"
-        if rows and step.sql.startswith("INSERT") and result.columns[0] == "id":
+        if rows and step.sql.lstrip().startswith("INSERT") and result.columns[0] == "id":
             condition += f" OR last_insert_rowid() <> {rows[0][0]}"
         return [[GUARD + condition]]
     names = [f"c{place}" for place in range(len(result.columns))]

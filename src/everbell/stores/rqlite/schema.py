@@ -9,7 +9,13 @@
 from __future__ import annotations
 
 from everbell.domain.database.migration import decode_move, refuse_marked
-from everbell.domain.database.upgrade import Announce, LiveNode, announce_upgrade, needs_upgrade, unannounced
+from everbell.domain.database.upgrade import (
+    Announce,
+    LiveNode,
+    announce_upgrade,
+    needs_upgrade,
+    unannounced,
+)
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreCorrupt
 from everbell.stores.rqlite.client import Client, Statement
 from everbell.stores.rqlite.replay import GUARD

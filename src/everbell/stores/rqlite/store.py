@@ -25,6 +25,7 @@ from everbell.ports.store import (
     OutputChunk,
     RunFilter,
 )
+from everbell.stores.cluster import dead_node_name, prune_nodes
 from everbell.stores.rqlite import batches
 from everbell.stores.rqlite.batches import Changed
 from everbell.stores.rqlite.client import CHANGES, Client
@@ -32,6 +33,7 @@ from everbell.stores.rqlite.replay import TRIES, Replay
 from everbell.stores.rqlite.schema import prepare
 from everbell.stores.sqlite import cluster, history, ledger, output, queue
 from everbell.stores.sqlite.errors import translated
+from everbell.stores.sqlite.shared import run_shared
 from everbell.stores.sqlite.sql_store import SqlStore
 
 
@@ -146,8 +148,8 @@ class RqliteStore(SqlStore):
                 answers += [answer] if answer else await self._finish_one(end, now_us)
         return answers
 
-    async def _finish_one(self, it: Finish, now_us: int) -> list[Finished]:
-        return await self._uncounted.call(lambda sql: ledger.finish_singly(sql, [it], now_us))
+    async def _finish_one(self, end: Finish, now_us: int) -> list[Finished]:
+        return await self._uncounted.call(lambda sql: ledger.finish_singly(sql, [end], now_us))
 
     # The following operations either decide something without a write, so no guard would notice an
     # outdated read, or they write something that shouldn't wake the nodes.
@@ -196,7 +198,9 @@ class RqliteStore(SqlStore):
     async def remove_node(self, node_id: str, now_us: int) -> None:
         """See ClusterStore. The row goes last, so that a failed removal can be repeated."""
         if self._has_members:
-            name = await self._strong.call(lambda sql: cluster.dead_node_name(sql, node_id, now_us))
+            name = await self._strong.call(
+                lambda sql: run_shared(sql, dead_node_name, node_id, now_us)
+            )
             if [node.id for node in await self.list_nodes() if node.name == name] == [node_id]:
                 await self._client.remove_member(name)
         await super().remove_node(node_id, now_us)
@@ -205,7 +209,7 @@ class RqliteStore(SqlStore):
         """See ClusterStore. A member counts as missing until it is removed, so it stays listed."""
         keeps = keeps_names or self._has_members
         return await self._uncounted.call(
-            lambda sql: cluster.prune_nodes(sql, before_us, keeps_names=keeps)
+            lambda sql: run_shared(sql, prune_nodes, before_us, keeps_names=keeps)
         )
 
     async def report_loads(

@@ -14,9 +14,15 @@ from typing import Any
 import apsw
 
 from everbell.config.service import keep_owner
-from everbell.domain.database.upgrade import Announce, LiveNode, announce_upgrade, needs_upgrade, unannounced
+from everbell.domain.database.upgrade import (
+    Announce,
+    LiveNode,
+    announce_upgrade,
+    needs_upgrade,
+    unannounced,
+)
 from everbell.domain.errors import DatabaseMissing, StoreCorrupt, StoreUnavailable
-from everbell.stores import rows
+from everbell.stores import conditions
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.errors import RESTORE, translated
 from everbell.stores.sqlite.presence import Presence
@@ -28,7 +34,7 @@ QUICK_CHECK_MAX_BYTES = 256 * 1024 * 1024
 """Files up to this size are checked completely at every start (about 1 s). For larger files, only
 the header and the schema are checked; run ``PRAGMA integrity_check`` manually."""
 
-LIVE_NODES = rows.LIVE_NODES + "CAST(strftime('%s', 'now') AS integer) * 1000000"
+LIVE_NODES = conditions.LIVE_NODES + "CAST(strftime('%s', 'now') AS integer) * 1000000"
 
 LOG_PAUSE_S = 0.02
 _READ_WRITE_CREATE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE

@@ -1,4 +1,8 @@
-"""Changes runs after their claim: start, end, cancel, recover."""
+"""Changes runs after their claim: start, end, cancel, recover.
+
+A run's *fence* is its key, its attempt and the token of its claim. Each write names the fence that
+the node knows, so a write for an attempt that was taken over matches no row, and is *stale*.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +12,16 @@ from typing import Any
 import apsw
 from msgspec.structs import replace
 
-from everbell.domain.errors import NotFoundError
 from everbell.domain.run import FINAL, Run, RunKey
 from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
 from everbell.ports.store import Finish, Finished, Marked, Verdict
-from everbell.stores import rows
+from everbell.stores import conditions, rows
+from everbell.stores.history import get_run
 from everbell.stores.rows import ended, key_of
 from everbell.stores.sqlite import marks
-from everbell.stores.sqlite.claims import TAKEABLE, Tokens, follow
-from everbell.stores.sqlite.work import list_failures
+from everbell.stores.sqlite.claims import Tokens, follow
+from everbell.stores.sqlite.failures import list_failures
+from everbell.stores.sqlite.shared import run_shared
 
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
 _ACTIVE = f"state IN {rows.ACTIVE_STATES}"
@@ -38,7 +43,7 @@ _REQUEUE = (
     "UPDATE runs SET state = 'queued', node = '', claimed_us = NULL, started_us = NULL,"
     " (line, lane_hash) = (SELECT line, lane_hash FROM jobs WHERE id = job_id), reason = ?"
 )
-_MAY_START = f" AND EXISTS (SELECT 1 FROM jobs WHERE id = job_id AND {TAKEABLE})"
+_MAY_START = f" AND EXISTS (SELECT 1 FROM jobs WHERE id = job_id AND {conditions.TAKEABLE})"
 STALE = Finished(outcome="stale")
 
 
@@ -125,36 +130,36 @@ def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished]
     return [Finished(outcome="stored", run=run) for run in runs]
 
 
-def _finish(sql: apsw.Cursor, it: Finish, now_us: int) -> Finished:
-    if it.next_due_us is None:
-        run = _end(sql, it) or _end_without_row(sql, it)
+def _finish(sql: apsw.Cursor, end: Finish, now_us: int) -> Finished:
+    if end.next_due_us is None:
+        run = _end(sql, end) or _end_without_row(sql, end)
     else:
-        run = _retry(sql, it, now_us) or _end_without_row(sql, it)
+        run = _retry(sql, end, now_us) or _end_without_row(sql, end)
     if run is None:
-        return _repeated_finish(sql, it)
-    if it.failures != "keep":
-        _count(sql, it, run.key.job_id)
-    if it.then:
-        follow(sql, it.then, now_us)
+        return _repeated_finish(sql, end)
+    if end.failures != "keep":
+        _count(sql, end, run.key.job_id)
+    if end.then:
+        follow(sql, end.then, now_us)
     return Finished(outcome="stored", run=run)
 
 
-def _end(sql: apsw.Cursor, it: Finish) -> Run | None:
-    run = it.run
+def _end(sql: apsw.Cursor, end: Finish) -> Run | None:
+    run = end.run
     sql.execute(
         _END,
         (
-            it.state,
-            it.started_us,
-            it.finished_us,
-            it.code,
-            clean(it.error),
-            it.reason,
-            it.reason,
-            it.output_bytes,
-            it.truncated,
-            it.cpu_ms,
-            it.memory_bytes,
+            end.state,
+            end.started_us,
+            end.finished_us,
+            end.code,
+            clean(end.error),
+            end.reason,
+            end.reason,
+            end.output_bytes,
+            end.truncated,
+            end.cpu_ms,
+            end.memory_bytes,
             run.node,
             run.claimed_us,
             *key_of(run),
@@ -167,7 +172,7 @@ def _end(sql: apsw.Cursor, it: Finish) -> Run | None:
     row: Any = sql.execute(
         f"SELECT started_us, reason, cancel_requested FROM runs WHERE {_KEY}", key_of(run)
     ).fetchone()
-    return ended(it, row[0], row[1], clean(it.error), cancel_requested=row[2] == 1)
+    return ended(end, row[0], row[1], clean(end.error), cancel_requested=row[2] == 1)
 
 
 def clean(text: str) -> str:
@@ -175,9 +180,9 @@ def clean(text: str) -> str:
     return text.encode("utf-8", "replace").decode()
 
 
-def _end_without_row(sql: apsw.Cursor, it: Finish) -> Run | None:
+def _end_without_row(sql: apsw.Cursor, end: Finish) -> Run | None:
     """Record the end of a claim that the database has lost, as in a failover."""
-    run = it.run
+    run = end.run
     if run.attempt != 1 or run.key.trigger_id or not run.token:
         return None
     if get(sql, run.key) is not None:
@@ -186,16 +191,16 @@ def _end_without_row(sql: apsw.Cursor, it: Finish) -> Run | None:
         return None
     ended = replace(
         run,
-        state=it.state if it.state in FINAL else "failed",
-        started_us=it.started_us if it.started_us is not None else run.started_us,
-        finished_us=it.finished_us,
-        code=it.code,
-        error=clean(it.error),
-        reason=it.reason or run.reason,
-        output_bytes=it.output_bytes,
-        truncated=it.truncated,
-        cpu_ms=it.cpu_ms,
-        memory_bytes=it.memory_bytes,
+        state=end.state if end.state in FINAL else "failed",
+        started_us=end.started_us if end.started_us is not None else run.started_us,
+        finished_us=end.finished_us,
+        code=end.code,
+        error=clean(end.error),
+        reason=end.reason or run.reason,
+        output_bytes=end.output_bytes,
+        truncated=end.truncated,
+        cpu_ms=end.cpu_ms,
+        memory_bytes=end.memory_bytes,
     )
     sql.execute(
         f"INSERT INTO runs ({rows.RUN}) VALUES ({rows.question_marks(27)})", rows.run_values(ended)
@@ -203,9 +208,9 @@ def _end_without_row(sql: apsw.Cursor, it: Finish) -> Run | None:
     return ended
 
 
-def _retry(sql: apsw.Cursor, it: Finish, now_us: int) -> Run | None:
+def _retry(sql: apsw.Cursor, end: Finish, now_us: int) -> Run | None:
     """Store the attempt and claim the run again for the same node."""
-    run = it.run
+    run = end.run
     row = sql.execute(
         f"SELECT {rows.RUN} FROM runs WHERE {_FENCE} AND {_ACTIVE}",
         (*key_of(run), run.attempt, run.token),
@@ -213,15 +218,17 @@ def _retry(sql: apsw.Cursor, it: Finish, now_us: int) -> Run | None:
     if row is None:
         return None
     stored_run = rows.run(row)
-    started_us = it.started_us if it.started_us is not None else stored_run.started_us
-    _keep_attempt(sql, stored_run, (it.state, started_us, it.finished_us, it.code, clean(it.error)))
+    started_us = end.started_us if end.started_us is not None else stored_run.started_us
+    _keep_attempt(
+        sql, stored_run, (end.state, started_us, end.finished_us, end.code, clean(end.error))
+    )
     # Read only here: on rqlite, a claim of any node makes an operation that read it start again.
     tokens = Tokens(sql)
     row = sql.execute(
         "UPDATE runs SET state = 'claimed', attempt = attempt + 1, token = ?, due_us = ?,"
         " claimed_us = ?, started_us = NULL, finished_us = NULL, code = NULL, error = '',"
         f" output_bytes = 0, truncated = 0 WHERE {_KEY} RETURNING {rows.RUN}",
-        (tokens.next(), it.next_due_us, now_us, *key_of(run)),
+        (tokens.next(), end.next_due_us, now_us, *key_of(run)),
     ).fetchone()
     tokens.store()
     return rows.run(row)
@@ -235,42 +242,42 @@ def _keep_attempt(sql: apsw.Cursor, run: Run, end: tuple[Any, ...]) -> None:
     )
 
 
-def _repeated_finish(sql: apsw.Cursor, it: Finish) -> Finished:
+def _repeated_finish(sql: apsw.Cursor, end: Finish) -> Finished:
     """Answer a finish that changed nothing: it was repeated (its reply was lost) or superseded."""
-    run = it.run
+    run = end.run
     now = get(sql, run.key)
     if now is None:
         return STALE
-    if it.next_due_us is None:
+    if end.next_due_us is None:
         same = (now.attempt, now.token, now.state, now.finished_us) == (
             run.attempt,
             run.token,
-            it.state,
-            it.finished_us,
+            end.state,
+            end.finished_us,
         )
     else:
         row = sql.execute(
             f"SELECT token, state, finished_us FROM attempts WHERE {_KEY} AND attempt = ?",
             (*key_of(run), run.attempt),
         ).fetchone()
-        same = row == (run.token, it.state, it.finished_us) and now.attempt == run.attempt + 1
+        same = row == (run.token, end.state, end.finished_us) and now.attempt == run.attempt + 1
     return Finished(outcome="stored", run=now) if same else STALE
 
 
-def _count(sql: apsw.Cursor, it: Finish, job_id: int) -> None:
+def _count(sql: apsw.Cursor, end: Finish, job_id: int) -> None:
     """Count a failure of the job or reset the count; park the job after too many failures."""
     job_row: Any = sql.execute(
         "SELECT failures, parked FROM jobs WHERE id = ?", (job_id,)
     ).fetchone()
     if job_row is None:
         return
-    failures, parked = after_end(job_row[0], job_row[1], it.failures, it.park_after)
+    failures, parked = after_end(job_row[0], job_row[1], end.failures, end.park_after)
     if failures != job_row[0]:
         sql.execute("UPDATE jobs SET failures = ? WHERE id = ?", (failures, job_id))
     if parked != job_row[1]:
         sql.execute(
             "UPDATE jobs SET parked = ?, updated_us = ? WHERE id = ?",
-            (parked, it.finished_us, job_id),
+            (parked, end.finished_us, job_id),
         )
 
 
@@ -282,18 +289,9 @@ def get(sql: apsw.Cursor, key: RunKey) -> Run | None:
     return None if row is None else rows.run(row)
 
 
-def get_run(sql: apsw.Cursor, key: RunKey) -> Run:
-    """See RunStore.get_run."""
-    stored_run = get(sql, key)
-    if stored_run is None:
-        message = f"no run {key.id!r}"
-        raise NotFoundError(message, hint="it may be older than what is kept; see `run list`")
-    return stored_run
-
-
 def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int) -> Run:
     """See RunStore.request_cancel."""
-    run = get_run(sql, key)
+    run = run_shared(sql, get_run, key)
     values = key_of(run)
     if may_cancel(run):
         sql.execute(
@@ -303,7 +301,7 @@ def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int) -> Run:
         )
     elif run.state not in FINAL:
         sql.execute(f"UPDATE runs SET cancel_requested = 1 WHERE {_KEY}", values)
-    return get_run(sql, key)
+    return run_shared(sql, get_run, key)
 
 
 def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey]:
@@ -322,7 +320,7 @@ def orphans(sql: apsw.Cursor, now_us: int, limit: int) -> list[Run]:
     """See RunStore.orphans."""
     run_rows = sql.execute(
         f"SELECT {rows.RUN} FROM runs INDEXED BY runs_active WHERE {_ACTIVE} AND node NOT IN"
-        f" (SELECT id FROM nodes WHERE lease_until_us >= ? AND {rows.IS_LIVING})"
+        f" (SELECT id FROM nodes WHERE lease_until_us >= ? AND {conditions.IS_LIVING})"
         " ORDER BY slot_us, job_id, trigger_id LIMIT ?",
         (now_us, limit),
     ).fetchall()

@@ -1,76 +1,23 @@
-"""Concurrency limits that jobs of a project share by name."""
+"""Keeps count of the shared limits (``stores.limits``) while a claim selects queued runs."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Any
 
 import apsw
 
-from everbell.domain.errors import NotFoundError, no_such
-from everbell.domain.records import Limit
-from everbell.stores import rows, waiting
+from everbell.stores import rows
+from everbell.stores.limits import IN_USE, MAXIMUM
 
-ACTIVE = (
-    "((SELECT count(*) FROM job_limits u JOIN runs ON runs.job_id = u.job_id"
-    f" AND state IN {rows.ACTIVE_STATES} WHERE u.project_id = {{0}}.project_id"
-    f" AND u.name = {{0}}.name) + {waiting.OF_LIMIT})"
-)
-MAXIMUM = (
-    "coalesce((SELECT most FROM limits m WHERE m.project_id = {0}.project_id"
-    " AND m.name = {0}.name), 1)"
-)
 _NAMED = (
     "SELECT job_id, project_id, name FROM job_limits"
     " WHERE job_id IN (SELECT value FROM json_each(?))"
 )
 _REMAINING = (
-    f"SELECT project_id, name, {MAXIMUM.format('l')} - {ACTIVE.format('l')} FROM"
+    f"SELECT project_id, name, {MAXIMUM} - {IN_USE} FROM"
     " (SELECT value ->> 0 AS project_id, value ->> 1 AS name FROM json_each(?)) l"
 )
-_LIST = (
-    "SELECT project_id, name, " + MAXIMUM.format("n") + ", " + ACTIVE.format("n") + ","
-    " (SELECT count(*) FROM job_limits u WHERE u.project_id = n.project_id AND u.name = n.name)"
-    " FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) n"
-)
-
-
-def set_limit(sql: apsw.Cursor, limit: Limit) -> Limit:
-    """See LimitStore.set_limit."""
-    if sql.execute("SELECT 1 FROM projects WHERE id = ?", (limit.project_id,)).get is None:
-        raise NotFoundError(f"no project {limit.project_id}", hint="create the project first")
-    sql.execute(
-        "REPLACE INTO limits (project_id, name, most) VALUES (?, ?, ?)",
-        (limit.project_id, limit.name, limit.most),
-    )
-    row = sql.execute(
-        f"{_LIST} WHERE project_id = ? AND name = ?", (limit.project_id, limit.name)
-    ).fetchone()
-    return rows.limit(row)
-
-
-def delete_limit(sql: apsw.Cursor, project_id: int, name: str) -> None:
-    """See LimitStore.delete_limit."""
-    sql.execute("DELETE FROM limits WHERE project_id = ? AND name = ?", (project_id, name))
-    if not sql.connection.changes():
-        raise no_such("limit", name)
-
-
-def list_limits(sql: apsw.Cursor, project_ids: tuple[int, ...] | None) -> list[Limit]:
-    """See LimitStore.list_limits."""
-    where = rows.of_projects(project_ids)
-    limit_rows = sql.execute(f"{_LIST}{where} ORDER BY project_id, name", project_ids or ())
-    return [rows.limit(row) for row in limit_rows.fetchall()]
-
-
-def name_limits(sql: apsw.Cursor, job_id: int, project_id: int, names: Sequence[str]) -> None:
-    """Store which limits a job uses."""
-    sql.execute("DELETE FROM job_limits WHERE job_id = ?", (job_id,))
-    sql.executemany(
-        "INSERT INTO job_limits (project_id, name, job_id) VALUES (?, ?, ?)",
-        [(project_id, name, job_id) for name in dict.fromkeys(names)],
-    )
-    sql.execute("UPDATE jobs SET limited = ? WHERE id = ?", (bool(names), job_id))
 
 
 class SharedLimits:
@@ -78,8 +25,9 @@ class SharedLimits:
 
     def __init__(self, sql: apsw.Cursor) -> None:
         self._sql = sql
+        # A limit is identified by its project's id and its name.
         self._remaining: dict[tuple[int, str], int] = {}
-        self._named: dict[int, list[tuple[int, str]]] = {}
+        self._named: dict[int, list[tuple[int, str]]] = {}  # by the id of the job
 
     def load(self, job_ids: Iterable[int]) -> None:
         """Read the limits of these jobs, which ``take`` needs."""

@@ -1,9 +1,12 @@
-"""Slots and queued runs that end without a start."""
+"""Stores *marks*: the rows of slots that a node skips, misses or queues instead of claiming them.
+
+One mark can stand for a *range* of slots, up to its ``until_us``. No other row may be within it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Iterable
+from typing import NamedTuple
 
 import apsw
 
@@ -22,6 +25,7 @@ _QUEUE = (
     " due_us) VALUES (?1, ?2, ?3, ?4, ?5, 'queued', 'manual', ?6, ?1) ON CONFLICT DO NOTHING"
 )
 _RANGED = "UPDATE jobs SET ranged_until_us = max(ranged_until_us, ?) WHERE id = ?"
+# Format it with the current time, and with a list of job ids.
 SKIP_OF_DISABLED = (
     "UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = {}"
     " WHERE job_id IN (SELECT id FROM jobs WHERE id IN {} AND enabled = 0)"
@@ -29,18 +33,23 @@ SKIP_OF_DISABLED = (
 )
 
 
-def store(
-    execute: Callable[..., Any], of_job: tuple[int, int, int], mark: SlotDecision, now_us: int
-) -> None:
-    """Store a decided slot, or range, of (job, project, version) unless the slot has a row."""
-    job_id, project_id, version = of_job
-    execute(
+class JobOfSlot(NamedTuple):
+    """What the row of a slot records about its job."""
+
+    id: int
+    project_id: int
+    version: int
+
+
+def store(sql: apsw.Cursor, job: JobOfSlot, mark: SlotDecision, now_us: int) -> None:
+    """Store a mark, unless its first slot has a row."""
+    sql.execute(
         _MARK,
         (
             mark.slot_us,
-            job_id,
-            project_id,
-            version,
+            job.id,
+            job.project_id,
+            job.version,
             mark.state,
             mark.trigger,
             mark.reason,
@@ -52,22 +61,20 @@ def store(
         ),
     )
     if mark.until_us is not None:
-        execute(_RANGED, (mark.until_us, job_id))
+        sql.execute(_RANGED, (mark.until_us, job.id))
 
 
-def queue(execute: Callable[..., Any], of_job: tuple[int, int, int], run: ReplacementRun) -> None:
+def queue(sql: apsw.Cursor, job: JobOfSlot, run: ReplacementRun) -> None:
     """Queue the run that replaces a slot, unless it exists."""
-    job_id, project_id, version = of_job
-    execute(_QUEUE, (run.at_us, job_id, run.trigger_id, project_id, version, run.reason))
-
-
-def overlap(execute: Callable[..., Any], job_id: int, found: Iterable[SlotDecision]) -> bool:
-    """Return whether the job has rows within one of the ranges."""
-    return any(
-        mark.until_us is not None
-        and execute(_INSIDE, (job_id, mark.slot_us, mark.until_us)).fetchone() is not None
-        for mark in found
+    sql.execute(
+        _QUEUE, (run.at_us, job.id, run.trigger_id, job.project_id, job.version, run.reason)
     )
+
+
+def overlap(sql: apsw.Cursor, job_id: int, marks: Iterable[SlotDecision]) -> bool:
+    """Return whether the job has rows within one of the ranges."""
+    ranges = (mark for mark in marks if mark.until_us is not None)
+    return any(sql.execute(_INSIDE, (job_id, mark.slot_us, mark.until_us)).get for mark in ranges)
 
 
 def skip_of_disabled(sql: apsw.Cursor, job_id: int, now_us: int) -> None:

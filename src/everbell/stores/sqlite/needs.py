@@ -1,4 +1,4 @@
-"""Runs that wait for other jobs, and the runs that they wait for."""
+"""The operations of ``NeedsStore`` that differ between databases; see ``stores.needs``."""
 
 from __future__ import annotations
 
@@ -8,21 +8,23 @@ import apsw
 
 from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
-from everbell.ports.needs import MovedWait, WaitingRun
+from everbell.ports.needs import MovedWait
 from everbell.stores import needs, rows
 
-_WAITING = needs.waiting_query("runs INDEXED BY runs_by_waiting_from", "?")
+# A + in front of a column makes SQLite find each run by its key, instead of by another index.
 _ADVANCE = (
     f"UPDATE runs SET due_us = max(?2, slot_us) WHERE ({rows.KEY}) IN"
     " (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?1))"
     f" AND +state = 'queued' AND +due_us > max(?2, slot_us) AND {needs.WAITS}"
 )
+# Each item of the JSON list has the `needs.move_values`.
 _MOVE = (
     "UPDATE runs SET due_us = moved ->> 5, version = moved ->> 6"
     " FROM (SELECT value AS moved FROM json_each(?))"
     f" WHERE ({rows.KEY}) = (moved ->> 0, moved ->> 1, moved ->> 2) AND +state = 'queued'"
     f" AND +due_us = moved ->> 3 AND version = moved ->> 4 AND {needs.WAITS}"
 )
+# For a JSON list of (project id, name): these jobs, and their copies on machines.
 _NAMED = (
     "WITH named AS MATERIALIZED (SELECT id AS job FROM (SELECT value AS pair FROM json_each(?))"
     " CROSS JOIN jobs ON project_id = pair ->> 0 AND name = pair ->> 1)"
@@ -36,20 +38,13 @@ _NEEDING = (
     " AND instr(definition, ?2) > 0 AND project_id = coalesce(?1, project_id)"
     " ORDER BY job_id LIMIT ?3"
 )
+# For a JSON list of (job id, time): the position of each item, with each of its runs.
 _SLOT_RUNS = (
     f"SELECT place, {rows.RUN} FROM"
     " (SELECT key AS place, value ->> 0 AS job, value ->> 1 AS at_us FROM json_each(?))"
     " CROSS JOIN runs ON job_id = job"
     f" AND slot_us IN ({', '.join(needs.latest_slots('runs INDEXED BY runs_of_job'))})"
 )
-
-
-def waiting_runs(
-    sql: apsw.Cursor, now_us: int, limit: int, after: WaitingRun | None = None
-) -> list[WaitingRun]:
-    """See NeedsStore.waiting_runs."""
-    waiting_rows = sql.execute(_WAITING, (limit, *needs.position(now_us, after)))
-    return [needs.waiting_run(row) for row in waiting_rows]
 
 
 def advance(sql: apsw.Cursor, keys: Sequence[RunKey], now_us: int) -> int:

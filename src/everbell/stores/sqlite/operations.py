@@ -1,24 +1,20 @@
-"""Turns operations (functions of a cursor) into methods of the store.
+"""Turns operations into methods of the stores on SQLite and rqlite.
 
-The store on rqlite runs the same operations, but it has no interactive transactions: it collects
-the writes, and sends them with a condition for each read (``stores.rqlite.replay``). Therefore an
-operation
-
-- depends only on its arguments and on what it reads, because it may be run several times,
-- doesn't read inside a loop that writes, because each of these reads takes a round trip,
-- uses ``RETURNING`` only for values that it was given or has read before,
-- reads no ``REAL`` columns if it writes.
+An operation of these stores is a plain function of a cursor. rqlite runs it too, so it must follow
+the rules at the top of ``stores.sql``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 import apsw
 
-from everbell.domain.audit import AuditEntry
+from everbell.stores.common import CommonStore
+from everbell.stores.sql import Operation
 from everbell.stores.sqlite.audit import with_entry
+from everbell.stores.sqlite.shared import run_shared
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -38,19 +34,40 @@ class Runner(Protocol):
         ...
 
 
-class Connected:
-    """A store whose methods run operations.
-
-    ``_entry``: the audit entry that is stored with each change. ``_own_changes``: how many changes
-    by this process may have affected claims, in a list that all copies of the store share.
-    """
-
-    _entry: AuditEntry | None = None
+class Connected(CommonStore):
+    """A store whose methods run operations."""
 
     def __init__(self, writer: Runner, reader: Runner) -> None:
         self._writer = writer
         self._reader = reader
+        # How many changes by this process may have affected claims. It is in a list, so that all
+        # copies of the store share it.
         self._own_changes = [0]
+
+    async def _read_shared(self, operation: Operation[T], *, quick: bool) -> T:  # noqa: ARG002
+        return await self._reader.call(lambda cursor: run_shared(cursor, operation))
+
+    async def _write_shared(
+        self, operation: Operation[T], *, affects_claims: bool, erases: bool
+    ) -> T:
+        return await self._write(
+            lambda cursor: run_shared(cursor, operation),
+            affects_claims=affects_claims,
+            erases=erases,
+        )
+
+    def _write(
+        self, operation: Callable[[apsw.Cursor], T], *, affects_claims: bool, erases: bool
+    ) -> Awaitable[T]:
+        def change(cursor: apsw.Cursor) -> T:
+            if affects_claims:
+                self._own_changes[0] += 1
+            # Changing or deleting a job affects claims, and may remove a password too.
+            if affects_claims or erases:
+                self._writer.has_traces = True
+            return operation(cursor)
+
+        return self._writer.call(with_entry(self._entry, change))
 
 
 def reads(
@@ -65,25 +82,13 @@ def reads(
 
 
 def writes(
-    operation: Callable[Concatenate[apsw.Cursor, P], T],
-    *,
-    affects_claims: bool = False,
-    erases: bool = False,
+    operation: Callable[Concatenate[apsw.Cursor, P], T], *, affects_claims: bool = False
 ) -> Callable[Concatenate[Connected, P], Coroutine[Any, Any, T]]:
-    """Return a method for an operation that changes something.
-
-    ``affects_claims``: nodes must check theirs. ``erases``: it deletes or replaces passwords, like
-    operations that affect claims; the log is emptied soon afterwards.
-    """
+    """Return a method for an operation that changes something; see ``_write_shared``."""
 
     async def call(self: Connected, /, *args: P.args, **named: P.kwargs) -> T:
-        def change(sql: apsw.Cursor) -> T:
-            if affects_claims:
-                self._own_changes[0] += 1
-            if affects_claims or erases:
-                self._writer.has_traces = True
-            return operation(sql, *args, **named)
-
-        return await self._writer.call(with_entry(self._entry, change))
+        return await self._write(
+            lambda sql: operation(sql, *args, **named), affects_claims=affects_claims, erases=False
+        )
 
     return call

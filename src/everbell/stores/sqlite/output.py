@@ -1,4 +1,8 @@
-"""The output and the input of runs."""
+"""Stores and reads the output of runs.
+
+Output is stored in chunks, one in each row. The column ``start`` is the offset of a chunk's first
+byte in the output of its attempt.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,7 @@ from everbell.stores.rows import window
 from everbell.stores.sqlite.connection import insert_rows
 
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
+# `column2` is SQLite's name for the second of the values: the job, which may have been deleted.
 _APPEND = (
     "INSERT INTO output (slot_us, job_id, trigger_id, attempt, start, stream, at_us, data)"
     " SELECT * FROM (VALUES {}) WHERE EXISTS (SELECT 1 FROM jobs WHERE id = column2)"
@@ -27,12 +32,6 @@ def append_output(sql: apsw.Cursor, chunks: Sequence[OutputChunk]) -> None:
         for chunk in chunks
     ]
     insert_rows(sql, _APPEND, "(?, ?, ?, ?, ?, ?, ?, ?)", values)
-
-
-def read_input(sql: apsw.Cursor, key: RunKey) -> str:
-    """See OutputStore.read_input."""
-    which = (key.slot_us, key.job_id, key.trigger_id)
-    return str(sql.execute(f"SELECT input FROM runs WHERE {_KEY}", which).get or "")
 
 
 def read_output(

@@ -13,7 +13,7 @@ import apsw
 from everbell.domain.projects.sharing import Capacity, ProjectQueue, take_turns
 from everbell.domain.run import RunKey
 from everbell.domain.runs.lanes import ALERTS, ANY_LANE, Lane
-from everbell.stores import rows, waiting
+from everbell.stores import conditions, rows, waiting
 from everbell.stores.sqlite import limits
 
 Key = tuple[int, int, str]
@@ -22,9 +22,9 @@ Position = tuple[int, int, int, str]
 
 _ORDER = "due_us, slot_us, job_id, trigger_id"
 _ROWS = (
-    f"SELECT {_ORDER}, runs.project_id, needs_worker, {rows.MAX_ACTIVE}, limited,"
-    f" {rows.MAY_TAKE} AND quarantined = '', run_on,"
-    f" {rows.IGNORES_STOP} OR (enabled = 1 AND parked = ''), {waiting.LANE.format('jobs')}"
+    f"SELECT {_ORDER}, runs.project_id, needs_worker, {conditions.MAX_ACTIVE}, limited,"
+    f" {conditions.MAY_TAKE} AND quarantined = '', run_on,"
+    f" {conditions.IGNORES_STOP} OR (enabled = 1 AND parked = ''), {waiting.LANE.format('jobs')}"
     " FROM ({})"
     " CROSS JOIN runs ON slot_us = slot AND job_id = job AND trigger_id = what"
     f" CROSS JOIN jobs ON id = job_id WHERE state = 'queued' AND due_us <= ?1 ORDER BY {_ORDER}"

@@ -1,4 +1,4 @@
-"""Undoes decisions made while a clock was ahead; see ``everbell.domain.ledger.rewind``."""
+"""Undoes decisions made while a clock was ahead; see ``stores.rewind``."""
 
 from __future__ import annotations
 
@@ -7,34 +7,14 @@ from typing import Any
 
 import apsw
 
-from everbell.domain.ledger.rewind import AHEAD_US, LEASE_MAX_US, AheadJob, Rewind
-from everbell.domain.reasons import BY_HAND
+from everbell.domain.ledger.rewind import AHEAD_US, LEASE_MAX_US, Rewind
 from everbell.stores import rows
-from everbell.stores.reasons import has_code
+from everbell.stores.rewind import DECIDED_TOO_EARLY, set_back_waits
+from everbell.stores.sqlite.shared import run_shared
 
-# The same rule as domain.rewind.decided_too_early; the contract suite compares them.
-NEVER_RAN = (
-    "trigger_id = '' AND started_us IS NULL AND ((state = 'queued' AND attempt = 1)"
-    f" OR (state IN ('missed', 'skipped') AND NOT {has_code(BY_HAND)}))"
-)
-_SLOTS = (
-    f"SELECT job_id, min(slot_us) FROM runs WHERE slot_us > ?1 AND {NEVER_RAN}"
-    " GROUP BY job_id ORDER BY job_id LIMIT ?2"
-)
-_JOBS = (
-    f"SELECT id, ranged_until_us + {AHEAD_US} > ?1 FROM jobs"
-    f" WHERE ranged_until_us + {AHEAD_US} > ?1 OR updated_us > ?1 OR created_us > ?1"
-    " ORDER BY id LIMIT ?2"
-)
-# There are no rows within a range, so a range that extends into the future is the last row before.
-_RANGE = (
-    "SELECT slot_us FROM (SELECT * FROM runs WHERE job_id = ?2 AND slot_us <= ?1"
-    " AND trigger_id = '' ORDER BY slot_us DESC LIMIT 1)"
-    f" WHERE until_us + {AHEAD_US} > ?1 AND {NEVER_RAN}"
-)
 _FORGET = (
-    "DELETE FROM runs WHERE job_id = ?2 AND slot_us > ?3"
-    f" AND coalesce(until_us + {AHEAD_US}, slot_us) > ?1 AND {NEVER_RAN}"
+    "DELETE FROM runs AS r WHERE job_id = ?2 AND slot_us > ?3"
+    f" AND coalesce(until_us + {AHEAD_US}, slot_us) > ?1 AND {DECIDED_TOO_EARLY}"
 )
 _KEEP = (
     "INSERT INTO runs AS r (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,"
@@ -59,14 +39,6 @@ _RAN_EARLY = (
     "UPDATE runs SET claimed_us = min(claimed_us, ?2), started_us = min(started_us, ?2),"
     " finished_us = min(finished_us, ?2) WHERE slot_us > ?1 AND started_us > ?1"
 )
-_REQUESTED = (
-    "UPDATE runs SET due_us = ?2 WHERE state IN ('queued', 'claimed') AND due_us > ?1"
-    f" AND ({rows.IS_FOR_NOW}"
-    " OR (attempt > 1 AND (slot_us > ?1"
-    " OR EXISTS (SELECT 1 FROM attempts a WHERE a.slot_us = runs.slot_us"
-    " AND a.job_id = runs.job_id AND a.trigger_id = runs.trigger_id AND a.finished_us > ?1))))"
-)
-_RELEASES = "UPDATE releases SET set_back_us = ?2 WHERE until_us > ?1 AND set_back_us IS NULL"
 # If a node that used a wrong clock died, its lease ends in the future.
 _LEASES = (
     "UPDATE nodes SET lease_until_us = ?2,"
@@ -74,18 +46,6 @@ _LEASES = (
     f" WHERE (heartbeat_us > ?1 OR lease_until_us > ?1 + {LEASE_MAX_US})"
     " AND (state IN ('dead', 'left') OR heartbeat_us IN (SELECT value FROM json_each(?3)))"
 )
-
-
-def ahead_jobs(sql: apsw.Cursor, now_us: int, limit: int) -> list[AheadJob]:
-    """See RunStore.ahead_jobs."""
-    after_us = now_us + AHEAD_US
-    slots: list[Any] = sql.execute(_SLOTS, (after_us, limit)).fetchall()
-    first: dict[int, int | None] = dict(slots)
-    jobs: list[Any] = sql.execute(_JOBS, (after_us, limit)).fetchall()
-    for job_id, is_ranged in jobs:
-        begin = sql.execute(_RANGE, (after_us, job_id)).get if is_ranged else None
-        first[job_id] = begin if begin is not None else first.get(job_id)
-    return [AheadJob(job_id=job_id, first_us=first[job_id]) for job_id in sorted(first)][:limit]
 
 
 def rewind(
@@ -118,7 +78,7 @@ def rewind(
             ),
         )
         count += 1
-    for statement in (_RAN_EARLY, _REQUESTED, _RELEASES):
-        sql.execute(statement, (after_us, now_us))
+    sql.execute(_RAN_EARLY, (after_us, now_us))
+    run_shared(sql, set_back_waits, now_us)
     sql.execute(_LEASES, (after_us, now_us, rows.json_list(silent)))
     return count

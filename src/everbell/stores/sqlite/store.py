@@ -243,12 +243,11 @@ class SqliteStore(SqlStore):
 
     async def list_nodes(self) -> list[Node]:
         """See ClusterStore."""
-        return self._as_seen(await self._reader.call(cluster.list_nodes))
+        return self._as_seen(await super().list_nodes())
 
     async def current_nodes(self, started_us: int = NO_END_US) -> list[Node]:
         """See ClusterStore."""
-        nodes = await self._reader.call(lambda sql: cluster.current_nodes(sql, started_us))
-        return self._as_seen(nodes)
+        return self._as_seen(await super().current_nodes(started_us))
 
     def _as_seen(self, nodes: list[Node]) -> list[Node]:
         return nodes if self._presence is None else self._presence.as_seen(nodes)
@@ -276,8 +275,7 @@ class SqliteStore(SqlStore):
     async def change_counter(self) -> int:
         """See ClusterStore. Combines ``PRAGMA data_version`` of the writer with our own counter."""
         # Read both in the writing thread: a change that isn't committed yet must not count.
-        # `_own_changes[0]` counts this process's changes that may affect claims. It is in a list so
-        # that all copies of the store share it. `plain=True` reads without a transaction.
+        # `plain=True` reads without a transaction.
         return await self._writer.call(
             lambda sql: cluster.change_counter(sql) + self._own_changes[0], plain=True
         )

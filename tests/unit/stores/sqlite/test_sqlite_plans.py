@@ -9,8 +9,10 @@ import apsw
 import pytest
 
 from everbell.ports.store import RunFilter
-from everbell.stores.sqlite import history, jobs, ledger
+from everbell.stores import holds
+from everbell.stores.sqlite import history, ledger
 from everbell.stores.sqlite.connection import open_read_only_file, open_reader, open_writer
+from everbell.stores.sqlite.shared import run_shared
 from support.contracts.making import NOW, hold
 
 RUNS = 20_000
@@ -75,8 +77,8 @@ def test_a_release_finds_queued_runs_without_reading_the_ledger(file: Path) -> N
     db = open_writer(str(file), synchronous="off", busy_timeout_s=1)
     steps: list[int] = []
     db.set_progress_handler(lambda: steps.append(STEPS) or False, STEPS)
-    held = jobs.add_hold(db.cursor(), hold())
-    jobs.release(db.cursor(), held.id, "skip", NOW + 1)
+    held = run_shared(db.cursor(), holds.add_hold, hold())
+    run_shared(db.cursor(), holds.release, held.id, "skip", NOW + 1)
     db.close()
     assert sum(steps) < RUNS
 

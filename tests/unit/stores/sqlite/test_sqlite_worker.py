@@ -12,8 +12,9 @@ import pytest
 
 from everbell.domain.errors import ConflictError, StoreUnavailable
 from everbell.ports.store import Page
+from everbell.stores.projects import add_project, list_projects
 from everbell.stores.sqlite.connection import open_writer
-from everbell.stores.sqlite.projects import add_project, list_projects
+from everbell.stores.sqlite.shared import run_shared
 from everbell.stores.sqlite.worker import Transaction
 from support.contracts.making import project
 
@@ -37,7 +38,7 @@ def test_a_group_is_one_transaction_and_a_refusal_undoes_only_itself() -> None:
     answers = transaction.run_group([partial(_add, name) for name in names])
     assert [getattr(it, "name", type(it)) for it in answers] == ["a", "b", ConflictError, "c"]
     assert seen.count("BEGIN IMMEDIATE") == seen.count("COMMIT") == 1
-    found, total = transaction.run(lambda sql: list_projects(sql, None, Page()))
+    found, total = transaction.run(lambda sql: run_shared(sql, list_projects, None, Page()))
     assert ([it.name for it in found], total) == (["a", "b", "c"], 3)
 
 
@@ -49,7 +50,7 @@ def test_a_connection_error_rolls_back_the_whole_group() -> None:
 
     with pytest.raises(StoreUnavailable, match="full"):
         transaction.run_group([partial(_add, "a"), fail])
-    _, total = transaction.run(lambda sql: list_projects(sql, None, Page()))
+    _, total = transaction.run(lambda sql: run_shared(sql, list_projects, None, Page()))
     assert total == 0
 
 
@@ -66,11 +67,11 @@ def test_a_kept_exception_does_not_block_later_commits() -> None:
             transaction.run(half_read)
         kept.append(caught.value)
         transaction.run(partial(_add, f"p{len(kept)}"))
-    assert transaction.run(lambda sql: list_projects(sql, None, Page()))[1] == 3
+    assert transaction.run(lambda sql: run_shared(sql, list_projects, None, Page()))[1] == 3
 
 
 def _add(name: str, sql: apsw.Cursor) -> Any:
-    return add_project(sql, project(name))
+    return run_shared(sql, add_project, project(name))
 
 
 def test_a_writer_still_waits_for_others_after_it_emptied_the_log(

@@ -1,0 +1,55 @@
+"""The shared operations (``stores.sql``) on the audit log.
+
+Each database adds entries in its own ``with_entry``, because each has its own way to find out
+whether an operation has changed something.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from everbell.domain.audit import ALL_ENTRIES, AuditEntry, AuditFilter
+from everbell.stores import rows
+from everbell.stores.sql import Parameters, Sql
+
+_COLUMNS = (
+    "at_us, who, credential_id, address, request_id, what, kind, target, project_id, before, after"
+)
+APPEND = f"INSERT INTO audit ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
+
+
+def entry_values(entry: AuditEntry) -> list[Any]:
+    """Return the parameters of ``APPEND``."""
+    return [getattr(entry, column) for column in _COLUMNS.split(", ")]
+
+
+async def list_audit(
+    sql: Sql,
+    project_ids: Sequence[int] | None,
+    limit: int,
+    before: int | None = None,
+    where: AuditFilter = ALL_ENTRIES,
+) -> list[AuditEntry]:
+    """See AuditStore.list_audit."""
+    parameters = Parameters(sql.dialect)
+    conditions = [parameters.limited_to("project_id", project_ids)]
+    for comparison, value in (
+        ("id <", before),
+        ("who =", where.who),
+        ("kind =", where.kind),
+        ("target =", where.target),
+    ):
+        if value is not None:
+            conditions.append(f"{comparison} {parameters.add(value)}")
+    query = (
+        f"SELECT id, {_COLUMNS} FROM audit WHERE {' AND '.join(conditions)}"
+        f" ORDER BY id DESC LIMIT {parameters.add(limit)}"
+    )
+    entry_rows = await sql.rows(query, *parameters.values)
+    return [AuditEntry(**rows.named(f"id, {_COLUMNS}", row)) for row in entry_rows]
+
+
+async def purge_audit(sql: Sql, before_us: int) -> int:
+    """See AuditStore.purge_audit."""
+    return await sql.change("DELETE FROM audit WHERE at_us < $1", before_us)

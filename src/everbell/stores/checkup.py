@@ -1,0 +1,122 @@
+"""The shared operation (``stores.sql``) that finds the jobs and nodes that ``doctor`` reports."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from everbell.domain.ledger.rewind import AHEAD_US
+from everbell.ports.checkup import NAMES, Checkup, Names
+from everbell.stores import conditions, rows
+from everbell.stores.cluster import list_nodes
+from everbell.stores.rewind import DECIDED_TOO_EARLY
+from everbell.stores.sql import Sql
+
+# PostgreSQL has the name of a job in `definitions`, and SQLite in `jobs`.
+_JOBS = "jobs LEFT JOIN definitions ON job_id = id"
+_HOLDS = f"""
+    SELECT CASE scope
+        WHEN 'job' THEN (SELECT name FROM {_JOBS} WHERE id = target_id)
+        WHEN 'project' THEN 'project ' || (SELECT name FROM projects WHERE id = target_id)
+        ELSE 'everything'
+    END || coalesce(' (' || nullif(reason, '') || ')', '')
+    FROM holds ORDER BY id
+"""
+
+
+class _InDefinition(NamedTuple):
+    """Expressions that read the JSON of a definition. A damaged one must not hide the others."""
+
+    has_schedule: str
+    needs_exec: str
+    """Whether the action or the check is more than an HTTP request."""
+    is_script: str
+    interpreter: str
+
+
+_ON_SQLITE = _InDefinition(
+    has_schedule="json_valid(definition) AND definition ->> '$.schedule' IS NOT NULL",
+    needs_exec=(
+        "json_valid(definition)"
+        " AND (definition ->> '$.action.kind' <> 'http' OR definition ->> '$.check.kind' <> 'http')"
+    ),
+    is_script="json_valid(definition) AND definition ->> '$.action.kind' = 'script'",
+    interpreter="definition ->> '$.action.interpreter'",
+)
+# These search the text, because before version 16, PostgreSQL can't test whether it is valid JSON.
+_ON_POSTGRES = _InDefinition(
+    has_schedule="""definition ~ '"schedule": ?"'""",
+    needs_exec="""definition ~ '"kind": ?"(command|script|python|queue)"'""",
+    is_script="""definition ~ '"kind": ?"script"'""",
+    interpreter="""substring(definition from '"interpreter": ?"([^"]*)"')""",
+)
+
+
+async def examine(sql: Sql, checkup: Checkup, now_us: int) -> Checkup:
+    """Add the jobs and nodes of a database with the current schema to what is known about it."""
+    ledger = sql.dialect.ledger
+    in_definition = _ON_SQLITE if sql.dialect.is_sqlite else _ON_POSTGRES
+    # One row for each active run whose node has no valid lease.
+    orphans = f"""
+        SELECT (SELECT name FROM {_JOBS} WHERE id = r.job_id) FROM runs r
+        WHERE r.state IN {rows.ACTIVE_STATES} AND r.node NOT IN (
+            SELECT id FROM nodes WHERE {conditions.IS_LIVING} AND {sql.dialect.lease_until} >= $1
+        )
+    """
+    # Enabled, but it has never run, and its schedule has no more slots.
+    never_runs = f"""
+        enabled AND parked = '' AND quarantined = '' AND next_slot_us IS NULL
+        AND run_on NOT LIKE 'each%' AND {in_definition.has_schedule}
+        AND NOT EXISTS (SELECT 1 FROM {ledger} r WHERE r.job_id = jobs.id)
+    """
+    # A clock that was ahead has decided, or even run, a slot that is still to come.
+    later_slots = f"SELECT r.job_id FROM {ledger} r WHERE r.slot_us > $1"
+    is_ahead = f"id IN ({later_slots} AND {DECIDED_TOO_EARLY})"
+    ran_early = f"id IN ({later_slots} AND r.trigger_id = '' AND r.started_us < r.slot_us)"
+    interpreters = await sql.rows(
+        f"SELECT DISTINCT {in_definition.interpreter} FROM definitions"
+        f" WHERE {in_definition.is_script}"
+    )
+    return replace(
+        checkup,
+        secret_check=await sql.value("SELECT value FROM meta WHERE key = 'secret_check'") or "",
+        nodes=tuple(await list_nodes(sql)),
+        orphans=await _names(sql, orphans, now_us),
+        parked=await _job_names(sql, "parked <> ''"),
+        quarantined=await _job_names(sql, "quarantined <> ''"),
+        never=await _job_names(sql, never_runs),
+        ahead=await _job_names(sql, is_ahead, now_us + AHEAD_US),
+        early=await _job_names(sql, ran_early, now_us + AHEAD_US),
+        holds=await _names(sql, _HOLDS),
+        without_exec=await _keys_without_exec(sql, in_definition, now_us),
+        interpreters=tuple(row[0] or "" for row in interpreters),
+    )
+
+
+async def _keys_without_exec(sql: Sql, in_definition: _InDefinition, now_us: int) -> Names:
+    """Return the keys that lost the right to store some jobs when the scope ``exec`` was added."""
+    # The scopes are one text of words, and no scope's name is a part of another.
+    query = f"""
+        SELECT coalesce(nullif(c.name, ''), c.api_key) FROM credentials c
+        WHERE c.project_id IS NOT NULL AND NOT c.archived AND coalesce(c.expires_us > $1, true)
+        AND c.id <= (SELECT CAST(value AS bigint) FROM meta WHERE key = 'credentials_before_exec')
+        AND c.scopes NOT LIKE '%exec%' AND (c.scopes LIKE '%write%' OR c.scopes LIKE '%admin%')
+        AND EXISTS (
+            SELECT 1 FROM {_JOBS}
+            WHERE jobs.project_id = c.project_id AND {in_definition.needs_exec}
+        )
+        ORDER BY c.id
+    """
+    return await _names(sql, query, now_us)
+
+
+async def _job_names(sql: Sql, condition: str, *values: Any) -> Names:
+    return await _names(sql, f"SELECT name FROM {_JOBS} WHERE {condition} ORDER BY id", *values)
+
+
+async def _names(sql: Sql, query: str, *values: Any) -> Names:
+    """Return how many names a query finds, and the first few."""
+    count = await sql.value(f"SELECT count(*) FROM ({query}) AS names", *values)
+    first = await sql.rows(f"SELECT * FROM ({query}) AS names LIMIT {NAMES}", *values)
+    return Names(count=count, names=tuple(str(row[0]) for row in first))

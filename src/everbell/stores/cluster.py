@@ -1,0 +1,131 @@
+"""The shared operations (``stores.sql``) on nodes and on the loads of shards.
+
+A node's id is new at each start, and its name stays. So a *drain*, which stops a node from taking
+new work, is stored by name. Heartbeats and the detection of dead nodes are in each database's own
+``cluster`` module.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from everbell.domain.cluster.resources import Uses, uses_in
+from everbell.domain.errors import no_such, node_alive
+from everbell.domain.records import LIVING, Node
+from everbell.ports.cluster import NO_END_US
+from everbell.stores import conditions, rows
+from everbell.stores.sql import Sql
+from everbell.stores.waiting import forget_ended_nodes
+
+_HAS_ENDED = "state IN ('dead', 'left')"
+
+
+async def list_nodes(sql: Sql) -> list[Node]:
+    """See ClusterStore.list_nodes."""
+    return await _list(sql, "true")
+
+
+async def current_nodes(sql: Sql, started_us: int = NO_END_US) -> list[Node]:
+    """See ClusterStore.current_nodes."""
+    return await _list(
+        sql, f"{conditions.IS_LIVING} OR ({_HAS_ENDED} AND started_us >= $1)", started_us
+    )
+
+
+async def _list(sql: Sql, condition: str, *values: Any) -> list[Node]:
+    columns = rows.NODE.replace("lease_until_us", sql.dialect.lease_until)
+    query = (
+        f"SELECT {columns}, coalesce((SELECT d.reason FROM drains d WHERE d.name = nodes.name), '')"
+        f" FROM nodes WHERE {condition} ORDER BY name, started_us, id"
+    )
+    return [rows.node(row) for row in await sql.rows(query, *values)]
+
+
+async def extend_lease(sql: Sql, node_id: str, now_us: int, until_us: int, reason: str) -> None:
+    """See ClusterStore.extend_lease."""
+    update = """
+        UPDATE nodes SET heartbeat_us = $2, lease_until_us = $3, reason = $4,
+            state = CASE state WHEN 'up' THEN 'throttled' ELSE state END
+        WHERE id = $1 AND state NOT IN ('dead', 'left') AND lease_until_us < $3
+    """
+    await sql.execute(update, node_id, now_us, until_us, reason)
+
+
+async def prune_nodes(sql: Sql, before_us: int, *, keeps_names: bool = False) -> int:
+    """See ClusterStore.prune_nodes. With ``keeps_names``, the newest node of each name stays."""
+    await forget_ended_nodes(sql)
+    later_nodes = "SELECT 1 FROM nodes n WHERE n.heartbeat_us > nodes.heartbeat_us"
+    delete = f"""
+        DELETE FROM nodes WHERE {_HAS_ENDED} AND heartbeat_us < $1
+        -- The last row of a machine stays if it is an agent, or if jobs are bound to the machine.
+        AND (
+            EXISTS ({later_nodes} AND n.host = nodes.host)
+            OR NOT ({sql.dialect.is_agent})
+            AND NOT EXISTS (SELECT 1 FROM jobs WHERE run_on = 'host=' || nodes.host)
+        )
+        AND (NOT $2 OR EXISTS ({later_nodes} AND n.name = nodes.name))
+    """
+    return await sql.change(delete, before_us, keeps_names)
+
+
+async def drain(sql: Sql, name: str, reason: str, now_us: int) -> bool:
+    """See ClusterStore.drain."""
+    stored_reason = await sql.value("SELECT reason FROM drains WHERE name = $1", name)
+    if stored_reason is None:
+        await _require_name(sql, name)
+    if stored_reason == reason:
+        return False
+    upsert = (
+        "INSERT INTO drains (name, reason, at_us) VALUES ($1, $2, $3)"
+        " ON CONFLICT (name) DO UPDATE SET reason = excluded.reason, at_us = excluded.at_us"
+    )
+    await sql.execute(upsert, name, reason, now_us)
+    return True
+
+
+async def resume(sql: Sql, name: str) -> bool:
+    """See ClusterStore.resume."""
+    if await sql.change("DELETE FROM drains WHERE name = $1", name):
+        return True
+    await _require_name(sql, name)
+    return False
+
+
+async def _require_name(sql: Sql, name: str) -> None:
+    if await sql.value("SELECT 1 FROM nodes WHERE name = $1 LIMIT 1", name) is None:
+        raise no_such("node", name)
+
+
+async def dead_node_name(sql: Sql, node_id: str, now_us: int) -> str:
+    """Return the name of a node. Raises NotFoundError, and ConflictError if it is alive."""
+    query = f"SELECT name, state, {sql.dialect.lease_until} FROM nodes WHERE id = $1"
+    row = await sql.row(query, node_id)
+    if row is None:
+        raise no_such("node", node_id)
+    name, state, lease_until_us = row
+    if state in LIVING and lease_until_us >= now_us:
+        raise node_alive(name, node_id)
+    return str(name)
+
+
+async def remove_node(sql: Sql, node_id: str, now_us: int) -> None:
+    """See ClusterStore.remove_node."""
+    await sql.lock("SELECT FROM nodes WHERE id = $1 FOR UPDATE", node_id)
+    name = await dead_node_name(sql, node_id, now_us)
+    await sql.execute("DELETE FROM nodes WHERE id = $1", node_id)
+    await sql.execute(
+        "DELETE FROM drains WHERE name = $1 AND NOT EXISTS (SELECT 1 FROM nodes WHERE name = $1)",
+        name,
+    )
+
+
+async def shard_uses(sql: Sql) -> Uses:
+    """See ClusterStore.shard_uses."""
+    return uses_in(await sql.rows("SELECT shard, cpu, memory FROM shard_loads"))
+
+
+async def shard_loads(sql: Sql) -> dict[int, float]:
+    """See ClusterStore.shard_loads."""
+    loads = await sql.rows("SELECT shard, weight FROM shard_loads ORDER BY shard")
+    # rqlite answers in JSON, where 2.0 becomes 2.
+    return {shard: float(weight) for shard, weight in loads}

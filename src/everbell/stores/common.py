@@ -1,0 +1,208 @@
+"""The methods that the stores on all databases have in common; see ``stores.sql``."""
+
+from __future__ import annotations
+
+import copy
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+from everbell.domain.audit import AuditEntry
+from everbell.domain.errors import DatabaseOutdated
+from everbell.domain.runs.work import FailedCount
+from everbell.stores import (
+    answers,
+    audit,
+    bound,
+    cluster,
+    credentials,
+    failed_work,
+    health,
+    history,
+    holds,
+    jobs,
+    limits,
+    links,
+    needs,
+    projects,
+    remembered,
+    rewind,
+    secrets,
+    waiting,
+)
+from everbell.stores.sql import Operation, Sql
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _reads(
+    operation: Callable[Concatenate[Sql, P], Coroutine[Any, Any, T]],
+    *,
+    quick: bool = False,
+    without_table: Callable[[], T] | None = None,
+) -> Callable[Concatenate[CommonStore, P], Coroutine[Any, Any, T]]:
+    """Return a method for an operation that changes nothing.
+
+    ``without_table`` returns the answer of a database that isn't upgraded yet, and lacks the table.
+    """
+
+    async def method(self: CommonStore, /, *args: P.args, **named: P.kwargs) -> T:
+        try:
+            return await self._read_shared(lambda sql: operation(sql, *args, **named), quick=quick)
+        except DatabaseOutdated:
+            if without_table is None:
+                raise
+            return without_table()
+
+    return method
+
+
+def _writes(
+    operation: Callable[Concatenate[Sql, P], Coroutine[Any, Any, T]],
+    *,
+    affects_claims: bool = False,
+    erases: bool = False,
+) -> Callable[Concatenate[CommonStore, P], Coroutine[Any, Any, T]]:
+    """Return a method for an operation that changes something."""
+
+    async def method(self: CommonStore, /, *args: P.args, **named: P.kwargs) -> T:
+        return await self._write_shared(
+            lambda sql: operation(sql, *args, **named), affects_claims=affects_claims, erases=erases
+        )
+
+    return method
+
+
+class CommonStore(ABC):
+    """Most methods of ``everbell.ports.store.Store``. A subclass says how to run an operation."""
+
+    _entry: AuditEntry | None = None
+    """The audit entry that is stored with each change."""
+
+    @abstractmethod
+    async def _read_shared(self, operation: Operation[T], *, quick: bool) -> T:
+        """Run an operation that changes nothing.
+
+        ``quick``: a node's loop waits for it, so it must not queue behind requests, or take long.
+        """
+
+    @abstractmethod
+    async def _write_shared(
+        self, operation: Operation[T], *, affects_claims: bool, erases: bool
+    ) -> T:
+        """Run an operation in a transaction, with the audit entry.
+
+        ``affects_claims``: nodes must check their claims afterwards. ``erases``: the operation
+        deletes or replaces passwords, which must not stay in the database's log.
+        """
+
+    def audited(self, entry: AuditEntry) -> Self:
+        """See AuditStore."""
+        same = copy.copy(self)
+        same._entry = entry  # noqa: SLF001  (a copy of this store)
+        return same
+
+    list_audit = _reads(audit.list_audit)
+    purge_audit = _writes(audit.purge_audit)
+
+    # --- definitions ---
+
+    add_project = _writes(projects.add_project)
+    get_project = _reads(projects.get_project)
+    list_projects = _reads(projects.list_projects)
+    change_project = _writes(projects.change_project)
+    delete_project = _writes(projects.delete_project)
+    add_credential = _writes(credentials.add_credential)
+    find_credential = _reads(credentials.find_credential)
+    get_credential = _reads(credentials.get_credential)
+    list_credentials = _reads(credentials.list_credentials)
+    purge_credentials = _writes(credentials.purge_credentials)
+    change_credential = _writes(credentials.change_credential)
+    get_job = _reads(jobs.get_job)
+    job_versions = _reads(jobs.job_versions)
+    add_hold = _writes(holds.add_hold, affects_claims=True)
+    list_holds = _reads(holds.list_holds)
+    release = _writes(holds.release, affects_claims=True)
+    set_limit = _writes(limits.set_limit)
+    delete_limit = _writes(limits.delete_limit)
+    list_limits = _reads(limits.list_limits)
+    remember = _writes(remembered.remember)
+    revise = _writes(remembered.revise)
+    recall = _reads(remembered.recall)
+    meta = _writes(remembered.meta)
+
+    # --- encrypted values ---
+
+    set_secret = _writes(secrets.set_secret, erases=True)
+    read_secrets = _reads(secrets.read_secrets)
+    list_secrets = _reads(secrets.list_secrets)
+    delete_secret = _writes(secrets.delete_secret, erases=True)
+    earlier_actions = _reads(secrets.earlier_actions)
+    erase_actions = _writes(secrets.erase_actions, erases=True)
+    jobs_with_earlier_actions = _reads(secrets.jobs_with_earlier_actions)
+    reseal_action = _writes(secrets.reseal_action, erases=True)
+    replace_salt = _writes(secrets.replace_salt, affects_claims=True)
+    signing_salts = _reads(secrets.signing_salts, quick=True)
+    keep_answer = _writes(answers.keep_answer)
+    get_answer = _reads(answers.get_answer)
+    answers_with_key = _reads(answers.answers_with_key)
+    reseal_answers = _writes(answers.reseal_answers, erases=True)
+
+    # --- runs ---
+
+    bound_queue = _reads(bound.bound_queue, quick=True)
+    get_run = _reads(history.get_run)
+    read_input = _reads(history.read_input)
+    attempts = _reads(history.attempts)
+    count_runs = _reads(history.count_runs)
+    sum_runs = _reads(history.sum_runs)
+    future_starts = _reads(history.future_starts)
+    waiting_runs = _reads(needs.waiting_runs)
+    ahead_jobs = _reads(rewind.ahead_jobs)
+
+    # --- work ---
+
+    read_links = _reads(links.read_links, without_table=list)
+    add_links = _writes(links.add_links)
+    stand_ins = _reads(links.stand_ins, without_table=list)
+    unlinked_runs = _reads(links.unlinked_runs, without_table=list)
+    add_failures = _writes(failed_work.add_failures)
+    list_failed = _reads(failed_work.list_failed, without_table=list)
+    count_failed = _reads(failed_work.count_failed, without_table=FailedCount)
+    list_expired = _reads(failed_work.list_expired, without_table=list)
+    retry_failed = _writes(failed_work.retry_failed)
+    dismiss_failed = _writes(failed_work.dismiss_failed)
+    dismiss_expired = _writes(failed_work.dismiss_expired)
+    settled_work = _reads(failed_work.settled_work)
+    forget_work = _writes(failed_work.forget_work)
+
+    # --- health ---
+
+    suspects = _reads(health.suspects)
+    last_release_us = _reads(health.last_release_us)
+    add_report = _writes(health.add_report)
+    pending_reports = _reads(health.pending_reports)
+    move_reports = _writes(health.move_reports)
+    end_reports = _writes(health.end_reports)
+
+    # --- waiting ---
+
+    set_blocked_lanes = _writes(waiting.set_blocked_lanes)
+    blocked_lanes = _reads(waiting.blocked_lanes, without_table=list)
+    add_lingering = _writes(waiting.add_lingering)
+    list_lingering = _reads(waiting.list_lingering, without_table=list)
+    cancel_lingering = _writes(waiting.cancel_lingering, affects_claims=True)
+    end_lingering = _writes(waiting.end_lingering)
+
+    # --- cluster ---
+
+    list_nodes = _reads(cluster.list_nodes)
+    current_nodes = _reads(cluster.current_nodes)
+    prune_nodes = _writes(cluster.prune_nodes)
+    extend_lease = _writes(cluster.extend_lease)
+    drain = _writes(cluster.drain)
+    resume = _writes(cluster.resume)
+    remove_node = _writes(cluster.remove_node)
+    shard_uses = _reads(cluster.shard_uses, quick=True)
+    shard_loads = _reads(cluster.shard_loads, quick=True)

@@ -1,0 +1,123 @@
+"""The SQL conditions on jobs, runs and nodes that several statements use, on all databases.
+
+A condition names the columns of its table without an alias, unless it says otherwise. One with
+``{}`` must be formatted with a parameter.
+
+An *alert* is stored as a job whose action is ``notify``, and its runs are its messages. A *future*
+run was requested for a later time that hasn't come yet. ``stores.holds`` defines holds.
+"""
+
+from __future__ import annotations
+
+from everbell.domain.runs.keys import INSTEAD, LATER, OF_LATER, RETRY
+from everbell.domain.runs.lanes import ALERTS
+from everbell.stores.dialect import Dialect
+
+# --- nodes ---
+
+IS_LIVING = "state IN ('draining', 'throttled', 'up')"
+"""Whether a node hasn't ended. Unlike a condition with NOT, it can use the index of states."""
+LIVE_NODES = f"SELECT id, name, host, version FROM nodes WHERE {IS_LIVING} AND lease_until_us >= "
+"""Reads ``LiveNode`` from the tables of any release. Append an expression for the current time."""
+
+# --- jobs ---
+
+# The index `definitions_notify` has this condition. It reads the text that follows `"action":{`
+# (10 characters), because an index with a JSON function would refuse a damaged row.
+ALERT_IDS = (
+    "(SELECT job_id FROM definitions"
+    """ WHERE substr(definition, instr(definition, '"action":') + 10, 15) = '"kind":"notify"')"""
+)
+NOTIFIES = f"jobs.id IN {ALERT_IDS}"
+"""Whether a job is an alert."""
+IN_SCOPE = (
+    "(scope = 'all' OR (scope = 'project' AND target_id = jobs.project_id)"
+    " OR (scope = 'job' AND target_id IN (jobs.id, jobs.copy_of)))"
+)
+"""Whether a job is in the scope of a hold, or of its release."""
+COVERS = f"{IN_SCOPE} AND (scope = 'job' OR NOT {NOTIFIES})"
+"""Whether a hold stops a job. Only its own hold stops an alert."""
+HELD = f"(SELECT count(*) FROM holds WHERE scope <> 'all' AND {COVERS})"
+"""The correct value of the column ``held``."""
+_ALL_IS_HELD = "EXISTS (SELECT 1 FROM holds WHERE scope = 'all')"
+MAY_START = f"held = 0 AND (NOT {_ALL_IS_HELD} OR {NOTIFIES})"
+"""Whether holds let a job's new runs start."""
+
+
+def is_plannable(dialect: Dialect) -> str:
+    """Return the condition that nodes plan a job's slots. It allows the index ``jobs_due``."""
+    return (
+        f"{dialect.is_enabled} AND parked = '' AND quarantined = '' AND held = 0"
+        f" AND NOT {_ALL_IS_HELD} AND next_slot_us IS NOT NULL"
+    )
+
+
+JOBS_WITH_QUEUED_RUNS = """with_queued_runs (job) AS (
+    SELECT min(job_id) FROM runs WHERE state = 'queued'
+    UNION ALL
+    SELECT (SELECT min(job_id) FROM runs WHERE state = 'queued' AND job_id > job)
+    FROM with_queued_runs WHERE job IS NOT NULL
+)"""
+"""The ids of these jobs, for use after WITH RECURSIVE. Each takes one lookup in an index, however
+many runs it has."""
+
+# --- runs ---
+
+
+def _is_from(prefix: str) -> str:
+    """Return the condition that a run has this origin (``domain.runs.keys``).
+
+    It tests ``trigger_id`` instead of ``cause``, because every index of runs on SQLite has that.
+    """
+    return f"substr(trigger_id, 1, {len(prefix)}) = '{prefix}'"
+
+
+IS_RETRY = _is_from(RETRY)
+IS_LATER = _is_from(LATER)
+"""Whether a run was requested for a later time, which is its ``slot_us``."""
+COMES_FROM_LATER = (
+    f"({IS_LATER} OR {IS_RETRY} AND substr(trigger_id, length(trigger_id)) = '{OF_LATER}')"
+)
+"""Whether it is such a run, or the retry of one."""
+IS_FOR_NOW = f"(trigger_id <> '' AND NOT {_is_from(INSTEAD)} AND NOT {IS_LATER})"
+"""Whether a run was requested to start at once."""
+FUTURE = f"state = 'queued' AND slot_us > {{}} AND {IS_LATER}"
+"""Whether a run is a future run; format it with the current time."""
+NOT_FUTURE = f"(slot_us <= {{}} OR NOT {IS_LATER})"
+WAITING_FROM = f"(CASE WHEN {IS_LATER} THEN slot_us ELSE 0 END)"
+"""From when a queued run counts as waiting, instead of as a future run. It has an index."""
+HAS_LATE_RESULT = (
+    "(state IN ('succeeded', 'failed', 'timed_out', 'lost')"
+    " AND coalesce(finished_us, 0) >= {} AND finished_us - slot_us > 86400000000)"
+)
+"""Whether a run ended since an instant, and over a day after its slot. ``purge`` keeps it."""
+
+
+def last_state(dialect: Dialect) -> str:
+    """Return the state of a job's latest run. A run for a later time counts once it was tried."""
+    return (
+        f"(SELECT state FROM {dialect.ledger} r WHERE r.job_id = jobs.id"
+        f" AND (NOT {IS_LATER} OR started_us IS NOT NULL OR state = 'failed')"
+        " ORDER BY r.slot_us DESC, r.trigger_id DESC LIMIT 1)"
+    )
+
+
+# --- a queued run, joined with its job ---
+
+# Each crash also counts as an attempt, so only a higher number means a retry after a failure.
+MAY_TAKE = (
+    f"({MAY_START} OR attempt > crashes + 1"
+    f" AND NOT EXISTS (SELECT 1 FROM holds WHERE pause_retries AND {COVERS}))"
+)
+"""Whether holds let the run start. See ``run_rules.holding``."""
+IGNORES_STOP = f"(attempt > 1 OR (cause = 'manual' AND NOT {IS_LATER}))"
+"""Whether the run starts although its job is disabled or parked."""
+TAKEABLE = f"{MAY_TAKE} AND quarantined = '' AND ({IGNORES_STOP} OR (enabled AND parked = ''))"
+"""Whether a node may claim the run, if limits allow."""
+IS_TEST = f"({{job}}.line = {ALERTS} AND cause = 'manual' AND parent = '' AND input IS NULL)"
+"""Whether the run is the test message of an alert, which doesn't wait for its other messages.
+
+Format it with the alias of the ``job``.
+"""
+MAX_ACTIVE = f"CASE WHEN NOT {IS_TEST.format(job='jobs')} THEN max_active END"
+"""How many runs of the job may be active, including this one; NULL = any number."""

@@ -1,0 +1,104 @@
+"""The shared operations (``stores.sql``) on credentials: API keys, people, sessions and agents."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from msgspec.structs import asdict
+
+from everbell.domain.errors import credential_changed, credential_taken, no_such
+from everbell.domain.records import Creator, Credential
+from everbell.ports.store import Page
+from everbell.stores import rows
+from everbell.stores.sql import Parameters, Sql, find_row
+
+_COLUMNS = (
+    "id, uuid, name, api_key, secret_hash, scopes, project_id, created_us, expires_us,"
+    " archived, old_hash, old_until_us, kind, origin,"
+    " creator_kind, creator_name, creator_key_id, creator_issuer, creator_subject"
+)
+_SELECT = f"SELECT {_COLUMNS} FROM credentials"
+_UNSTORABLE = re.compile("[\0\ud800-\udfff]")
+"""Characters that PostgreSQL refuses, even in a search."""
+
+
+async def add_credential(sql: Sql, credential: Credential) -> Credential:
+    """See DefinitionStore.add_credential."""
+    by_column = asdict(credential)
+    by_column["id"] = await sql.new_id("credentials")
+    by_column["scopes"] = " ".join(credential.scopes)
+    for name, value in asdict(credential.creator).items():
+        by_column[f"creator_{name}"] = value
+    parameters = Parameters(sql.dialect)
+    values = parameters.add(*(by_column[column] for column in _COLUMNS.split(", ")))
+    insert = f"INSERT INTO credentials ({_COLUMNS}) VALUES ({values}) RETURNING {_COLUMNS}"
+    try:
+        [row] = await sql.returning(insert, *parameters.values)
+    except sql.duplicate_key as error:
+        raise credential_taken() from error
+    return _credential(row)
+
+
+async def find_credential(sql: Sql, api_key: str) -> Credential | None:
+    """See DefinitionStore.find_credential."""
+    if _UNSTORABLE.search(api_key):  # the text is from a request that isn't authenticated yet
+        return None
+    row = await sql.row(f"{_SELECT} WHERE api_key = $1", api_key)
+    return None if row is None else _credential(row)
+
+
+async def get_credential(sql: Sql, key: int | str) -> Credential:
+    """See DefinitionStore.get_credential."""
+    row = await find_row(sql, _SELECT, key, ("uuid", "api_key"))
+    if row is None:
+        raise no_such("credential", key)
+    return _credential(row)
+
+
+async def list_credentials(sql: Sql, page: Page, kind: str = "key") -> tuple[list[Credential], int]:
+    """See DefinitionStore.list_credentials."""
+    condition = "kind = $1 AND id > $2"
+    query = f"{_SELECT} WHERE {condition} ORDER BY id LIMIT $3 OFFSET $4"
+    credential_rows = await sql.rows(query, kind, page.after_id, page.limit, page.offset)
+    count = f"SELECT count(*) FROM credentials WHERE {condition}"
+    total = await sql.value(count, kind, page.after_id)
+    return [_credential(row) for row in credential_rows], total
+
+
+async def purge_credentials(sql: Sql, before_us: int) -> int:
+    """See DefinitionStore.purge_credentials."""
+    delete = "DELETE FROM credentials WHERE kind <> 'key' AND expires_us < $1"
+    return await sql.change(delete, before_us)
+
+
+async def change_credential(sql: Sql, credential: Credential, was: Credential) -> Credential:
+    """See DefinitionStore.change_credential."""
+    changed = await sql.returning(
+        "UPDATE credentials SET secret_hash = $1, scopes = $2, expires_us = $3, archived = $4,"
+        " old_hash = $5, old_until_us = $6"
+        " WHERE id = $7 AND secret_hash = $8 AND scopes = $9 AND archived = $10"
+        f" RETURNING {_COLUMNS}",
+        credential.secret_hash,
+        " ".join(credential.scopes),
+        credential.expires_us,
+        credential.archived,
+        credential.old_hash,
+        credential.old_until_us,
+        credential.id,
+        was.secret_hash,
+        " ".join(was.scopes),
+        was.archived,
+    )
+    if not changed:
+        await get_credential(sql, credential.id)  # raises another error if it doesn't exist
+        raise credential_changed(credential.id)
+    return _credential(changed[0])
+
+
+def _credential(row: Any) -> Credential:
+    values = rows.named(_COLUMNS, row)
+    values["scopes"] = rows.words(values["scopes"])
+    values["archived"] = bool(values["archived"])
+    creator = {name: values.pop(f"creator_{name}") for name in Creator.__struct_fields__}
+    return Credential(**values, creator=Creator(**creator))

@@ -1,0 +1,271 @@
+"""The shared operations (``stores.sql``) on the list of failed work.
+
+``stores.work`` defines *listed*, *made good* and *stand-in*, and the aliases in these statements.
+
+- Failed work is *settled* if it is made good, or if its last run has left the history and no
+  stand-in is unfinished. Its row is then no longer needed.
+- It has *expired* if it is settled while still listed. Expired work is only counted, for each job.
+
+Changes of the list wait for each other, and for changes of jobs (``lock_definitions``). So each one
+sees the retries that another has queued, without locking a row that a node needs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import astuple
+
+from everbell.domain.ledger.decision import Decision
+from everbell.domain.run import Listing, NewRun, RunKey
+from everbell.domain.runs.keys import work_in_key
+from everbell.domain.runs.work import FailedCount, FailedWork
+from everbell.ports.store import Finish, Verdict
+from everbell.ports.work import Place, WorkFilter
+from everbell.stores import rows
+from everbell.stores.dialect import Dialect
+from everbell.stores.links import LINK_COLUMNS, add_links, link_values
+from everbell.stores.locks import lock_definitions
+from everbell.stores.sql import Parameters, Sql
+from everbell.stores.work import (
+    GIVEN,
+    KEY_COLUMNS,
+    LAST_RUN,
+    WORK,
+    Key,
+    has_key,
+    is_gone,
+    is_listed,
+    is_made_good,
+    is_retrying,
+    join_run,
+    keys_json,
+)
+
+FAILURE_COLUMNS = f"{LINK_COLUMNS} needs_input"
+"""The columns of ``failures_json``. ``needs_input``: list the run only if it has an input."""
+_PLACE = f"w.failed_us, {WORK}"
+"""The order of the list."""
+
+
+# --- adding ---
+
+
+def failures_of(ends: Iterable[Finish | Verdict]) -> list[tuple[RunKey, Listing]]:
+    """Return the key and the listing rule of each ended run that may be listed as failed work."""
+    return [(end.run.key, end.listing) for end in ends if end.listing != "no"]
+
+
+def listed_marks(decisions: Iterable[Decision]) -> list[tuple[RunKey, Listing]]:
+    """Return the same for the slots that decisions skip or miss."""
+    return [
+        (RunKey(mark.slot_us, decision.job_id), "yes")
+        for decision in decisions
+        if decision.lists_marks
+        for mark in decision.marks
+    ]
+
+
+def failures_json(failures: Iterable[tuple[RunKey, Listing]]) -> str:
+    """Return failed runs as a parameter with ``FAILURE_COLUMNS``."""
+    return rows.json_list(
+        (*link_values(key, work_in_key(key)), listing == "with_input")
+        for key, listing in failures
+        if listing != "no"
+    )
+
+
+async def add_failures(sql: Sql, failures: Sequence[tuple[RunKey, Listing]]) -> int:
+    """See WorkStore.add_failures."""
+    await lock_definitions(sql)
+    return await sql.add_failures(failures_json(failures))
+
+
+# --- reading ---
+
+
+async def list_failed(
+    sql: Sql, where: WorkFilter, limit: int, after: Place | None = None
+) -> list[FailedWork]:
+    """See WorkStore.list_failed."""
+    dialect = sql.dialect
+    parameters = Parameters(dialect)
+    query = f"""
+        SELECT {_PLACE}, {is_retrying(dialect)}, coalesce(octet_length(r.input), 0), {rows.RUN_OF_R}
+        FROM {_source(where, parameters)} {join_run(dialect, LAST_RUN)}
+        WHERE {_condition(where, parameters, after)}
+        ORDER BY {_PLACE} LIMIT {limit:d}
+    """
+    return [
+        FailedWork(
+            failed_us=row[0],
+            key=rows.key(row[1:]),
+            is_retrying=bool(row[4]),
+            input_bytes=row[5],
+            run=rows.run(row[6:]),
+        )
+        for row in await sql.rows(query, *parameters.values)
+    ]
+
+
+async def count_failed(sql: Sql, where: WorkFilter) -> FailedCount:
+    """See WorkStore.count_failed."""
+    parameters = Parameters(sql.dialect)
+    query = f"""
+        SELECT count(*), count(*) FILTER (WHERE {is_retrying(sql.dialect)}), ({_sum_expired(where)})
+        FROM {_source(where, parameters)} WHERE {_condition(where, parameters)}
+    """
+    listed, retrying, expired = await sql.row(query, *parameters.values)
+    return FailedCount(failed=listed - retrying, retrying=retrying, expired=expired)
+
+
+async def list_expired(sql: Sql, where: WorkFilter, limit: int) -> list[tuple[int, int]]:
+    """See WorkStore.list_expired."""
+    query = f"SELECT job_id, amount FROM {_expired(where)} ORDER BY job_id LIMIT $1"
+    return [(row[0], row[1]) for row in await sql.rows(query, limit)]
+
+
+def _source(where: WorkFilter, parameters: Parameters) -> str:
+    """Return where to read the failed work ``w`` of a filter."""
+    if where.keys is None:
+        return "failed_work w"
+    return _given_work(parameters.dialect, parameters.add(keys_json(where.keys)))
+
+
+def _given_work(dialect: Dialect, parameter: str) -> str:
+    """Return the failed work ``w`` whose keys are in a parameter, for use after FROM."""
+    keys = dialect.given(KEY_COLUMNS, parameter)
+    return f"{keys} {dialect.lookup('failed_work', 'w', has_key('w', GIVEN))}"
+
+
+def _condition(where: WorkFilter, parameters: Parameters, after: Place | None = None) -> str:
+    """Return the condition for the listed work of a filter."""
+    conditions = [_is_owned(where), is_listed(parameters.dialect)]
+    if after is not None:
+        conditions.append(f"({_PLACE}) > ({parameters.add(after.failed_us, *astuple(after.key))})")
+    # Only the later of the two lower bounds, because the index may start at the other one.
+    if where.from_us is not None and (after is None or after.failed_us < where.from_us):
+        conditions.append(f"w.failed_us >= {parameters.add(where.from_us)}")
+    if where.to_us is not None:
+        conditions.append(f"w.failed_us <= {parameters.add(where.to_us)}")
+    return " AND ".join(conditions)
+
+
+def _is_owned(where: WorkFilter) -> str:
+    """Return the condition for the jobs and the projects of a filter."""
+    conditions = []
+    if where.job_ids is not None:
+        conditions.append(f"w.job_id IN ({rows.id_list(where.job_ids)})")
+    if where.project_ids is not None:
+        # With jobs, `+ 0` makes the database use their index, which is the narrower one.
+        project = "w.project_id + 0" if where.job_ids else "w.project_id"
+        conditions.append(f"{project} IN ({rows.id_list(where.project_ids)})")
+    return " AND ".join(conditions) or "true"
+
+
+def _expired(where: WorkFilter) -> str:
+    """Return the expired work of a filter, for use after FROM."""
+    return f"expired_work AS w WHERE {_is_owned(where) if where.has_expired else 'false'}"
+
+
+def _sum_expired(where: WorkFilter) -> str:
+    return f"SELECT CAST(coalesce(sum(amount), 0) AS bigint) FROM {_expired(where)}"
+
+
+# --- retrying and dismissing ---
+
+
+async def retry_failed(sql: Sql, retries: Sequence[NewRun]) -> int:
+    """See WorkStore.retry_failed."""
+    await lock_definitions(sql)
+    dialect = sql.dialect
+    retries_json = rows.json_list(
+        (*link_values(new.key, new.work), new.version, new.trigger, new.reason, new.due_us)
+        for new in retries
+    )
+    is_its_work = has_key("w", Key("g.work_slot", "g.job", "g.work_trigger"))
+    insert = f"""
+        INSERT INTO runs ({rows.KEY}, project_id, version, state, cause, reason, due_us, input)
+        SELECT {GIVEN}, w.project_id, g.version, 'queued', g.cause, g.reason, g.due, r.input
+        FROM {dialect.given(f"{LINK_COLUMNS} version cause:text reason:text due")}
+        {dialect.lookup("failed_work", "w", is_its_work)}
+        {join_run(dialect, LAST_RUN)}
+        WHERE {is_listed(dialect)} AND NOT {is_retrying(dialect)}
+        -- The caller has checked this version of the job.
+        AND g.version = (SELECT version FROM jobs WHERE id = g.job)
+        ON CONFLICT DO NOTHING
+    """
+    queued = await sql.change(insert, retries_json)
+    await add_links(sql, {new.key: new.work or new.key for new in retries})
+    return queued
+
+
+async def dismiss_failed(sql: Sql, keys: Sequence[RunKey], now_us: int) -> int:
+    """See WorkStore.dismiss_failed."""
+    await lock_definitions(sql)
+    update = (
+        "UPDATE failed_work SET dismissed_us = $2 WHERE dismissed_us IS NULL"
+        f" AND ({rows.KEY}) IN (SELECT {GIVEN} FROM {sql.dialect.given(KEY_COLUMNS)})"
+    )
+    return await sql.change(update, keys_json(keys), now_us)
+
+
+async def dismiss_expired(sql: Sql, where: WorkFilter) -> int:
+    """See WorkStore.dismiss_expired."""
+    await lock_definitions(sql)
+    amount = await sql.value(_sum_expired(where))
+    await sql.execute(f"DELETE FROM {_expired(where)}")
+    return int(amount)
+
+
+# --- cleaning up ---
+
+
+def _is_settled(dialect: Dialect) -> str:
+    return f"({is_made_good(dialect, WORK)} OR {_has_left_history(dialect)})"
+
+
+def _has_left_history(dialect: Dialect) -> str:
+    # The row of a dismissed slot outlives the history: it shows that its one-time job is finished.
+    is_dismissed_slot = "w.trigger_id = '' AND w.dismissed_us IS NOT NULL"
+    return (
+        f"{is_gone(dialect, LAST_RUN)} AND NOT {is_retrying(dialect)} AND NOT ({is_dismissed_slot})"
+    )
+
+
+async def settled_work(sql: Sql, limit: int, after: RunKey | None = None) -> dict[RunKey, bool]:
+    """See WorkStore.settled_work."""
+    start = after or RunKey(0, 0)
+    query = f"""
+        SELECT {WORK}, {_is_settled(sql.dialect)} FROM failed_work w
+        WHERE (job_id, slot_us, trigger_id) > ($1, $2, $3)
+        ORDER BY job_id, slot_us, trigger_id LIMIT $4
+    """
+    page = await sql.rows(query, start.job_id, start.slot_us, start.trigger_id, limit)
+    return {rows.key(row): bool(row[3]) for row in page}
+
+
+async def forget_work(sql: Sql, keys: Sequence[RunKey]) -> None:
+    """See WorkStore.forget_work."""
+    await lock_definitions(sql)
+    dialect = sql.dialect
+    given_work = _given_work(dialect, "$1")
+    is_settled = _is_settled(dialect)
+    is_expired_slot = f"w.trigger_id = '' AND {_has_left_history(dialect)} AND {is_listed(dialect)}"
+    count_expired = f"""
+        INSERT INTO expired_work (job_id, project_id, amount)
+        SELECT w.job_id, w.project_id, count(*) FROM {given_work}
+        WHERE {is_settled} AND {is_listed(dialect)} GROUP BY 1, 2
+        ON CONFLICT (job_id) DO UPDATE SET amount = expired_work.amount + excluded.amount
+    """
+    # An expired slot keeps its row, as dismissed, so that it isn't counted again.
+    dismiss_expired_slots = f"""
+        UPDATE failed_work SET dismissed_us = failed_us
+        WHERE ({rows.KEY}) IN (SELECT {WORK} FROM {given_work} WHERE {is_expired_slot})
+    """
+    delete_others = f"""
+        DELETE FROM failed_work WHERE ({rows.KEY}) IN
+        (SELECT {WORK} FROM {given_work} WHERE {is_settled} AND NOT ({is_expired_slot}))
+    """
+    statements = (count_expired, dismiss_expired_slots, delete_others)
+    await sql.execute_together(statements, keys_json(keys))

@@ -1,0 +1,192 @@
+"""The shared operations (``stores.sql``) that read runs, and the SQL for a ``RunFilter``.
+
+Each database lists runs in its own ``history`` module, because they need different indexes.
+"""
+
+from __future__ import annotations
+
+from typing import get_args
+
+from msgspec.structs import astuple, replace
+
+from everbell.domain.errors import NotFoundError
+from everbell.domain.ledger.marks import LATE_US, STATES, RunCount
+from everbell.domain.ledger.sums import RunSums
+from everbell.domain.run import Attempt, Run, RunKey, State
+from everbell.ports.run_filter import MINUTE_US
+from everbell.ports.store import RunFilter
+from everbell.stores import conditions, rows
+from everbell.stores.answers import purge_answers
+from everbell.stores.holds import forget_releases
+from everbell.stores.links import purge_links
+from everbell.stores.remembered import purge_remembered
+from everbell.stores.sql import Parameters, Sql
+
+_ATTEMPT = "attempt, token, node, state, started_us, finished_us, code, error"
+# A retry, or a run that was put off on purpose, is measured from its due time instead of its slot.
+_PLANNED_US = (
+    "CASE WHEN due_us <> 0 AND (attempt > 1 OR due_us > slot_us) THEN due_us ELSE slot_us END"
+)
+_IS_LATE = f"(cause = 'schedule' AND coalesce(started_us, 0) - {_PLANNED_US} > {LATE_US})"
+
+
+def matches(where: RunFilter, parameters: Parameters, before: RunKey | None = None) -> str:
+    """Return the condition for the runs of a filter that follow ``before`` in its ``order``."""
+    terms = [parameters.limited_to("project_id", where.project_ids)]
+    if where.states:
+        terms.append(_has_state(where.states, parameters))
+    if where.triggers:
+        terms.append(f"cause {parameters.one_of(where.triggers, 'text')}")
+    if where.nodes:
+        terms.append(f"node {parameters.one_of(where.nodes, 'text')}")
+    if where.job_ids:
+        terms.append(f"job_id {parameters.one_of(where.job_ids)}")
+    for comparison, value in (
+        ("job_id =", where.job_id),
+        ("slot_us >=", where.from_us),
+        ("slot_us <=", where.to_us),
+        ("parent =", where.parent),
+    ):
+        if value is not None:
+            terms.append(f"{comparison} {parameters.add(value)}")
+    if where.future is not None:
+        future_or_not = conditions.FUTURE if where.future else conditions.NOT_FUTURE
+        terms.append(future_or_not.format(parameters.add(where.now_us)))
+    if where.late:
+        terms.append(_IS_LATE)
+    if where.without_alerts:
+        terms.append(f"job_id NOT IN {conditions.ALERT_IDS}")
+    if where.running_at_us is not None:
+        terms.append(_ran_during(where.running_at_us, where.running_at_us + MINUTE_US))
+    if before is not None:
+        terms.append(_follows(before, where, parameters))
+    return " AND ".join(terms)
+
+
+def order(where: RunFilter) -> str:
+    """Return the order of ``list_runs``: future runs soonest first, and others newest first."""
+    return rows.KEY if where.future else "slot_us DESC, job_id DESC, trigger_id DESC"
+
+
+def _has_state(states: tuple[State, ...], parameters: Parameters) -> str:
+    if parameters.dialect.is_sqlite:
+        return f"state {parameters.one_of(states, 'text')}"
+    # Not as a parameter: a plan for any states can't use the indexes of some states.
+    literals = ", ".join(f"'{state}'" for state in get_args(State) if state in states)
+    return f"state IN ({literals or 'NULL'})"
+
+
+def _ran_during(from_us: int, until_us: int) -> str:
+    """Return the condition that the last or an earlier attempt of a run ran between two times."""
+    return f"""slot_us < {until_us:d} AND (
+        started_us < {until_us:d} AND (finished_us >= {from_us:d} OR state = 'running')
+        OR ({rows.KEY}) IN (
+            SELECT {rows.KEY} FROM attempts WHERE slot_us < {until_us:d}
+            AND started_us < {until_us:d} AND finished_us >= {from_us:d}
+        )
+    )"""
+
+
+def _follows(key: RunKey, where: RunFilter, parameters: Parameters) -> str:
+    operator = ">" if where.future else "<"
+    condition = f"({rows.KEY}) {operator} ({parameters.add(*astuple(key))})"
+    if parameters.dialect.is_sqlite:
+        return condition
+    # PostgreSQL can't select the partitions of days by a comparison of rows.
+    return f"{condition} AND slot_us {operator}= {parameters.add(key.slot_us)}"
+
+
+async def get_run(sql: Sql, key: RunKey) -> Run:
+    """See RunStore.get_run."""
+    query = f"SELECT {rows.RUN} FROM {sql.dialect.ledger} WHERE {rows.HAS_KEY}"
+    row = await sql.row(query, *astuple(key))
+    if row is None:
+        message = f"no run {key.id!r}"
+        raise NotFoundError(message, hint="it may be older than what is kept; see `run list`")
+    return rows.run(row)
+
+
+async def read_input(sql: Sql, key: RunKey) -> str:
+    """See OutputStore.read_input."""
+    query = f"SELECT input FROM {sql.dialect.ledger} WHERE {rows.HAS_KEY}"
+    return str(await sql.value(query, *astuple(key)) or "")
+
+
+async def attempts(sql: Sql, key: RunKey) -> list[Attempt]:
+    """See RunStore.attempts."""
+    query = f"SELECT {_ATTEMPT} FROM attempts WHERE {rows.HAS_KEY} ORDER BY attempt"
+    return [Attempt(**rows.named(_ATTEMPT, row)) for row in await sql.rows(query, *astuple(key))]
+
+
+async def count_runs(sql: Sql, where: RunFilter, step_us: int) -> list[RunCount]:
+    """See RunStore.count_runs."""
+    parameters = Parameters(sql.dialect)
+    # The columns are the fields of RunCount. A row can stand for a range of `slots` slots.
+    query = f"""
+        SELECT slot_us / {parameters.add(step_us)}, project_id, state, cause, {_IS_LATE},
+            sum(slots), min(slot_us), max(coalesce(until_us, slot_us)),
+            max(error), max(reason), max(waited_for)
+        FROM {sql.dialect.ledger} WHERE trigger_id = '' AND {matches(where, parameters)}
+        GROUP BY 1, 2, 3, 4, 5
+    """
+    counts = []
+    for row in await sql.rows(query, *parameters.values):
+        values = dict(zip(RunCount.__struct_fields__, row, strict=True))
+        values["is_late"] = bool(values["is_late"])
+        values["slots"] = int(values["slots"])  # PostgreSQL's sums are decimals
+        counts.append(RunCount(**values))
+    return counts
+
+
+async def sum_runs(sql: Sql, where: RunFilter) -> dict[int, RunSums]:
+    """See RunStore.sum_runs."""
+    parameters = Parameters(sql.dialect)
+    has_failed = f"state IN {STATES['failed']}"
+    took_us = (
+        "CASE WHEN state <> 'lost' AND finished_us >= started_us THEN finished_us - started_us END"
+    )
+    # The columns after the job are the fields of RunSums.
+    query = f"""
+        SELECT job_id, count(*), count(*) FILTER (WHERE {has_failed}),
+            count({took_us}), sum({took_us}), sum(cpu_ms), max(memory_bytes)
+        FROM {sql.dialect.ledger}
+        WHERE state IN {rows.FINAL_STATES} AND (started_us IS NOT NULL OR {has_failed})
+        AND {matches(where, parameters)}
+        -- With the index of jobs, SQLite would read the whole ledger.
+        GROUP BY {sql.dialect.unindexed("job_id")}
+    """
+    return {
+        job_id: RunSums(*(int(value or 0) for value in sums))
+        for job_id, *sums in await sql.rows(query, *parameters.values)
+    }
+
+
+async def future_starts(sql: Sql, where: RunFilter, limit: int) -> dict[int, int]:
+    """See UnfinishedStore.future_starts."""
+    dialect = sql.dialect
+    parameters = Parameters(dialect)
+    jobs = f"WITH RECURSIVE {conditions.JOBS_WITH_QUEUED_RUNS} SELECT job FROM with_queued_runs"
+    if where.job_ids:
+        job_ids = parameters.add(rows.json_list([job_id] for job_id in where.job_ids))
+        jobs = f"SELECT DISTINCT job FROM {dialect.given('job', job_ids)}"
+    query = f"""
+        WITH firsts AS MATERIALIZED (
+            SELECT job, (
+                SELECT slot_us FROM runs {dialect.indexed_by("runs_waiting")}
+                WHERE job_id = job AND {matches(replace(where, job_ids=()), parameters)}
+                ORDER BY slot_us LIMIT 1
+            ) AS first_us
+            FROM ({jobs}) AS jobs
+        )
+        SELECT job, first_us FROM firsts WHERE first_us IS NOT NULL
+        ORDER BY first_us, job LIMIT {parameters.add(limit)}
+    """
+    return dict(await sql.rows(query, *parameters.values))
+
+
+async def purge_beside_runs(sql: Sql, before_us: int, limit: int) -> None:
+    """Delete what is kept as long as runs are: the part of ``RunStore.purge`` after the runs."""
+    await purge_remembered(sql, before_us, limit)
+    await purge_answers(sql, before_us, limit)
+    await forget_releases(sql, before_us)
+    await purge_links(sql, before_us, limit)

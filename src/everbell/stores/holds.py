@@ -1,0 +1,152 @@
+"""The shared operations (``stores.sql``) on holds.
+
+A *hold* stops new runs of a job, a project or everything. Its *release* is a row that says when the
+hold began and ended, and what to do with the slots in between.
+
+The column ``jobs.held`` counts the holds of a job and of its project, so that the index of due jobs
+leaves out held ones. A hold of everything isn't counted, because that would rewrite all jobs.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from everbell.domain.errors import already_held, no_such
+from everbell.domain.records import Hold, ReleaseChoice
+from everbell.stores import conditions, rows
+from everbell.stores.failed_work import add_failures
+from everbell.stores.finished import is_one_time
+from everbell.stores.locks import lock_definitions, stop_claims
+from everbell.stores.sql import Parameters, Sql
+
+_COLUMNS = "id, scope, target_id, reason, who, created_us, until_us, choice, pause_retries"
+
+# A slot that was claimed ahead of a hold, and came due during it without starting. It is queued, so
+# the planner doesn't see it. The parameters are the hold's id, its beginning and its end.
+_CAME_DUE_IN_HOLD = f"""
+    state = 'queued' AND attempt = 1 AND cause = 'schedule'
+    -- The + keeps SQLite from searching the whole ledger by its key.
+    AND +slot_us < $3
+    AND EXISTS (
+        SELECT 1 FROM jobs WHERE jobs.id = runs.job_id
+        -- While another hold remains, its release will decide.
+        AND {conditions.MAY_START}
+        AND EXISTS (SELECT 1 FROM releases WHERE releases.id = $1 AND {conditions.COVERS})
+        -- The slot is within this hold, or within one that overlapped it.
+        AND EXISTS (
+            SELECT 1 FROM releases WHERE {conditions.COVERS} AND set_back_us IS NULL
+            AND until_us > $2 AND from_us < runs.slot_us
+        )
+    )
+"""
+
+
+async def add_hold(sql: Sql, hold: Hold) -> Hold:
+    """See DefinitionStore.add_hold."""
+    await lock_definitions(sql)
+    new_id = await sql.new_id("holds")
+    try:
+        [row] = await sql.returning(
+            f"INSERT INTO holds ({_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)"
+            f" RETURNING {_COLUMNS}",
+            new_id,
+            hold.scope,
+            hold.target_id,
+            hold.reason,
+            hold.who,
+            hold.created_us,
+            hold.until_us,
+            hold.then,
+            hold.pause_retries,
+        )
+    except sql.duplicate_key as error:
+        raise already_held(hold.scope, hold.target_id) from error
+    if hold.scope == "all":
+        await stop_claims(sql)
+    else:
+        await _count_holds(sql, hold)
+    return _hold(row)
+
+
+async def list_holds(sql: Sql) -> list[Hold]:
+    """See DefinitionStore.list_holds."""
+    return [_hold(row) for row in await sql.rows(f"SELECT {_COLUMNS} FROM holds ORDER BY id")]
+
+
+async def release(
+    sql: Sql, hold_id: int, choice: ReleaseChoice, now_us: int, *, lists_slots: bool = False
+) -> Hold:
+    """See DefinitionStore.release."""
+    await lock_definitions(sql)
+    deleted = await sql.returning(f"DELETE FROM holds WHERE id = $1 RETURNING {_COLUMNS}", hold_id)
+    if not deleted:
+        raise no_such("hold", hold_id)
+    hold = _hold(deleted[0])
+    await _count_holds(sql, hold)
+    await sql.execute(
+        "INSERT INTO releases (id, scope, target_id, from_us, until_us, choice)"
+        " VALUES ($1, $2, $3, $4, $5, $6)",
+        hold.id,
+        hold.scope,
+        hold.target_id,
+        hold.created_us,
+        now_us,
+        choice,
+    )
+    if choice == "skip":
+        await _skip_queued_slots(sql, hold, now_us, lists_slots=lists_slots)
+    return hold
+
+
+async def _skip_queued_slots(sql: Sql, hold: Hold, now_us: int, *, lists_slots: bool) -> None:
+    """Skip the queued slots of a hold. ``lists_slots``: those of one-time jobs are failed work."""
+    values = (hold.id, hold.created_us, now_us)
+    one_time_slots = []
+    if lists_slots:
+        query = (
+            f"SELECT {rows.KEY} FROM runs WHERE {_CAME_DUE_IN_HOLD}"
+            f" AND (SELECT {is_one_time(sql.dialect)} FROM jobs WHERE jobs.id = runs.job_id)"
+        )
+        one_time_slots = await sql.rows(query, *values)
+    skip = "UPDATE runs SET state = 'skipped', reason = 'held', finished_us = $3"
+    await sql.execute(f"{skip} WHERE {_CAME_DUE_IN_HOLD}", *values)
+    if one_time_slots:
+        await add_failures(sql, [(rows.key(slot), "yes") for slot in one_time_slots])
+
+
+async def forget_releases(sql: Sql, before_us: int) -> None:
+    """Delete the releases before an instant, unless a job still has slots for them to decide."""
+    earliest_slot = (
+        f"SELECT next_slot_us FROM jobs WHERE {conditions.is_plannable(sql.dialect)}"
+        " ORDER BY next_slot_us LIMIT 1"
+    )
+    await sql.execute(
+        "DELETE FROM releases"
+        f" WHERE until_us < $1 AND until_us <= coalesce(({earliest_slot}), until_us)",
+        before_us,
+    )
+
+
+async def _count_holds(sql: Sql, hold: Hold) -> None:
+    """Correct ``jobs.held`` in the scope of a hold that was added or released."""
+    parameters = Parameters(sql.dialect)
+    if hold.scope == "project":
+        in_scope = f"project_id = {parameters.add(hold.target_id)}"
+    elif hold.scope == "job":
+        job_id = parameters.add(hold.target_id)
+        in_scope = f"(id = {job_id} OR copy_of = {job_id})"
+    else:
+        in_scope = "held > 0"  # an earlier release may have counted this hold
+    lock = f"SELECT FROM jobs WHERE {in_scope} ORDER BY id FOR NO KEY UPDATE"
+    await sql.lock(lock, *parameters.values)
+    update = (
+        f"UPDATE jobs SET held = {conditions.HELD} WHERE {in_scope} AND held <> {conditions.HELD}"
+    )
+    await sql.execute(update, *parameters.values)
+
+
+def _hold(row: Any) -> Hold:
+    values = rows.named(_COLUMNS, row)
+    values["pause_retries"] = bool(values["pause_retries"])
+    values["then"] = values.pop("choice")  # THEN is a reserved word in SQL
+    return Hold(**values)

@@ -1,0 +1,97 @@
+"""The parts of ``list_jobs`` that all databases share: orders, pages and some conditions."""
+
+from __future__ import annotations
+
+from everbell.domain.jobs.order import NO_SLOT, SortKey
+from everbell.ports.store import JobFilter, JobOrder
+from everbell.stores import conditions, rows
+from everbell.stores.dialect import Dialect
+from everbell.stores.finished import finished_terms
+from everbell.stores.sql import Parameters
+
+_IS_WORKING = "parked = '' AND quarantined = ''"
+
+
+def order_by(order: JobOrder, dialect: Dialect) -> str:
+    """Return what follows ORDER BY. ``folded_name`` is the name without case."""
+    by_name = f"folded_name{dialect.by_code_point}, id"
+    return {
+        "id": "id",
+        "name": by_name,
+        "next": "next_slot_us NULLS LAST, id",
+        "attention": f"({_IS_WORKING}), failures DESC, {by_name}",
+    }[order]
+
+
+def is_after(key: SortKey, order: JobOrder, parameters: Parameters) -> str:
+    """Return the condition for the jobs that follow a sort key (``domain.jobs.order``)."""
+    dialect = parameters.dialect
+    # Rows can only be compared if their items are never NULL, and all ascend.
+    if order == "next":
+        columns = f"coalesce(next_slot_us, {NO_SLOT}), id"
+    elif order == "attention":
+        columns = f"CAST({_IS_WORKING} AS integer), -failures, {order_by('name', dialect)}"
+    else:
+        columns = order_by(order, dialect)
+    values = [parameters.add(part) if isinstance(part, str) else f"{part:d}" for part in key]
+    return f"({columns}) > ({', '.join(values)})"
+
+
+def job_terms(where: JobFilter, parameters: Parameters) -> list[str]:
+    """Return the conditions of a filter that are the same on all databases.
+
+    They need no join with ``definitions``.
+    """
+    dialect = parameters.dialect
+    terms = finished_terms(where, dialect)
+    for term, value in (
+        ("enabled = {}", where.enabled),
+        ("id > {}", where.after or None),
+        ("(parked <> '' OR quarantined <> '') = {}", where.parked),
+        # The second part allows the partial index of copies.
+        ("copy_of = {} AND copy_of <> 0", where.copy_of or None),
+        ("run_on = {}", where.run_on),
+        ("id IN (SELECT l.job_id FROM job_limits l WHERE l.name = {})", where.limit),
+        (conditions.last_state(dialect) + " = {}", where.last_state),
+    ):
+        if value is not None:
+            terms.append(term.format(parameters.add(value)))
+    return terms + _indexed_terms(where)
+
+
+def _indexed_terms(where: JobFilter) -> list[str]:
+    """Return the conditions that have a partial index, which a parameter would make unusable."""
+    # The first condition allows the index of active runs, and `|| ''` keeps the second from
+    # replacing it.
+    running = (
+        f"SELECT job_id FROM runs WHERE state IN {rows.ACTIVE_STATES} AND state || '' = 'running'"
+    )
+    # Searching the text is several times faster than parsing each definition as JSON.
+    chained = """SELECT job_id FROM definitions WHERE definition LIKE '%"then":[{%'"""
+    excluding = """SELECT job_id FROM definitions WHERE definition LIKE '%"exclude":["%'"""
+    is_failing = "failures > 0"
+    if where.also_failing:
+        is_failing = (
+            "jobs.id IN (SELECT id FROM jobs WHERE failures > 0"
+            f" UNION SELECT id FROM jobs WHERE id IN ({rows.id_list(where.also_failing)}))"
+        )
+    terms = {
+        is_failing: where.failing,
+        conditions.NOTIFIES: where.notifies,
+        f"NOT {conditions.NOTIFIES}": where.without_alerts,
+        "run_on <> ''": where.bound,
+        "run_on <> '' AND (copy_of <> 0 OR run_on || ' ' LIKE 'each %')": where.on_each,
+        "copy_of = 0": where.without_copies,
+        f"jobs.id IN ({chained})": where.with_followers,
+        f"jobs.id IN ({excluding})": where.with_exclusions,
+        f"jobs.id IN ({running})": where.running,
+        f"NOT ({conditions.MAY_START})": where.held,
+    }
+    return [term for term, is_wanted in terms.items() if is_wanted]
+
+
+def count_query(source: str, most: int | None) -> str:
+    """Return a query that counts up to ``most`` rows of ``source``, a table with its condition."""
+    if most is None:
+        return f"SELECT count(*) FROM {source}"
+    return f"SELECT count(*) FROM (SELECT 1 FROM {source} LIMIT {most:d}) AS first"

@@ -1,0 +1,55 @@
+"""The shared operations (``stores.sql``) on jobs and their versions.
+
+Each database adds, changes and lists jobs in its own ``jobs`` module, because their tables and
+locks differ. Each edit of a job adds a *version*: a row that keeps the schedule and policies of
+that time, so that earlier slots can still be explained.
+"""
+
+from __future__ import annotations
+
+from everbell.domain.database.stored import CURRENT, decode, outline
+from everbell.domain.errors import no_such
+from everbell.domain.job import Job, JobVersion
+from everbell.stores import rows
+from everbell.stores.sql import Sql, find_row
+
+# The first version of a job has the text CURRENT until the job is edited, which saves space.
+_VERSIONS = f"""
+    SELECT v.version, since_us, v.enabled, name,
+        CASE v.definition WHEN '{CURRENT}' THEN d.definition ELSE v.definition END
+    FROM job_versions v
+    JOIN jobs ON jobs.id = v.job_id
+    LEFT JOIN definitions d ON d.job_id = v.job_id
+    WHERE v.job_id = $1 ORDER BY v.version
+"""
+
+
+async def get_job(sql: Sql, key: int | str) -> Job:
+    """See DefinitionStore.get_job."""
+    query = f"SELECT {rows.JOB} FROM jobs LEFT JOIN definitions ON job_id = id"
+    row = await find_row(sql, query, key, ("uuid",))
+    if row is None:
+        raise no_such("job", key)
+    return rows.job(row)
+
+
+async def job_versions(sql: Sql, job_id: int) -> list[JobVersion]:
+    """See DefinitionStore.job_versions."""
+    versions = []
+    for number, since_us, enabled, name, text in await sql.rows(_VERSIONS, job_id):
+        definition, _ = decode(text, name)
+        version = JobVersion(
+            job_id=job_id,
+            version=number,
+            since_us=since_us,
+            enabled=bool(enabled),
+            definition=outline(definition),
+        )
+        versions.append(version)
+    return versions
+
+
+async def keep_versions(sql: Sql, job_id: int, text: str) -> None:
+    """Give ``text`` to the versions that refer to the job's definition, before that is replaced."""
+    update = "UPDATE job_versions SET definition = $2 WHERE job_id = $1 AND definition = $3"
+    await sql.execute(update, job_id, text, CURRENT)

@@ -1,0 +1,86 @@
+"""The shared operations (``stores.sql``) on limits, which jobs of a project share by name.
+
+The table ``limits`` has the maximum of each limit that was set. ``job_limits`` has a row for each
+job and each limit that the job names. A limit exists if it is in either table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from everbell.domain.errors import no_such
+from everbell.domain.job import Job
+from everbell.domain.records import Limit
+from everbell.stores import rows, waiting
+from everbell.stores.projects import require_project
+from everbell.stores.sql import Parameters, Sql
+
+# These expressions describe the limit `l`: any row with the columns `project_id` and `name`.
+MAXIMUM = """coalesce(
+    (SELECT most FROM limits m WHERE m.project_id = l.project_id AND m.name = l.name), 1
+)"""
+"""How many runs the limit allows at once; 1 if no maximum was set."""
+_ACTIVE_RUNS = f"""(
+    SELECT count(*) FROM job_limits u
+    JOIN runs r ON r.job_id = u.job_id AND r.state IN {rows.ACTIVE_STATES}
+    WHERE u.project_id = l.project_id AND u.name = l.name
+)"""
+IN_USE = f"({_ACTIVE_RUNS} + {waiting.OF_LIMIT})"
+"""How many active runs, and how much lingering work (``stores.waiting``), count for the limit."""
+_JOBS = "(SELECT count(*) FROM job_limits u WHERE u.project_id = l.project_id AND u.name = l.name)"
+
+
+async def set_limit(sql: Sql, limit: Limit) -> Limit:
+    """See LimitStore.set_limit."""
+    await require_project(sql, limit.project_id)
+    upsert = (
+        "INSERT INTO limits (project_id, name, most) VALUES ($1, $2, $3)"
+        " ON CONFLICT (project_id, name) DO UPDATE SET most = excluded.most"
+    )
+    await sql.execute(upsert, limit.project_id, limit.name, limit.most)
+    [stored] = await _list(sql, "project_id = $1 AND name = $2", limit.project_id, limit.name)
+    return stored
+
+
+async def delete_limit(sql: Sql, project_id: int, name: str) -> None:
+    """See LimitStore.delete_limit."""
+    delete = "DELETE FROM limits WHERE project_id = $1 AND name = $2"
+    if not await sql.change(delete, project_id, name):
+        raise no_such("limit", name)
+
+
+async def list_limits(sql: Sql, project_ids: tuple[int, ...] | None) -> list[Limit]:
+    """See LimitStore.list_limits."""
+    parameters = Parameters(sql.dialect)
+    of_projects = parameters.limited_to("project_id", project_ids)
+    return await _list(sql, of_projects, *parameters.values)
+
+
+async def _list(sql: Sql, condition: str, *values: Any) -> list[Limit]:
+    in_use = IN_USE if await sql.has_table("lingering") else _ACTIVE_RUNS
+    query = f"""
+        SELECT project_id, name, {MAXIMUM}, {in_use}, {_JOBS}
+        FROM (SELECT project_id, name FROM limits UNION SELECT project_id, name FROM job_limits) l
+        WHERE {condition} ORDER BY project_id, name
+    """
+    return [
+        Limit(project_id=project_id, name=name, most=most, active=active, jobs=jobs)
+        for project_id, name, most, active, jobs in await sql.rows(query, *values)
+    ]
+
+
+async def name_limits(sql: Sql, jobs: Sequence[Job]) -> None:
+    """Store which limits these jobs name, and in ``jobs.limited`` whether they name any."""
+    parameters = Parameters(sql.dialect)
+    is_given = parameters.one_of([job.id for job in jobs])
+    await sql.execute(f"DELETE FROM job_limits WHERE job_id {is_given}", *parameters.values)
+    insert = "INSERT INTO job_limits (project_id, name, job_id) VALUES ($1, $2, $3)"
+    for job in jobs:
+        for name in dict.fromkeys(job.definition.limits):
+            await sql.execute(insert, job.project_id, name, job.id)
+    await sql.execute(
+        "UPDATE jobs SET limited = EXISTS (SELECT 1 FROM job_limits l WHERE l.job_id = jobs.id)"
+        f" WHERE id {is_given}",
+        *parameters.values,
+    )

@@ -1,0 +1,114 @@
+"""The shared operations (``stores.sql``) on the links from later runs to their work.
+
+``stores.work`` defines work, links and stand-ins, and the aliases in these statements.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from everbell.domain.run import Run, RunKey
+from everbell.domain.runs.keys import BACKFILL
+from everbell.ports.work import STAND_INS_MAX
+from everbell.stores import conditions, rows
+from everbell.stores.sql import Sql
+from everbell.stores.work import (
+    GIVEN,
+    IS_DONE,
+    IS_UNFINISHED,
+    KEY_COLUMNS,
+    Key,
+    has_key,
+    is_gone,
+    join_run,
+    keys_json,
+    links_to,
+)
+
+LINK_COLUMNS = f"{KEY_COLUMNS} work_slot work_trigger:text"
+"""The columns of ``link_values``, for ``Dialect.given``. A run and its work have the same job."""
+
+
+def link_values(key: RunKey, work: RunKey | None) -> tuple[int | str, ...]:
+    """Return the values of ``LINK_COLUMNS``. Without ``work``, the run is its work's first one."""
+    work = work or key
+    return key.slot_us, key.job_id, key.trigger_id, work.slot_us, work.trigger_id
+
+
+async def read_links(sql: Sql, keys: Sequence[RunKey]) -> list[tuple[RunKey, RunKey]]:
+    """See WorkStore.read_links."""
+    dialect = sql.dialect
+    query = f"""
+        SELECT {GIVEN}, l.work_slot_us, g.job, l.work_trigger_id
+        FROM {dialect.given(KEY_COLUMNS)} {dialect.lookup("run_links", "l", has_key("l", GIVEN))}
+    """
+    return [(rows.key(row), rows.key(row[3:])) for row in await sql.rows(query, keys_json(keys))]
+
+
+async def add_links(sql: Sql, links: Mapping[RunKey, RunKey]) -> None:
+    """See WorkStore.add_links. Only runs that are stored get their link."""
+    # Without a WHERE, SQLite would take ON CONFLICT for a part of the join.
+    insert = f"""
+        INSERT INTO run_links ({rows.KEY}, work_slot_us, work_trigger_id)
+        SELECT {GIVEN}, g.work_slot, g.work_trigger
+        FROM {sql.dialect.given(LINK_COLUMNS)} {join_run(sql.dialect, GIVEN)}
+        WHERE true ON CONFLICT DO NOTHING
+    """
+    await sql.execute(insert, rows.json_list(link_values(*link) for link in links.items()))
+
+
+async def link_retry(sql: Sql, key: RunKey, work: RunKey) -> None:
+    """Link a run that was just queued. Whoever asks for dismissed work wants it done after all."""
+    await add_links(sql, {key: work})
+    reopen = (
+        "UPDATE failed_work SET dismissed_us = NULL"
+        f" WHERE {rows.HAS_KEY} AND dismissed_us IS NOT NULL"
+    )
+    await sql.execute(reopen, work.slot_us, work.job_id, work.trigger_id)
+
+
+async def stand_ins(sql: Sql, works: Sequence[RunKey]) -> list[tuple[RunKey, Run]]:
+    """See WorkStore.stand_ins."""
+    dialect = sql.dialect
+    query = f"""
+        SELECT {GIVEN}, {rows.RUN_OF_R}
+        FROM {dialect.given(KEY_COLUMNS)}
+        {dialect.lookup("run_links", "l", links_to(GIVEN))}
+        {join_run(dialect, Key.of("l"))}
+        ORDER BY {IS_DONE} DESC, {IS_UNFINISHED} DESC, r.finished_us DESC
+        LIMIT {STAND_INS_MAX}
+    """
+    return [(rows.key(row), rows.run(row[3:])) for row in await sql.rows(query, keys_json(works))]
+
+
+async def unlinked_runs(sql: Sql, beside: Sequence[RunKey] | None, limit: int) -> list[Run]:
+    """See WorkStore.unlinked_runs."""
+    dialect = sql.dialect
+    if beside is None:
+        slots = "SELECT DISTINCT last_slot_us AS slot, job_id AS job FROM failed_work"
+        values = []
+    else:
+        slots = f"SELECT DISTINCT slot, job FROM {dialect.given(KEY_COLUMNS)}"
+        values = [keys_json(beside)]
+    # The range of trigger ids leaves out the runs that were requested for a certain time
+    # (`at-...`), of which thousands can share a slot.
+    of_slot = f"r.slot_us = s.slot AND r.job_id = s.job AND r.trigger_id >= '{BACKFILL}'"
+    query = f"""
+        SELECT {rows.RUN_OF_R} FROM ({slots}) s {dialect.lookup(dialect.ledger, "r", of_slot)}
+        WHERE (r.cause = 'backfill' OR {conditions.IS_RETRY})
+        AND (SELECT 1 FROM run_links l WHERE {has_key("l", Key.of("r"))}) IS NULL
+        ORDER BY {Key.of("r")} LIMIT {limit:d}
+    """
+    return [rows.run(row) for row in await sql.rows(query, *values)]
+
+
+async def purge_links(sql: Sql, before_us: int, limit: int) -> None:
+    """Delete up to ``limit`` links of runs that have left the history."""
+    delete = f"""
+        DELETE FROM run_links WHERE ({rows.KEY}) IN (
+            SELECT {rows.KEY} FROM run_links l
+            WHERE slot_us < $1 AND {is_gone(sql.dialect, Key.of("l"))}
+            ORDER BY {rows.KEY} LIMIT $2
+        )
+    """
+    await sql.execute(delete, before_us, limit)

@@ -1,0 +1,151 @@
+"""Finds the jobs that are due, and when the next job or queued run will be.
+
+A job's *cursor* is the column ``next_slot_us``: its first slot that hasn't been decided.
+
+A node's *share* is the jobs in its shards. Other jobs count as due ``Share.behind_us`` later, so
+that their own node gets them first. A job that is bound to machines (``run_on``) is in the share of
+each node with that label, whatever its shard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from everbell.domain.cluster.placement import SHARDS
+from everbell.domain.ledger.decision import DueJob, with_releases
+from everbell.ports.cluster import NO_END_US
+from everbell.ports.store import Share
+from everbell.stores import conditions, rows, waiting
+from everbell.stores.dialect import POSTGRES
+from everbell.stores.postgres.session import PostgresSql
+from everbell.stores.sql import named
+
+_IS_PLANNABLE = conditions.is_plannable(POSTGRES)
+MATCHES_LABELS = "(run_on = '' OR {0}::text[] IS NULL OR run_on = ANY ({0}::text[]))"
+"""Whether a job may run on the node. Format it with the parameter of its labels; NULL = any job."""
+_MATCHES_LABELS = MATCHES_LABELS.format(":labels")
+_IS_IN_SHARE = f"(run_on <> '' OR get_bit(:shards::bytea, (id % {SHARDS})::int) = 1)"
+"""Whether a job is in the node's share; ``shards`` is from ``_mask``."""
+
+
+def _due_query(jobs: str) -> str:
+    """Return the query for the due jobs among ``jobs``."""
+    return f"""
+        SELECT id, version, project_id, next_slot_us,
+            -- How many runs are active. Lingering work counts too.
+            (SELECT count(*) FROM runs WHERE job_id = j.id AND state IN {rows.ACTIVE_STATES})
+                + {waiting.OF_JOB.format("j.id")},
+            -- How many runs wait, without future ones.
+            (SELECT count(*) FROM runs
+                WHERE job_id = j.id AND state = 'queued' AND slot_us <= :until),
+            -- When any hold was last released.
+            (SELECT max(until_us) FROM releases)
+        FROM {jobs} j
+        WHERE {_IS_PLANNABLE}
+        AND next_slot_us > :after AND next_slot_us <= :until
+        -- The jobs of other nodes only if they are overdue.
+        AND (next_slot_us <= :others_until OR {_IS_IN_SHARE})
+        AND project_id <> ALL (:without::bigint[])
+        AND {_MATCHES_LABELS}
+        ORDER BY next_slot_us, id LIMIT :limit
+    """
+
+
+_DUE = _due_query("jobs")
+# The LIMIT makes PostgreSQL look up each id, instead of scanning all due jobs.
+_DUE_AMONG = _due_query(
+    "unnest(:among::bigint[]) a (job), LATERAL (SELECT * FROM jobs WHERE id = a.job LIMIT 1)"
+)
+_RELEASES = f"""
+    SELECT jobs.id, from_us, until_us, choice, set_back_us
+    FROM jobs JOIN releases ON until_us > next_slot_us AND {conditions.IN_SCOPE}
+    WHERE jobs.id = ANY ($1::bigint[]) ORDER BY until_us, releases.id
+"""
+"""For each job id in an array: the holds that ended after its cursor (``stores.holds``)."""
+_FIRST_CURSOR = f"""
+    SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {_MATCHES_LABELS}
+    ORDER BY next_slot_us LIMIT 1
+"""
+# The first job is due `behind` after its cursor, whatever its shard. Only a job in the share can be
+# due earlier, so later jobs aren't searched.
+_FIRST_FOR_SHARE = f"""
+    SELECT coalesce((
+        SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {_MATCHES_LABELS}
+        AND next_slot_us < first.next_slot_us + :behind AND {_IS_IN_SHARE}
+        ORDER BY next_slot_us LIMIT 1
+    ), first.next_slot_us + :behind)
+    FROM ({_FIRST_CURSOR}) AS first
+"""
+# The inner LIMIT makes PostgreSQL look up each run's job, instead of comparing it with all jobs.
+_FIRST_QUEUED = f"""
+    SELECT due_us FROM runs r, LATERAL (SELECT * FROM jobs WHERE id = r.job_id LIMIT 1) jobs
+    WHERE state = 'queued' AND due_us <= :until AND {conditions.TAKEABLE} AND {_MATCHES_LABELS}
+    ORDER BY due_us LIMIT 1
+"""
+
+
+async def due(
+    sql: PostgresSql,
+    until_us: int,
+    limit: int,
+    share: Share | None = None,
+    *,
+    without: Collection[int] = (),
+    among: Collection[int] | None = None,
+    after_us: int | None = None,
+    labels: Collection[str] | None = None,
+) -> list[DueJob]:
+    """See RunStore.due."""
+    query = named(
+        _DUE if among is None else _DUE_AMONG,
+        until=until_us,
+        after=-rows.MAX_ID if after_us is None else after_us,
+        others_until=until_us if share is None else until_us - share.behind_us,
+        shards=None if share is None else _mask(share),
+        without=list(without),
+        labels=None if labels is None else list(labels),
+        among=list(among or ()),
+        limit=limit,
+    )
+    due_rows = await sql.rows(*query)
+    if not due_rows:
+        return []
+    jobs = [rows.due_job(row) for row in due_rows]
+    released_us = due_rows[0][6]
+    if released_us is None or released_us <= jobs[0].next_slot_us:
+        return jobs
+    return with_releases(jobs, await sql.rows(_RELEASES, [job.id for job in jobs]))
+
+
+async def next_due_us(
+    sql: PostgresSql,
+    share: Share | None = None,
+    *,
+    queued: bool = True,
+    labels: Collection[str] | None = None,
+    queued_until_us: int = NO_END_US,
+) -> int | None:
+    """See RunStore.next_due_us."""
+    statement = _FIRST_CURSOR if share is None else _FIRST_FOR_SHARE
+    if queued:
+        statement = f"SELECT least(({statement}), ({_FIRST_QUEUED}))"
+    query = named(
+        statement,
+        labels=None if labels is None else list(labels),
+        behind=None if share is None else share.behind_us,
+        shards=None if share is None else _mask(share),
+        until=queued_until_us,
+    )
+    next_us: int | None = await sql.value(*query)
+    return next_us
+
+
+def _mask(share: Share) -> bytes:
+    """Return one bit per shard: 1 = it belongs to the share.
+
+    Unlike a list, that costs each row the same, whatever the number of shards.
+    """
+    mask = bytearray(SHARDS // 8)
+    for shard in share.shards:
+        mask[shard // 8] |= 1 << shard % 8
+    return bytes(mask)

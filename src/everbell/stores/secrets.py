@@ -1,0 +1,157 @@
+"""The shared operations (``stores.sql``) on secrets, earlier actions and signing salts.
+
+The store encrypts nothing. It gets *sealed* values, which are encrypted, each with the id of the
+key that encrypted it.
+
+- An *earlier action* is the action that an edit of a job replaced. It is sealed, because it may
+  contain passwords.
+- A project's *salt* is the number from which its signing secret is derived.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from msgspec.structs import astuple
+
+from everbell.domain.errors import no_such, too_many_secrets
+from everbell.domain.records import KEPT_ACTIONS, EarlierAction, Secret
+from everbell.domain.secrets.signing import SigningSalt
+from everbell.stores import rows
+from everbell.stores.locks import lock_definitions
+from everbell.stores.projects import get_project, require_project
+from everbell.stores.sql import Parameters, Sql
+
+_COLUMNS = "project_id, name, hosts, key_id, created_us, updated_us"
+"""The columns of a secret, without its value."""
+_ACTION = "job_id, version, key_id, sealed"
+
+
+async def set_secret(sql: Sql, secret: Secret, most: int) -> Secret:
+    """See SecretStore.set_secret."""
+    await require_project(sql, secret.project_id)
+    [row] = await sql.returning(
+        f"INSERT INTO secrets ({_COLUMNS}, sealed) VALUES ($1, $2, $3, $4, $5, $6, $7)"
+        " ON CONFLICT (project_id, name) DO UPDATE SET hosts = excluded.hosts,"
+        " key_id = excluded.key_id, sealed = excluded.sealed, updated_us = excluded.updated_us"
+        f" RETURNING {_COLUMNS}",
+        secret.project_id,
+        secret.name,
+        " ".join(secret.hosts),
+        secret.key_id,
+        secret.created_us,
+        secret.updated_us,
+        secret.sealed,
+    )
+    count = await sql.value("SELECT count(*) FROM secrets WHERE project_id = $1", secret.project_id)
+    if count > most:
+        raise too_many_secrets(most)  # which undoes the insert
+    return _secret(row)
+
+
+async def read_secrets(sql: Sql, project_id: int, names: Collection[str]) -> list[Secret]:
+    """See SecretStore.read_secrets."""
+    parameters = Parameters(sql.dialect)
+    query = (
+        f"SELECT {_COLUMNS}, sealed FROM secrets WHERE project_id = {parameters.add(project_id)}"
+        f" AND name {parameters.one_of(names, 'text')} ORDER BY name"
+    )
+    return [_secret(row) for row in await sql.rows(query, *parameters.values)]
+
+
+async def list_secrets(sql: Sql, project_ids: tuple[int, ...] | None) -> list[Secret]:
+    """See SecretStore.list_secrets."""
+    parameters = Parameters(sql.dialect)
+    of_projects = parameters.limited_to("project_id", project_ids)
+    query = f"SELECT {_COLUMNS} FROM secrets WHERE {of_projects} ORDER BY project_id, name"
+    return [_secret(row) for row in await sql.rows(query, *parameters.values)]
+
+
+async def delete_secret(sql: Sql, project_id: int, name: str) -> None:
+    """See SecretStore.delete_secret."""
+    delete = "DELETE FROM secrets WHERE project_id = $1 AND name = $2"
+    if not await sql.change(delete, project_id, name):
+        raise no_such("secret", name)
+
+
+def _secret(row: Any) -> Secret:
+    """Build a secret from a row with or without its value."""
+    values = rows.named(f"{_COLUMNS}, sealed", row)
+    values["hosts"] = rows.words(values["hosts"])
+    return Secret(**values)
+
+
+async def keep_action(sql: Sql, action: EarlierAction) -> None:
+    """Store the action that a change has replaced, and erase the oldest one of its job."""
+    insert = f"INSERT INTO earlier_actions ({_ACTION}) VALUES ($1, $2, $3, $4)"
+    await sql.execute(insert, *astuple(action))
+    await erase_actions(sql, action.job_id, KEPT_ACTIONS)
+
+
+async def earlier_actions(sql: Sql, job_id: int) -> list[EarlierAction]:
+    """See SecretStore.earlier_actions."""
+    query = f"SELECT {_ACTION} FROM earlier_actions WHERE job_id = $1 ORDER BY version"
+    return [
+        EarlierAction(job_id, version, key_id, sealed or b"")
+        for _, version, key_id, sealed in await sql.rows(query, job_id)
+    ]
+
+
+async def erase_actions(sql: Sql, job_id: int, kept: int = 0) -> None:
+    """See SecretStore.erase_actions.
+
+    The newest erased action stays as an empty row, which says up to which version they are unknown.
+    """
+    await lock_definitions(sql)
+    newest_erased = (
+        "SELECT version FROM earlier_actions WHERE job_id = $1"
+        " ORDER BY version DESC LIMIT 1 OFFSET $2"
+    )
+    await sql.execute(
+        f"DELETE FROM earlier_actions WHERE job_id = $1 AND version < ({newest_erased})",
+        job_id,
+        kept,
+    )
+    # `substr` is the way to write empty bytes that all databases accept.
+    await sql.execute(
+        "UPDATE earlier_actions SET key_id = '', sealed = substr(sealed, 1, 0)"
+        f" WHERE job_id = $1 AND key_id <> '' AND version = ({newest_erased})",
+        job_id,
+        kept,
+    )
+
+
+async def jobs_with_earlier_actions(sql: Sql, except_key_id: str) -> list[int]:
+    """See SecretStore.jobs_with_earlier_actions."""
+    query = "SELECT DISTINCT job_id FROM earlier_actions WHERE key_id NOT IN ('', $1) ORDER BY 1"
+    return [row[0] for row in await sql.rows(query, except_key_id)]
+
+
+async def reseal_action(sql: Sql, action: EarlierAction) -> None:
+    """See SecretStore.reseal_action. An action that was erased meanwhile stays erased."""
+    update = (
+        "UPDATE earlier_actions SET key_id = $3, sealed = $4"
+        " WHERE job_id = $1 AND version = $2 AND key_id <> ''"
+    )
+    await sql.execute(update, *astuple(action))
+
+
+async def replace_salt(sql: Sql, project_id: int, salt: int, old_until_us: int) -> None:
+    """See SecretStore.replace_salt. A project without a row has the salt 0."""
+    await lock_definitions(sql)
+    await get_project(sql, project_id)  # raises NotFoundError
+    upsert = (
+        "INSERT INTO signing_salts AS earlier VALUES ($1, $2, 0, $3) ON CONFLICT (project_id)"
+        " DO UPDATE SET salt = $2, old_salt = earlier.salt, old_until_us = $3"
+    )
+    await sql.execute(upsert, project_id, salt, old_until_us)
+
+
+async def signing_salts(sql: Sql, known_sum: int = 0) -> dict[int, SigningSalt] | None:
+    """See SecretStore.signing_salts."""
+    stored_sum = await sql.value("SELECT CAST(coalesce(sum(salt), 0) AS bigint) FROM signing_salts")
+    if stored_sum == known_sum:
+        return None
+    salts = await sql.rows("SELECT project_id, salt, old_salt, old_until_us FROM signing_salts")
+    return {row[0]: SigningSalt(*row) for row in salts}

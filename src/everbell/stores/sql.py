@@ -1,0 +1,140 @@
+"""What a shared operation can do in its transaction.
+
+An *operation* is the function behind a method of the store. A *shared* operation is written once
+for all databases: it is an ``async`` function whose first argument is ``Sql``, and its statements
+write parameters as ``$1``. ``stores.common`` lists them. Claims and results aren't shared, because
+each database locks them in its own way.
+
+rqlite has no interactive transactions. It collects the writes of an operation, and sends them with
+a condition for each read (``stores.rqlite.replay``). Therefore an operation
+
+- depends only on its arguments and on what it reads, because it may be run several times,
+- doesn't read inside a loop that writes, because each of these reads takes a round trip,
+- uses ``RETURNING`` only for values that it was given or has read before,
+- reads no ``REAL`` columns if it writes.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from typing import Any, Literal, Protocol, TypeVar
+
+from everbell.stores import rows
+from everbell.stores.dialect import Dialect
+
+T = TypeVar("T")
+
+_NAMED_PARAMETER = re.compile(r"(?<!:):([a-z_]+)")  # two colons are a cast
+_LISTED_MAX = 100
+"""Longer lists go to SQLite as one JSON text, because a statement can't have any number of
+parameters. With shorter ones, SQLite knows the length when it chooses an index."""
+
+
+class Sql(Protocol):
+    """One transaction, on any database."""
+
+    dialect: Dialect
+    duplicate_key: type[Exception]
+    """The error of a statement that violates a unique key."""
+
+    async def rows(self, query: str, *values: Any) -> list[Any]:
+        """Return all rows of a query."""
+
+    async def row(self, query: str, *values: Any) -> Any:
+        """Return the only row of a query, or None."""
+
+    async def value(self, query: str, *values: Any) -> Any:
+        """Return the first column of the only row of a query, or None."""
+
+    async def execute(self, statement: str, *values: Any) -> None:
+        """Run a change. Prefer this to ``change``: on rqlite, it takes no round trip."""
+
+    async def change(self, statement: str, *values: Any) -> int:
+        """Run a change, and return the number of changed rows."""
+
+    async def returning(self, statement: str, *values: Any) -> list[Any]:
+        """Run a change, and return the rows of its RETURNING."""
+
+    async def execute_together(self, statements: Sequence[str], *values: Any) -> None:
+        """Run changes with the same parameters, so that no other transaction gets between them.
+
+        On PostgreSQL, they don't see each other's rows either.
+        """
+
+    async def lock(self, query: str, *values: Any) -> None:
+        """Run a query that takes locks on PostgreSQL. The other databases have only one writer."""
+
+    async def new_id(self, table: str) -> int | None:
+        """Return the id for a new row; None = the database assigns it."""
+
+    async def has_table(self, table: str) -> bool:
+        """Return whether a table exists: a command that only reads upgrades no database."""
+
+    async def add_failures(self, failures_json: str) -> int:
+        """List failed work by the same code that does so for results; return how much is new."""
+
+
+Operation = Callable[[Sql], Coroutine[Any, Any, T]]
+"""A shared operation that has been given its other arguments."""
+
+
+class Parameters:
+    """Collects the ``values`` of a statement whose conditions depend on the call."""
+
+    def __init__(self, dialect: Dialect) -> None:
+        self.dialect = dialect
+        self.values: list[Any] = []
+
+    def add(self, *values: Any) -> str:
+        """Add values, and return their parameters, such as ``$3, $4``."""
+        first = len(self.values) + 1
+        self.values += values
+        return ", ".join([f"${number}" for number in range(first, len(self.values) + 1)])
+
+    def one_of(self, values: Collection[Any], kind: Literal["bigint", "text"] = "bigint") -> str:
+        """Add a list, and return what follows a column to test whether it is in that list."""
+        if not self.dialect.is_sqlite:
+            return f"= ANY ({self.add(list(values))}::{kind}[])"
+        if len(values) > _LISTED_MAX:
+            return f"IN (SELECT value FROM json_each({self.add(rows.json_list(values))}))"
+        return f"IN ({self.add(*values)})"
+
+    def limited_to(self, column: str, ids: Collection[int] | None) -> str:
+        """Return the condition that a column has one of these ids; None = any id."""
+        return "true" if ids is None else f"{column} {self.one_of(ids)}"
+
+
+def named(statement: str, **values: Any) -> tuple[Any, ...]:
+    """Return the arguments for a method of ``Sql``, from a statement with parameters like ``:now``.
+
+    Use it for statements with too many parameters to tell ``$1`` to ``$7`` apart.
+    """
+    numbered, names = _numbered(statement)
+    return numbered, *[values[name] for name in names]
+
+
+@functools.cache
+def _numbered(statement: str) -> tuple[str, list[str]]:
+    """Return a statement with numbers instead of names, and the names in that order."""
+    names = list(dict.fromkeys(_NAMED_PARAMETER.findall(statement)))
+    return _NAMED_PARAMETER.sub(lambda match: f"${names.index(match[1]) + 1}", statement), names
+
+
+async def find_row(sql: Sql, query: str, key: int | str, columns: tuple[str, ...]) -> Any:
+    """Return the row whose id is ``key``, or else the first with it in one of ``columns``, or None.
+
+    ``query`` has no WHERE yet.
+    """
+    candidates: list[tuple[str, int | str]] = []
+    row_id = rows.possible_id(key)
+    if row_id is not None:
+        candidates.append(("id", row_id))
+    if isinstance(key, str):
+        candidates += [(column, key) for column in columns]
+    for column, value in candidates:
+        row = await sql.row(f"{query} WHERE {column} = $1", value)
+        if row is not None:
+            return row
+    return None

@@ -1,0 +1,172 @@
+"""Finds the jobs that are due, and when the next job or queued run will be.
+
+A job's *cursor* is the column ``next_slot_us``: its first slot that hasn't been decided.
+
+A node's *share* is the jobs in its shards. Other jobs count as due ``Share.behind_us`` later, so
+that their own node gets them first. A job that is bound to machines (``run_on``) is in the share of
+each node with that label, whatever its shard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+import apsw
+
+from everbell.domain.cluster.placement import SHARDS
+from everbell.domain.ledger.decision import DueJob, with_releases
+from everbell.ports.cluster import NO_END_US
+from everbell.ports.store import Share
+from everbell.stores import conditions, rows, waiting
+from everbell.stores.dialect import SQLITE
+from everbell.stores.sql import named
+from everbell.stores.sqlite.shared import execute
+
+HELD_MAX = 1000
+"""How many queued runs of held jobs are skipped to find the next one that can start."""
+
+_IS_PLANNABLE = conditions.is_plannable(SQLITE)
+MATCHES_LABELS = (
+    "(run_on = '' OR :labels IS NULL OR run_on IN (SELECT value FROM json_each(:labels)))"
+)
+"""Whether a job may run on the node. ``labels`` is a JSON list; NULL = any job may."""
+_IS_IN_SHARE = f"(run_on <> '' OR substr(:shards, id % {SHARDS} + 1, 1) = x'01')"
+"""Whether a job is in the node's share; ``shards`` is from ``_mask``."""
+
+
+def _due_query(condition: str) -> str:
+    """Return the query for the due jobs that also meet ``condition``."""
+    return f"""
+        SELECT id, version, project_id, next_slot_us,
+            -- How many runs are active. Lingering work counts too.
+            (SELECT count(*) FROM runs WHERE job_id = jobs.id AND state IN {rows.ACTIVE_STATES})
+                + {waiting.OF_JOB.format("jobs.id")},
+            -- How many runs wait, without future ones.
+            (SELECT count(*) FROM runs
+                WHERE job_id = jobs.id AND state = 'queued' AND slot_us <= :until),
+            -- When any hold was last released.
+            (SELECT max(until_us) FROM releases)
+        FROM jobs
+        WHERE {_IS_PLANNABLE}
+        AND next_slot_us > :after AND next_slot_us <= :until
+        -- The jobs of other nodes only if they are overdue.
+        AND (next_slot_us <= :others_until OR {_IS_IN_SHARE})
+        AND (:without IS NULL OR project_id NOT IN (SELECT value FROM json_each(:without)))
+        AND {MATCHES_LABELS}
+        AND {condition}
+        ORDER BY next_slot_us, id LIMIT :limit
+    """
+
+
+_DUE = _due_query("true")
+# A statement of its own, so that SQLite can look up these jobs instead of reading all due ones.
+_DUE_AMONG = _due_query("id IN (SELECT value FROM json_each(:among))")
+_RELEASES = f"""
+    SELECT jobs.id, from_us, until_us, choice, set_back_us
+    FROM json_each(?1) CROSS JOIN jobs ON jobs.id = value
+    CROSS JOIN releases ON until_us > next_slot_us AND {conditions.IN_SCOPE}
+    ORDER BY until_us, releases.id
+"""
+"""For each job id in a JSON list: the holds that ended after its cursor (``stores.holds``)."""
+_FIRST_CURSOR = f"""
+    SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {MATCHES_LABELS}
+    ORDER BY next_slot_us LIMIT 1
+"""
+_FIRST_CURSOR_IN_SHARE = f"""
+    SELECT next_slot_us FROM jobs WHERE {_IS_PLANNABLE} AND {MATCHES_LABELS}
+    AND next_slot_us < :before AND {_IS_IN_SHARE}
+    ORDER BY next_slot_us LIMIT 1
+"""
+_QUEUED = f"""
+    SELECT due_us, {conditions.TAKEABLE} AND {MATCHES_LABELS}
+    FROM runs INDEXED BY runs_queued CROSS JOIN jobs ON id = job_id
+    WHERE state = 'queued' AND due_us <= :until ORDER BY due_us
+"""
+
+
+def due(
+    sql: apsw.Cursor,
+    until_us: int,
+    limit: int,
+    share: Share | None = None,
+    *,
+    without: Collection[int] = (),
+    among: Collection[int] | None = None,
+    after_us: int | None = None,
+    labels: Collection[str] | None = None,
+) -> list[DueJob]:
+    """See RunStore.due."""
+    query = named(
+        _DUE if among is None else _DUE_AMONG,
+        until=until_us,
+        after=-rows.MAX_ID if after_us is None else after_us,
+        others_until=until_us if share is None else until_us - share.behind_us,
+        shards=None if share is None else _mask(share),
+        without=optional_json(without or None),
+        labels=optional_json(labels),
+        among=optional_json(among),
+        limit=limit,
+    )
+    due_rows: list[Any] = execute(sql, *query).fetchall()
+    if not due_rows:
+        return []
+    jobs = [rows.due_job(row) for row in due_rows]
+    released_us = due_rows[0][6]
+    if released_us is None or released_us <= jobs[0].next_slot_us:
+        return jobs
+    ids = rows.json_list(job.id for job in jobs)
+    return with_releases(jobs, sql.execute(_RELEASES, (ids,)))
+
+
+def next_due_us(
+    sql: apsw.Cursor,
+    share: Share | None = None,
+    *,
+    queued: bool = True,
+    labels: Collection[str] | None = None,
+    queued_until_us: int = NO_END_US,
+) -> int | None:
+    """See RunStore.next_due_us."""
+    labels_json = optional_json(labels)
+    times_us = [_next_slot_us(sql, share, labels_json)]
+    if queued:
+        times_us.append(_next_queued_us(sql, labels_json, queued_until_us))
+    return min((at_us for at_us in times_us if at_us is not None), default=None)
+
+
+def _next_slot_us(sql: apsw.Cursor, share: Share | None, labels_json: str | None) -> int | None:
+    """Return when the first job is due for this node; None = no job has a next slot."""
+    first_us: int | None = execute(sql, *named(_FIRST_CURSOR, labels=labels_json)).get
+    if first_us is None or share is None:
+        return first_us
+    # By then, that job is due whatever its shard. Only a job in the share can be due earlier.
+    latest_us = first_us + share.behind_us
+    query = named(_FIRST_CURSOR_IN_SHARE, labels=labels_json, before=latest_us, shards=_mask(share))
+    own_us: int | None = execute(sql, *query).get
+    return latest_us if own_us is None else own_us
+
+
+def _next_queued_us(sql: apsw.Cursor, labels_json: str | None, until_us: int) -> int | None:
+    """Return when the first queued run that can start is due; None = none up to ``until_us``.
+
+    After ``HELD_MAX`` runs that can't start, return the time of the next run in any case.
+    """
+    queued = execute(sql, *named(_QUEUED, labels=labels_json, until=until_us))
+    for number, (due_us, may_start) in enumerate(queued):
+        if may_start or number >= HELD_MAX:
+            return int(due_us)
+    return None
+
+
+def optional_json(values: Collection[Any] | None) -> str | None:
+    """Return a list as a JSON parameter, and None as NULL."""
+    return None if values is None else rows.json_list(values)
+
+
+def _mask(share: Share) -> bytes:
+    """Return one byte per shard: 1 if the shard belongs to the share, otherwise 0."""
+    mask = bytearray(SHARDS)
+    for shard in share.shards:
+        mask[shard] = 1
+    return bytes(mask)
