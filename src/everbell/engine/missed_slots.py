@@ -19,7 +19,8 @@ from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
 from everbell.core.alerts.spells import Spells
-from everbell.core.health.health import Examiner, keep_in_view
+from everbell.core.health.health import Examiner
+from everbell.core.health.records import keep_in_view
 from everbell.domain.alerts.alerts import AlertEvent, reports
 from everbell.domain.health.health import OVERDUE_US, HealthRecord
 from everbell.domain.job import US, Job, Record

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from everbell.core.alerts.alerts import enqueue, messages, read_alerts
-from everbell.core.health.health import keep_in_view
+from everbell.core.health.records import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain.alerts.alerts import AlertEvent, reports
 from everbell.domain.database.stored import is_readable

@@ -18,7 +18,7 @@ from everbell.core.alerts.alerts import is_first_late, messages, read_alerts
 from everbell.core.alerts.spells import Spells
 from everbell.core.health.durations import ShortRuns
 from everbell.core.health.ends import Ends
-from everbell.core.health.health import read_record
+from everbell.core.health.records import read_record
 from everbell.core.pipelines.chains import followers
 from everbell.domain.alerts.alerts import AlertEvent, has_event, output_event, reports
 from everbell.domain.health.health import OVERDUE_US

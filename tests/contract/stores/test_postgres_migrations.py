@@ -1,11 +1,10 @@
-"""An older database is migrated while nodes of the previous version use it."""
+"""A database of the first schema version is migrated, also while other sessions use it."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from multiprocessing.connection import Connection
 from typing import Any
 
 import asyncpg
@@ -22,14 +21,10 @@ from support.contracts.making import (
     SEC,
     add_jobs,
     claim,
-    claimed,
     decision,
-    end,
     hold,
     new_job,
 )
-from support.contracts.old_nodes import work_as_old
-from support.contracts.processes import SPAWN
 from support.postgres_server import PostgresServer
 
 Opener = Callable[[], Awaitable[PostgresStore]]
@@ -92,12 +87,6 @@ async def open_store(old: str) -> AsyncIterator[Opener]:
             return store
 
         yield opened
-
-
-async def received(here: Connection) -> Any:
-    """Return the next message of another process. Raises EOFError if the process has ended."""
-    assert await asyncio.to_thread(here.poll, 30), "the other process sends nothing"
-    return here.recv()
 
 
 @pytest.mark.parametrize("years_ago", [False, True])
@@ -169,49 +158,6 @@ async def test_migrations_do_not_lock_jobs_and_runs_together(old: str, con: Any)
                 " ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')"
             )
         assert len({row[0] for row in locked}) < 2, number
-
-
-async def test_a_node_of_the_previous_version_continues_after_the_migration(
-    old: str, con: Any, open_store: Opener, request: pytest.FixtureRequest
-) -> None:
-    stop = SPAWN.Event()
-    here, there = SPAWN.Pipe(duplex=False)
-    jobs = list(range(3, JOBS // 2))
-    worker = SPAWN.Process(target=work_as_old, args=(old, jobs, stop, there), daemon=True)
-    worker.start()
-    request.addfinalizer(worker.kill)
-    there.close()
-    assert await received(here) == "ready"
-    stores = await asyncio.gather(*(open_store() for _ in range(3)))
-    job = await stores[0].get_job(JOBS)
-    for _ in range(10):
-        run = await claimed(stores[1], job)
-        [ended] = await stores[2].finish([end(run)], NOW)
-        assert ended.outcome == "stored"
-        await stores[0].purge(0, 10)
-    stop.set()
-    ended_by_old, longest = await received(here)
-    worker.join()
-    assert len(ended_by_old) > len(jobs)
-    assert longest < 5, "it waited for the migration"
-    twice = (
-        "SELECT count(*) FROM (SELECT 1 FROM ledger GROUP BY slot_us, job_id, trigger_id"
-        " HAVING count(*) > 1) t"
-    )
-    assert await con.fetchval(twice) == 0
-    there_now = await con.fetch("SELECT slot_us, job_id, token FROM ledger WHERE node = 'old'")
-    assert {tuple(row) for row in there_now} >= set(ended_by_old)
-    count = await con.fetchval("SELECT count(*) FROM attempts WHERE node = 'old'")
-    assert count == len(ended_by_old)
-    # It can't start again what it no longer sees.
-    await stores[0].purge(0, 10)
-    slot, job_id, token = ended_by_old[0]
-    again = (
-        "INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, due_us)"
-        " VALUES ($1, $2, '', 1, 1, 'claimed', 'schedule', $1) ON CONFLICT DO NOTHING"
-    )
-    assert await con.execute(again, slot, job_id) == "INSERT 0 0"
-    assert (await stores[0].get_run(RunKey(slot, job_id))).token == token
 
 
 async def test_who_reads_for_long_is_waited_for_and_lets_others_pass(

@@ -211,7 +211,7 @@ async def test_a_key_is_looked_for_in_its_day_only(store: PostgresStore) -> None
 @pytest.mark.slow
 async def test_the_plans_of_the_hot_functions_go_by_key(store: PostgresStore) -> None:
     con = await store._pool.take()
-    source = await con.fetchval("SELECT prosrc FROM pg_proc WHERE proname = 'finish_3'")
+    source = await con.fetchval("SELECT prosrc FROM pg_proc WHERE proname = 'finish_4'")
     [text] = re.findall(r"DELETE FROM runs r.*?NOT r\.cancel_requested", source, re.DOTALL)
     kinds = {"state": "text", "trigger": "text", "error": "text", "reason": "text"}
     kinds |= {"truncated": "boolean"}

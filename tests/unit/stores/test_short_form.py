@@ -1,4 +1,4 @@
-"""Jobs are stored without their defaults, unless a node of an older release is alive."""
+"""Jobs are stored without their defaults."""
 
 import json
 from contextlib import closing
@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain import job
-from everbell.domain.cluster.formats import FORMAT
-from everbell.domain.database.stored import decode, encode
+from everbell.domain.cluster.formats import stored_form
+from everbell.domain.database.stored import decode, encode, outline
 from everbell.domain.errors import ConflictError
 from everbell.stores.sqlite import SqliteStore
 from everbell.stores.sqlite.compact import compact, spare_bytes
-from support.contracts.making import NOW, add_job, add_jobs, definition, new_job, node
+from support.contracts.making import NOW, add_job, add_jobs, definition, new_job
 
 _PROCESS = {"cwd": None, "env": {}, "user": None, "umask": None, "keep_background": False}
 # What an omitted field means in every database. Add new fields; never change a value.
@@ -84,27 +84,33 @@ def texts(path):
         return [[row[0] for row in db.execute(f"SELECT definition FROM {it}")] for it in tables]
 
 
-@pytest.mark.parametrize("number", [0, FORMAT])
-async def test_an_older_node_gets_all_fields(tmp_path, number):
+async def test_a_new_job_is_stored_without_defaults(tmp_path):
     store = await SqliteStore.open(tmp_path / "e.db")
-    await store.heartbeat(node(format=number))
     await add_job(store, schedule="@daily")
     await store.close()
     [stored], [version] = texts(tmp_path / "e.db")
-    if number:
-        action = {"kind": "command", "argv": ["true"]}
-        assert json.loads(stored) == {"name": "job", "action": action, "schedule": "@daily"}
-        assert version == ""
-    else:
-        assert json.loads(stored)["misfire"]["window_s"] == 604_800
-        assert json.loads(version)["schedule"] == "@daily"
+    action = {"kind": "command", "argv": ["true"]}
+    assert json.loads(stored) == {"name": "job", "action": action, "schedule": "@daily"}
+    assert version == ""
+
+
+def store_in_long_form(path, jobs):
+    """Store definitions and versions with their defaults, as releases before 1.0 did."""
+    with closing(apsw.Connection(str(path))) as db, db:
+        for one in jobs:
+            for table, form in (
+                ("definitions", one.definition),
+                ("job_versions", outline(one.definition)),
+            ):
+                text = msgspec.json.encode(stored_form(form)).decode()
+                db.execute(f"UPDATE {table} SET definition = ? WHERE job_id = ?", (text, one.id))
 
 
 async def test_compacting_shrinks_older_jobs_and_keeps_everything(tmp_path):
     path = tmp_path / "e.db"
     store = await SqliteStore.open(path)
-    await store.heartbeat(node(format=0))
     jobs = await add_jobs(store, *(new_job(f"j{n}", schedule="@daily") for n in range(1000)))
+    store_in_long_form(path, jobs)
     await store.change_job(replace(jobs[0], definition=definition(schedule="@hourly")), 1, NOW)
     with pytest.raises(ConflictError, match="in use"):
         compact(path, print)

@@ -23,7 +23,7 @@ _RENAMED_COLUMNS: dict[Column, tuple[Column, ...]] = {
 }
 """By a column of today's table: the columns that this table had under other names."""
 
-RENAMED_SERVICES = {"runs": "firing", "notifier": "messenger"}
+RENAMED_SERVICES = {"runs": "firing", "notifier": "messenger", "answers": "upgrade"}
 """The earlier values of the label ``service`` in metrics, by today's."""
 
 

@@ -16,8 +16,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from everbell.core.health.pauses import Pauses, note_resumed
-from everbell.core.health.records import keep_in_view, note_resolved, read_record
+from everbell.core.health.pauses import Pauses
+from everbell.core.health.records import read_record
 from everbell.core.waiting import wait_text
 from everbell.domain.errors import NotFoundError
 from everbell.domain.health.health import (
@@ -39,18 +39,6 @@ from everbell.domain.pipelines.chain import FAILED
 from everbell.domain.run import ACTIVE, UNFINISHED, Run, RunKey, State
 from everbell.domain.runs.waiting import Lingering
 from everbell.ports.store import JobFilter, Page, RunFilter, Store
-
-__all__ = [
-    "JUDGED",
-    "RESULTS",
-    "Examiner",
-    "keep_in_view",
-    "note_resolved",
-    "note_resumed",
-    "read_record",
-    "read_results",
-    "with_problems",
-]
 
 JUDGED = 1000
 """Maximum jobs that one search checks; each needs a few queries."""

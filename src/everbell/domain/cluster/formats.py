@@ -19,7 +19,6 @@ from everbell.domain import job
 from everbell.domain.job import Definition, Record
 from everbell.domain.jobs.selectors import split_tags
 from everbell.domain.records import LIVING, Node
-from everbell.domain.secrets.references import has_escapes
 
 R = TypeVar("R", bound=Record)
 
@@ -106,45 +105,13 @@ class Since:
     The fields and choices of jobs are in the tables above instead.
     """
 
-    PROCESS_RULES: Final = 1
-    """They end the processes of a job as 1.0 does, so their new jobs aren't earlier jobs."""
-    PROJECT_AGENTS: Final = 1
-    """They know that an agent can belong to one project, and copy no other jobs for it."""
-    PAUSED_RETRIES: Final = 1
-    """They obey a hold that pauses retries."""
-    SHARED_QUARANTINE: Final = 1
-    """They ask the other nodes before they quarantine a job."""
-
+    # Only what these releases left behind, and their command lines, still matter.
     EARLIER_ACTIONS: Final = 2
     """They keep the earlier actions of jobs."""
     FUTURE_RUNS: Final = 2
-    """They let a run at a later time wait while its job is disabled, and check its rights."""
-    JOBS_FROM_LABELS: Final = 2
-    """They accept the jobs that an agent reads from the labels of containers."""
-    REPLACED_NEEDS: Final = 2
-    """They let a later slot of a needed job count for a missed one."""
-    THEN_RIGHTS: Final = 2
-    """They read ``then_rights``."""
-
-    PINS: Final = 3
-    """They read a job with pins."""
-
-    ANNOUNCED_PROGRAM: Final = 4
-    """They say which program they run."""
-    CURSORS: Final = 4
-    """They accept the cursors of ``api/paging.py``."""
-    ENCRYPTED_ANSWERS: Final = 4
-    """They read the encrypted answers to repeated requests."""
-    LINGERING_WORK: Final = 4
-    """They remove the record of their lingering work when that work ends."""
+    """They know runs at a later time."""
     LINKED_RUNS: Final = 4
-    """They link retries, list failures, and send the id of the work."""
-    NEW_SIGNING_SECRET: Final = 4
-    """They sign callbacks with a project's new secret."""
-    RUNNER_ROLE: Final = 4
-    """They can list people if one of them has the role ``runner``."""
-    SHARD_USES: Final = 4
-    """They report how much CPU and memory their shards use."""
+    """They link retries to their work, and list failures."""
 
     APPENDED_ARGUMENTS: Final = 5
     """They append a run's arguments to a shell line."""
@@ -158,8 +125,6 @@ class Since:
 
 _NOT_IN_FIRST_RELEASE = ((Definition, "run_on"), (job.HttpAction, "format"))
 """Two releases have format 0, and only the second knows these."""
-_FORMAT_1_HEADERS = ("content-type", "host", "user-agent")
-_FORMAT_0_EXCLUSIONS = 200
 
 
 class Field(Record, frozen=True):
@@ -201,9 +166,10 @@ def fields_of(kind: type[Record]) -> tuple[Field, ...]:
 
 
 def stored_form(value: Any) -> Any:
-    """Return a definition, or a part of it, as nodes of format 0 need it.
+    """Return a definition, or a part of it, in the long form that agents receive.
 
-    It has all of their fields, because their defaults differ, and of the others only those in use.
+    It has all fields of format 0, whose defaults differed between its two releases, and of the
+    others only those in use.
     """
     if isinstance(value, tuple):
         return value and [stored_form(item) for item in value]
@@ -221,10 +187,6 @@ def stored_form(value: Any) -> Any:
 
 def new_parts(definition: Definition, known: int = 0) -> Iterator[str]:
     """Yield each field, kind and value of a definition that the format ``known`` doesn't have."""
-    if known < 1:
-        yield from _texts_of_format_1(definition)
-    if known < 2:
-        yield from _texts_of_format_2(definition)
     if known < Since.EXCLUDED_TAGS and isinstance(definition.action, job.NotifyAction):
         excluded = sorted(split_tags(definition.action.tags).excluded)
         yield from (f"the exclusion `!{tag:.80}`" for tag in excluded)
@@ -246,36 +208,6 @@ def new_for_agent(definition: Definition, known: int) -> str:
         if it.name not in {*job.INTERNAL, "on_day_off"}  # nodes start followers, and plan slots
     )
     return next(_new_fields(definition, fields, "", known), "")
-
-
-def _texts_of_format_1(definition: Definition) -> Iterator[str]:
-    """Yield what format 1 began to allow inside fields that already existed."""
-    # Imported here: settings and short commands need this module, but no schedules.
-    from everbell.domain.schedule.parse import is_phrase
-
-    for text in (definition.schedule, definition.override):
-        if text and is_phrase(text):
-            yield f"the schedule `{text:.80}` (in words instead of cron)"
-    if len(definition.exclude) > _FORMAT_0_EXCLUSIONS:
-        yield f"more than {_FORMAT_0_EXCLUSIONS} exclusions"
-    if has_escapes(definition):
-        yield "the escape `${secret.!`"
-    for action in (definition.action, definition.check):
-        if isinstance(action, job.HttpAction):
-            yield from (f"the header `{it}`" for it in _FORMAT_1_HEADERS if action.has_header(it))
-    if isinstance(action := definition.action, job.NotifyAction) and any(
-        to.startswith("pagerduty://") and "?region=" in to for to in action.to
-    ):
-        yield "the `region` of PagerDuty"
-
-
-def _texts_of_format_2(definition: Definition) -> Iterator[str]:
-    """Yield what format 2 began to allow inside fields that already existed."""
-    from everbell.domain.schedule.phrases import counts_days
-
-    for text in (definition.schedule, definition.override):
-        if text and counts_days(text):
-            yield f"the schedule `{text:.80}` (working days, or every few weeks)"
 
 
 def _new_fields(record: Record, fields: Iterable[Field], path: str, known: int) -> Iterator[str]:

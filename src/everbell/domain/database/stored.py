@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import astuple
 
-from everbell.domain.cluster.formats import stored_form
 from everbell.domain.job import CommandAction, Definition, Job, Record
 
 T = TypeVar("T")
@@ -21,13 +20,12 @@ CURRENT = ""
 """The stored text of a version that has the job's current definition."""
 
 
-def encode(definition: Definition, *, for_older: bool = False) -> str:
+def encode(definition: Definition) -> str:
     """Return the stored form of a definition: only the fields that differ from their defaults.
 
-    So a default in ``domain.job`` must never change. ``for_older``: a node of format 0 is alive,
-    which needs all fields that it knows, because its defaults may differ.
+    So a default in ``domain.job`` must never change.
     """
-    return _encode(stored_form(definition) if for_older else _short(definition)).decode()
+    return _encode(_short(definition)).decode()
 
 
 def _short(record: Record) -> dict[str, Any]:

@@ -6,7 +6,6 @@ import hashlib
 import math
 import re
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
@@ -134,20 +133,6 @@ def _moved(options: Options, schedule: Schedule, way: str, at: int) -> Schedule:
         options.fail(at, message, "leave on_day_off out, or write a date such as 0 9 25 * *")
     days = MovedDays(schedule.days, 1 if way == "next" else -1, options.calendar())
     return schedule.on_days(days, lambda words: f"{words}, or on the {way} working day")
-
-
-def is_phrase(text: str) -> bool:
-    """Return whether a valid schedule is a phrase, which nodes of format 0 can't read."""
-    body = _PREFIX.sub("", text, count=1).strip()
-    if not body[:1].isalpha() and " at " not in " ".join(body.lower().split()):
-        return False
-    options = Options(text=text, zone=get_zone("UTC", text, 0), key=(), sub_second=True)
-    try:
-        _form(options, body, 0)
-    except ScheduleError:
-        with suppress(ScheduleError):
-            return parse_phrase(options, body, 0) is not None
-    return False
 
 
 def zone_of_weeks(text: str) -> str:

@@ -54,7 +54,7 @@ _ANY_MONTH = {"the month", "every month", "each month"}
 
 
 def counts_days(text: str) -> bool:
-    """Return whether a valid schedule counts working days or weeks, which format 1 can't read."""
+    """Return whether a valid schedule counts working days or weeks."""
     text = " ".join(text.lower().split())
     return bool(_WORKING_DAY.search(text) or _WEEKS.search(text))
 

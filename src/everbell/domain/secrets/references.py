@@ -51,12 +51,6 @@ def has_references(definition: Definition) -> bool:
     return b"${secret." in text or (b".!" in text and _ESCAPE.search(text) is not None)
 
 
-def has_escapes(definition: Definition) -> bool:
-    """Return whether a job has text that is escaped because it looks like a reference."""
-    parts = [part for _, action in _actions(definition) for part in _parts(action)]
-    return _ESCAPE.search(msgspec.json.encode((parts, definition.data))) is not None
-
-
 def escaped(definition: Definition) -> Definition:
     """Return a definition in which everything that looks like a reference is plain text."""
     return _rewritten(definition, lambda text: _OPENING.sub(rb"\1!", text))

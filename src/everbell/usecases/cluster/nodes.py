@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
-from everbell.core.health.health import note_resumed
+from everbell.core.health.pauses import note_resumed
 from everbell.core.lookup import node_names, nodes_without_history_until_us
 from everbell.domain.agents.agents import latest_sessions, serves
 from everbell.domain.cluster.cluster_warnings import group_of, notices

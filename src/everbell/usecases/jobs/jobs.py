@@ -10,7 +10,8 @@ from typing import NamedTuple
 import msgspec
 
 from everbell.core import rights
-from everbell.core.health.health import Examiner, note_resolved, with_problems
+from everbell.core.health.health import Examiner, with_problems
+from everbell.core.health.records import note_resolved
 from everbell.domain.budget import check_budget
 from everbell.domain.errors import (
     ConflictError,

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from everbell.compat.container_labels import Labeled, Problem, Refused, read_labels
-from everbell.core.health.health import keep_in_view
+from everbell.core.health.records import keep_in_view
 from everbell.core.lookup import all_jobs
 from everbell.domain.errors import ConflictError, LimitError, NotFoundError, UserError
 from everbell.domain.job import US, ContainerAction, Job

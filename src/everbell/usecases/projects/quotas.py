@@ -7,7 +7,9 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 
-from everbell.domain.database.stored import encode
+import msgspec
+
+from everbell.domain.cluster.formats import stored_form
 from everbell.domain.errors import LimitError, too_many_jobs
 from everbell.domain.job import Definition
 from everbell.domain.jobs.kinds import kind_of
@@ -101,10 +103,14 @@ async def count_bytes(services: Services, actor: Actor, definitions: Sequence[De
     A changed job counts as much as a new one, because it is written completely.
     """
     if actor.project_id is not None:
-        # The long form: the short one alone is less than the rows and indexes of a small job.
-        sizes = (len(encode(one, for_older=True)) for one in definitions)
+        sizes = (_long_size(definition) for definition in definitions)
         size = await services.offload.run(lambda: sum(sizes))
         await count_size(services, actor.project_id, size)
+
+
+def _long_size(definition: Definition) -> int:
+    # The short form, which is stored, is less than the rows and indexes of a small job.
+    return len(msgspec.json.encode(stored_form(definition)).decode())
 
 
 async def count_size(services: Services, project_id: int, size: int) -> None:

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from everbell.domain.cluster.formats import new_parts
 from everbell.domain.job import CommandAction, Definition
 from everbell.domain.jobs.holidays import running_out
 
@@ -72,10 +71,6 @@ def test_only_a_list_of_holidays_runs_out():
     assert running_out(job(*year), later) == date(2027, 12, 26)
     assert running_out(job(*year, end_us=1_830_000_000_000_000), later) is None
     assert running_out(job("2027-12-24", "2027-12-25", "2027-12-31"), later) is None
-
-
-def test_earlier_releases_get_no_more_exclusions_than_they_can_read():
-    assert [len(list(new_parts(job(*["sun"] * count)))) for count in (200, 201)] == [0, 1]
 
 
 def test_a_calendar_without_its_at_sign_gets_a_hint(ready):

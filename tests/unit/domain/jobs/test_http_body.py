@@ -15,7 +15,7 @@ def test_older_nodes_must_not_get_them():
     assert "body" not in formats.stored_form(job())["action"]
     assert list(formats.new_parts(job(headers={"x": "y"}))) == []
     found = formats.new_parts(job(body="", headers={"User-Agent": "me"}))
-    assert list(found) == ["the header `user-agent`", "the field `action.body`"]
+    assert list(found) == ["the field `action.body`"]
 
 
 def test_a_body_gets_secrets():

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
-from everbell.domain.schedule.parse import is_phrase
 
 ZONE = "Europe/Berlin"
 BEFORE_CHANGES_US = (1_774_735_200_000_000, 1_792_879_200_000_000)
@@ -47,8 +46,6 @@ def slots(text):
 )
 def test_a_phrase_has_the_slots_of_its_cron_expression(phrase, cron):
     assert slots(phrase) == slots(cron)
-    assert is_phrase(phrase)
-    assert not is_phrase(cron)
 
 
 @pytest.mark.parametrize(
@@ -85,7 +82,6 @@ def test_what_would_be_a_guess_is_refused_with_an_example(text):
 @pytest.mark.parametrize("text", ["every hour", "every day", "every 4 hours", "every 10 minutes"])
 def test_intervals_still_count_from_their_anchor(text):
     assert parse_schedule(text, anchor_us=7_000_000).next_us(0) % 60_000_000 == 7_000_000
-    assert not is_phrase(text)
 
 
 def some(low, high, most):

@@ -2,7 +2,6 @@
 
 import pytest
 
-from everbell.domain.cluster.formats import new_parts
 from everbell.domain.errors import RefusedError
 from everbell.domain.job import (
     CommandAction,
@@ -175,7 +174,6 @@ def test_escaped_text_arrives_as_it_was_written(text):
     stored = escaped(plain)
     assert (names_in(stored), list(reference_problems(stored))) == (frozenset(), [])
     assert has_references(stored)
-    assert list(new_parts(stored)) == ["the escape `${secret.!`"]
     assert fill(stored, {}) == plain
     assert escaped(stored) == stored
 

@@ -1,7 +1,6 @@
 """What is new in a job is stored only if it is used, and refused while an older node is alive."""
 
 import itertools
-import json
 
 import msgspec
 import pytest
@@ -47,7 +46,7 @@ async def join(services, name, number):
 
 def test_new_fields_are_stored_only_if_they_are_used(newer):
     plain = changed(then=(Then(job="b"),))
-    stored = json.loads(encode(plain, for_older=True))
+    stored = formats.stored_form(plain)
     assert not {"tags", "run_on"} & stored.keys()
     assert stored["then"] == [{"job": "b", "on": "success"}]
     assert stored["misfire"]["window_s"] == 604_800, "old defaults differ between releases"
@@ -87,16 +86,6 @@ async def test_a_new_field_is_refused_until_the_older_node_is_gone(services, new
     assert (await jobs.change(services, LOCAL, job.id, lambda _: wanted)).definition.tags == ("x",)
 
 
-@pytest.mark.parametrize("field", ["schedule", "override"])
-async def test_a_phrase_is_refused_while_an_older_node_is_alive(services, field):
-    await join(services, "old", 0)
-    known = Draft(definition=changed(name="b", **{field: "every monday at 9am"}))
-    await jobs.create(services, LOCAL, [known])
-    phrase = Draft(definition=changed(**{field: "every weekday at 9am"}))
-    with pytest.raises(ConflictError, match="the schedule `every weekday at 9am`"):
-        await jobs.create(services, LOCAL, [phrase])
-
-
 async def test_a_key_of_one_project_does_not_learn_the_name_of_the_node(services):
     lease = services.clock.now_us() + 1
     await services.store.heartbeat(msgspec.structs.replace(node("n1", lease=lease), name="db1:80"))
@@ -105,14 +94,9 @@ async def test_a_key_of_one_project_does_not_learn_the_name_of_the_node(services
         await require_format(services, tenant, "this option")
 
 
-def test_the_region_of_pagerduty_is_new():
-    for to, count in (("pagerduty://a@b", 0), ("pagerduty://a@b?region=eu", 1)):
-        assert len(list(formats.new_parts(changed(action=NotifyAction(to=(to,)))))) == count
-
-
 USES = {
     0: {"overlap": "queue"},
-    1: {"start_by_url": True, "schedule": "every weekday at 9am", "needs": Needs(jobs=("b",))},
+    1: {"start_by_url": True, "needs": Needs(jobs=("b",))},
     formats.FORMAT: {"tags": ("x",)},
 }
 
