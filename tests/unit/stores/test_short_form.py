@@ -98,10 +98,8 @@ def store_in_long_form(path, jobs):
     """Store definitions and versions with their defaults, as releases before 1.0 did."""
     with closing(apsw.Connection(str(path))) as db, db:
         for one in jobs:
-            for table, form in (
-                ("definitions", one.definition),
-                ("job_versions", outline(one.definition)),
-            ):
+            forms = {"definitions": one.definition, "job_versions": outline(one.definition)}
+            for table, form in forms.items():
                 text = msgspec.json.encode(stored_form(form)).decode()
                 db.execute(f"UPDATE {table} SET definition = ? WHERE job_id = ?", (text, one.id))
 

@@ -96,7 +96,7 @@ async def test_a_key_of_one_project_does_not_learn_the_name_of_the_node(services
 
 USES = {
     0: {"overlap": "queue"},
-    1: {"start_by_url": True, "needs": Needs(jobs=("b",))},
+    1: {"start_by_url": True, "schedule": "@daily", "needs": Needs(jobs=("b",))},
     formats.FORMAT: {"tags": ("x",)},
 }
 
