@@ -18,8 +18,8 @@ from everbell.config.addresses import rqlite_address
 from everbell.config.schema import Cluster
 from everbell.domain.errors import NoQuorum, StoreUnknownOutcome
 from everbell.stores.rqlite import Client, RqliteStore, client, disk, schema
-from everbell.stores.rqlite.client import Result
 from everbell.stores.rqlite.server import Server
+from everbell.stores.rqlite.statements import Result
 from everbell.stores.sqlite.connection import migrations
 from everbell.telemetry.clock import SystemClock, SystemEntropy
 from support.contracts.making import NOW, add_job, claimed, end, node

@@ -1,13 +1,20 @@
-"""Sends statements over HTTP to the nodes of an rqlite cluster, until one of them answers."""
+"""Sends statements over HTTP to the nodes of an rqlite cluster, until one of them answers.
+
+In this module, a *node* is a process of rqlite, identified by its position among the addresses. Any
+node accepts a request, and passes it to the *leader*, which orders all writes. The client stays
+with its *current* node until that node fails.
+
+A reply is *clear* if it says what happened to the statements. Without one, they may have been
+executed, and the client sends them again.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import base64
 import contextlib
-import re
 import ssl
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -25,10 +32,8 @@ from everbell.domain.errors import (
     StoreUnknownOutcome,
 )
 from everbell.ports.clock import Clock, Entropy
+from everbell.stores.rqlite.statements import Result, Statement
 from everbell.stores.sqlite.errors import translated
-
-Statement = list[Any]
-"""The SQL, followed by its values; or by a dictionary of named values."""
 
 LEADER_S = 2
 """How long a node waits for a leader that doesn't answer."""
@@ -40,6 +45,7 @@ SLOW_S = 0.2
 """How often to check for a new leader while a reply is missing."""
 PAUSE_MIN_S = 0.02
 PAUSE_MAX_S = 0.25
+"""The pause between two tries of a request doubles from the minimum to the maximum."""
 _HEADERS = {"Content-Type": "application/json"}
 QUORUM = "more than half of its nodes must be running; it recovers automatically"
 _NO_LEADER = ("not leader", "leader not found", "leadership lost")
@@ -49,29 +55,7 @@ _LONG = aiohttp.ClientTimeout(total=None, sock_connect=1.0, sock_read=60.0)
 _SHORT = aiohttp.ClientTimeout(total=1.0)
 _QUERY = f"/db/query?timeout={LEADER_S}s&level="
 CHANGES: Statement = ["SELECT number FROM changes"]
-_PLACEHOLDER = re.compile(r"\?(\d*)")
-_LIKE_BLOB = re.compile(r"\s*[xX]'[0-9a-fA-F]*'\s*")
-"""From 8.31 on, rqlite turns such a text into a blob."""
-
-
-class Result(msgspec.Struct, omit_defaults=True):
-    """The reply to one statement. After an error, there are no replies to later statements."""
-
-    columns: list[str] = []
-    types: list[str] = []
-    values: list[list[Any]] | None = None
-    rows_affected: int = 0
-    error: str = ""
-
-    def rows(self) -> list[tuple[Any, ...]]:
-        """Return the rows, with the blobs that JSON contains as text."""
-        if "blob" not in self.types:
-            return [tuple(row) for row in self.values or ()]
-        return [tuple(map(_decoded, self.types, row)) for row in self.values or ()]
-
-
-def _decoded(kind: str, value: Any) -> Any:
-    return base64.b64decode(value) if kind == "blob" and value is not None else value
+"""Reads the *change counter*, which ordinary writes increase (``schema``)."""
 
 
 class _Answer(msgspec.Struct):
@@ -100,30 +84,6 @@ class _UnknownOutcome(Exception):
     """There was no clear reply, so the statements may have been executed."""
 
 
-def statement(sql: str, values: Iterable[Any]) -> Statement:
-    """Return a statement that can be sent as JSON, which has no bytes, and keeps texts as texts.
-
-    Raises OverflowError for numbers that rqlite would silently turn into floating point.
-    """
-    parameters = list(values)
-    decoders: dict[int, str] = {}
-    for at, value in enumerate(parameters):
-        if isinstance(value, bytes):
-            parameters[at], decoders[at + 1] = value.hex(), "unhex({})"
-        elif isinstance(value, str) and _LIKE_BLOB.fullmatch(value):
-            parameters[at], decoders[at + 1] = value.encode().hex(), "CAST(unhex({}) AS TEXT)"
-    if decoders:
-        places = iter(range(1, len(parameters) + 1))
-
-        def decoded(found: re.Match[str]) -> str:
-            return decoders.get(int(found[1] or next(places)), "{}").format(found[0])
-
-        sql = _PLACEHOLDER.sub(decoded, sql)
-    if any(type(value) is int and not -(2**63) <= value < 2**63 for value in parameters):
-        raise OverflowError
-    return [sql, *parameters]
-
-
 class Client:
     """Connections to a cluster. ``patience_s`` is how long to retry before a call fails."""
 
@@ -140,14 +100,14 @@ class Client:
         self.clock = clock
         self._entropy = entropy
         self._nodes = address.nodes
-        self._node = 0
-        # Positions in `_nodes`: those that failed the last check of the leader, and the one that
-        # has answered such a check since.
+        self._current = 0
+        # The nodes that didn't answer the last check of the leader, and the node that has answered
+        # such a check since.
         self._silent: set[int] = set()
         self._answering: int | None = None
         self._patience_s = patience_s
-        self._is_down = False
-        self._seen_changes = 0
+        self._is_down = False  # whether the last request ran out of tries
+        self._seen_changes = 0  # the highest change counter that a weak read has returned
         self._leader = ""
         self._ask_leader_at_s = 0.0
         self._hint = hint or QUORUM
@@ -187,16 +147,7 @@ class Client:
         try:
             if level == "strong":
                 return await self._send(f"{_QUERY}strong", statements, stores=False)
-            seen = self._seen_changes
-            weak_results = await self._send(f"{_QUERY}weak", [CHANGES, *statements], stores=False)
-            changes = weak_results[0].values[0][0] if weak_results[0].values else -1
-            if changes >= seen and not any(result.error for result in weak_results):
-                self._seen_changes = max(self._seen_changes, changes)
-                return weak_results[1:]
-            # A leader that has just started still replays its log: jobs would seem deleted.
-            results = await self.query(statements, level="strong")
-            self._seen_changes = 0  # after a restore, the counter really is smaller
-            return results
+            return await self._weak_query(statements)
         except StoreUnavailable:
             if level != "none":
                 raise
@@ -204,6 +155,21 @@ class Client:
             if any(result.error for result in results):
                 raise  # it started after the others were lost, and has no tables yet
             return results
+
+    async def _weak_query(self, statements: Sequence[Statement]) -> list[Result]:
+        """Read at the level ``weak``; repeat with ``strong`` if the result is visibly outdated."""
+        seen_changes = self._seen_changes
+        replies = await self._send(f"{_QUERY}weak", [CHANGES, *statements], stores=False)
+        counter, *results = replies
+        if counter.values and not any(reply.error for reply in replies):
+            [[changes]] = counter.values
+            if changes >= seen_changes:
+                self._seen_changes = max(self._seen_changes, changes)
+                return results
+        # A leader that has just started still replays its log: jobs would seem deleted.
+        results = await self.query(statements, level="strong")
+        self._seen_changes = 0  # after a restore, the counter really is smaller
+        return results
 
     async def is_caught_up(self) -> bool:
         """Return whether a node has all changes from before this call."""
@@ -221,7 +187,7 @@ class Client:
         if self.clock.monotonic() < self._ask_leader_at_s:
             return self._leader
         self._ask_leader_at_s = self.clock.monotonic() + SLOW_S
-        node = self._node
+        node = self._current
         try:
             async with self._call("GET", "/status?key=store.leader", timeout=_SHORT) as reply:
                 body = await reply.read()
@@ -231,7 +197,7 @@ class Client:
             if error.__cause__ is not None:
                 self._silent.add(node)
                 self._answering = None
-                self._leave(node)
+                self._switch_from(node)
                 return self._leader
         else:
             with contextlib.suppress(msgspec.DecodeError):
@@ -240,21 +206,19 @@ class Client:
         self._answering = node
         return self._leader
 
-    def _leave(self, node: int) -> None:
+    def _switch_from(self, node: int) -> None:
         """Continue with the next node, unless another call has already left this one."""
-        if self._node == node:
-            self._node = (node + 1) % len(self._nodes)
+        if self._current == node:
+            self._current = (node + 1) % len(self._nodes)
 
     async def replication(self) -> Replication:
         """Return the members that vote; each has a second to answer. Raises StoreUnavailable."""
         async with self._call("GET", "/nodes?timeout=1s") as reply:
             members = msgspec.json.decode(await reply.read(), type=dict[str, _Member])
+        leader = next((name for name, member in members.items() if member.leader), "")
+        unreachable = sorted(name for name, member in members.items() if not member.reachable)
         return Replication(
-            leader=next((name for name, member in members.items() if member.leader), ""),
-            members=tuple(sorted(members)),
-            unreachable=tuple(
-                sorted(name for name, member in members.items() if not member.reachable)
-            ),
+            leader=leader, members=tuple(sorted(members)), unreachable=tuple(unreachable)
         )
 
     async def transact(
@@ -306,7 +270,7 @@ class Client:
         self, method: str, path: str, **options: Any
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send one HTTP request to the current node, without retries. Raises StoreUnavailable."""
-        url = self._nodes[self._node] + path
+        url = self._nodes[self._current] + path
         try:
             async with self._session.request(method, url, **options) as reply:
                 if reply.status != 200:
@@ -322,6 +286,7 @@ class Client:
     ) -> list[Result]:
         """Send statements to one node after another until there is a clear reply.
 
+        ``stores``: whether the statements can change anything.
         If the previous call got no clear reply, this call tries each node only once.
         """
         with translated(self.where):
@@ -333,19 +298,23 @@ class Client:
         tried = 0
         while True:
             tried += 1
-            node = self._node
+            node = self._current
             try:
                 results = await self._post_to_leader(node, path, body)
-                self._is_down = self._is_down and path.endswith("none")
-                return results
+            except _NotRunning as error:
+                problem = str(error)
+                until_s = min(until_s, begun_s + START_S)
             except _NotExecuted as error:
                 problem = str(error)
-                if isinstance(error, _NotRunning):
-                    until_s = min(until_s, begun_s + START_S)
             except _UnknownOutcome as error:
                 problem = str(error)
                 may_be_done = stores
-            self._leave(node)
+            else:
+                # A single node can answer at the level `none` while the cluster is down.
+                if path != f"{_QUERY}none":
+                    self._is_down = False
+                return results
+            self._switch_from(node)
             if self.clock.monotonic() >= until_s and tried >= len(self._nodes):
                 break
             await self.clock.sleep(pause_s)
@@ -370,21 +339,24 @@ class Client:
         try:
             while True:
                 await asyncio.wait([answer], timeout=SLOW_S)
-                current = leader if answer.done() else await self.leader()
                 if answer.done():
                     return answer.result()
-                if leader and current != leader:
+                latest_leader = await self.leader()
+                if answer.done():  # it arrived during that check
+                    return answer.result()
+                if leader and latest_leader != leader:
                     raise _UnknownOutcome("the leader has changed")
                 # On a busy machine all nodes are slow, and sending again would only add work.
-                has_replacement = self._node != node and self._answering == self._node
+                has_replacement = self._current != node and self._answering == self._current
                 if node in self._silent and has_replacement:
                     problem = f"{self._nodes[node]} doesn't answer"
                     raise _UnknownOutcome(problem)
-                leader = current
+                leader = latest_leader
         finally:
             answer.cancel()
 
     async def _post(self, url: str, body: bytes) -> list[Result]:
+        """Send a request once. Raises _NotExecuted, _UnknownOutcome, ConfigError (login)."""
         try:
             async with self._session.post(url, data=body) as reply:
                 text = await reply.read()
@@ -403,8 +375,9 @@ class Client:
         if status != 200:
             raise _UnknownOutcome(f"HTTP {status} {text.decode(errors='replace')[:200]}")
         answer = msgspec.json.decode(text, type=_Answer)
-        last = answer.results[-1].error if answer.results else ""
-        problem = answer.error or (last if last.startswith(_NO_LEADER + _DISK) else "")
-        if problem:
-            raise _UnknownOutcome(problem)
+        if answer.error:
+            raise _UnknownOutcome(answer.error)
+        last_error = answer.results[-1].error if answer.results else ""
+        if last_error.startswith(_NO_LEADER + _DISK):
+            raise _UnknownOutcome(last_error)
         return answer.results

@@ -7,38 +7,52 @@ import contextlib
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import NamedTuple
 
 import apsw
 
 from everbell.domain.errors import DatabaseMissing
 from everbell.domain.job import US
 from everbell.stores import rows
-from everbell.stores.rqlite.client import Client, Result
+from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.schema import OWN, OWN_TABLES
+from everbell.stores.rqlite.statements import Result
 from everbell.stores.sqlite.backup import LAST_IDS, Marks, continue_ids
 from everbell.stores.sqlite.connection import connect, open_read_only_file
 from everbell.stores.sqlite.errors import translated
 
-_NUMBERS = (
-    "SELECT (SELECT token FROM fence),"
-    " (SELECT coalesce(max(version), 0) FROM jobs), (SELECT epoch FROM assignment),"
-    " (SELECT number FROM changes)"
-)
+_COUNTERS = """
+    SELECT
+        (SELECT token FROM fence),
+        (SELECT coalesce(max(version), 0) FROM jobs),
+        (SELECT epoch FROM assignment),
+        (SELECT number FROM changes)
+"""
 LAST_BATCH = "SELECT coalesce(max(number), 0) FROM batches"
 """Increases with every change except heartbeats."""
 TOKENS = 1_000_000
 """This many fencing tokens may be used while the database is replaced."""
 UPLOAD_US = 15 * US
 """Added to the leases of running nodes, because heartbeats during the upload are lost."""
-_LONGER_LEASES = (
-    "UPDATE nodes SET lease_until_us = lease_until_us + ? WHERE state NOT IN ('dead', 'left')"
-)
-_NEW_VERSIONS = (
-    "INSERT INTO job_versions (job_id, version, since_us, enabled, definition)"
-    " SELECT job_id, v.version + ?1, since_us, v.enabled, definition FROM job_versions v"
-    " JOIN jobs ON id = job_id AND jobs.version = v.version WHERE ?1 > 0"
-)
+_LONGER_LEASES = """
+    UPDATE nodes SET lease_until_us = lease_until_us + ? WHERE state NOT IN ('dead', 'left')
+"""
+# Copies the current version of each job to a number that is higher by `:step`.
+_NEW_VERSIONS = """
+    INSERT INTO job_versions (job_id, version, since_us, enabled, definition)
+    SELECT job_id, v.version + :step, since_us, v.enabled, definition
+    FROM job_versions v JOIN jobs ON id = job_id AND jobs.version = v.version
+    WHERE :step > 0
+"""
+
+
+class _Counters(NamedTuple):
+    """The highest numbers that the nodes of a cluster may have seen."""
+
+    token: int = 0
+    job_version: int = 0
+    epoch: int = 0
+    changes: int = 0
 
 
 async def download(client: Client, target: Path) -> int:
@@ -89,8 +103,8 @@ async def last_marks(client: Client) -> Marks | None:
     """
     if await is_empty(client):
         return None
-    token, *_ = await _numbers(client)
-    return Marks(token=token + TOKENS, last_ids=await _last_ids(client))
+    counters = await _counters(client)
+    return Marks(token=counters.token + TOKENS, last_ids=await _last_ids(client))
 
 
 async def _last_ids(client: Client) -> dict[str, int]:
@@ -98,11 +112,11 @@ async def _last_ids(client: Client) -> dict[str, int]:
     return {str(table): int(last_id) for table, last_id in sequences.rows()}
 
 
-async def _numbers(client: Client) -> list[int]:
+async def _counters(client: Client) -> _Counters:
     if await is_empty(client):
-        return [0] * 4  # one for each column of _NUMBERS
-    [result] = await client.query([[_NUMBERS]], level="strong")
-    return [int(number) for number in result.rows()[0]]
+        return _Counters()
+    [result] = await client.query([[_COUNTERS]], level="strong")
+    return _Counters(*map(int, result.rows()[0]))
 
 
 async def upload(client: Client, source: Path) -> None:
@@ -119,23 +133,20 @@ async def upload(client: Client, source: Path) -> None:
         last_ids = await _last_ids(client)
         with editing(source) as db:
             continue_ids(db, last_ids)
-    await client.upload(_prepare_upload(source, await _numbers(client), nodes))
+    await client.upload(_prepare_upload(source, await _counters(client), nodes))
 
 
-def _prepare_upload(source: Path, numbers: list[int], nodes: Result) -> bytes:
-    _, version, epoch, changes = numbers
+def _prepare_upload(source: Path, counters: _Counters, nodes: Result) -> bytes:
     marks = rows.question_marks(len(nodes.columns))
     keep_node = f"REPLACE INTO nodes ({', '.join(nodes.columns)}) VALUES ({marks})"
-    values: list[tuple[str, tuple[Any, ...]]] = [
-        (_NEW_VERSIONS, (version,)),
-        ("UPDATE jobs SET version = version + ?", (version,)),
-        ("UPDATE assignment SET epoch = ?, nodes = '[]', owners = '[]'", (epoch + 1,)),
-        (OWN, ()),
-        ("UPDATE changes SET number = ?", (changes + 1,)),
-        *((keep_node, row) for row in nodes.rows()),
-        (_LONGER_LEASES, (UPLOAD_US,)),
-    ]
     with editing(source) as db:
-        for sql, parameters in values:
-            db.execute(sql, parameters)
+        db.execute(_NEW_VERSIONS, {"step": counters.job_version})
+        db.execute("UPDATE jobs SET version = version + ?", (counters.job_version,))
+        new_epoch = counters.epoch + 1
+        db.execute("UPDATE assignment SET epoch = ?, nodes = '[]', owners = '[]'", (new_epoch,))
+        db.execute(OWN)
+        db.execute("UPDATE changes SET number = ?", (counters.changes + 1,))
+        for row in nodes.rows():
+            db.execute(keep_node, row)
+        db.execute(_LONGER_LEASES, (UPLOAD_US,))
     return source.read_bytes()

@@ -28,9 +28,10 @@ from everbell.domain.database.migration import (
 from everbell.domain.errors import ConflictError, DatabaseMissing, NotFoundError, StoreUnavailable
 from everbell.ports.migration import Copied, Progress, Snapshot, Source, TargetState
 from everbell.stores.rqlite import copies
-from everbell.stores.rqlite.client import Client, Statement, statement
+from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import GUARD, Replay
 from everbell.stores.rqlite.schema import OWN, prepare
+from everbell.stores.rqlite.statements import Statement, statement
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.backup import examine
 from everbell.stores.sqlite.connection import migrations
@@ -160,9 +161,9 @@ class RqliteMigrationTarget(_Side):
             emptied.save(small)
         path.unlink()
         state = await self.state(self._client.clock.now_us())
-        there = state.move
-        is_ours = there is not None and (there.id, there.state) == (move.id, "copied")
-        if not is_ours and (state.rows or state.nodes or there):
+        old_mark = state.move
+        is_ours = old_mark is not None and (old_mark.id, old_mark.state) == (move.id, "copied")
+        if not is_ours and (state.rows or state.nodes or old_mark):
             raise self._changed()
         await self._client.upload(small.read_bytes())
         for shape in snapshot.shapes():

@@ -21,7 +21,8 @@ from typing import Any, Literal, TypeVar, cast
 import apsw
 
 from everbell.domain.errors import StoreConflict, StoreUnavailable, UserError
-from everbell.stores.rqlite.client import Client, Result, Statement, statement
+from everbell.stores.rqlite.client import Client
+from everbell.stores.rqlite.statements import Result, Statement, statement
 from everbell.stores.sqlite.audit import CHANGES
 from everbell.stores.sqlite.errors import translated
 
@@ -29,6 +30,8 @@ T = TypeVar("T")
 
 TRIES = 100
 """How many times an operation is repeated because others changed what it had read."""
+PAUSE_MAX_S = 0.02
+"""The pause before each of these tries grows by a millisecond, up to this."""
 GUARD = "INSERT INTO guard SELECT 0 WHERE "
 """Fails the transaction if the condition after it is true; see ``schema``."""
 UNDO: Statement = [GUARD + "1"]
@@ -112,7 +115,8 @@ class Recording:
         """
         parts: list[tuple[Statement, _Step | None]] = []
         for step in self.steps:
-            parts += [(step.statement, step)] if step.is_write or step is last else []
+            if step.is_write or step is last:
+                parts.append((step.statement, step))
             parts += [(guard, None) for guard in step.guards]
         return parts
 
@@ -182,16 +186,18 @@ def _guards_of_rows(step: _Step, result: Result) -> list[Statement]:
         if rows and step.sql.lstrip().startswith("INSERT") and result.columns[0] == "id":
             condition += f" OR last_insert_rowid() <> {rows[0][0]}"
         return [[GUARD + condition]]
+    # The guard runs the query again, turns all its rows into one text, and compares that text.
     names = [f"c{place}" for place in range(len(result.columns))]
     text = " || ',' || ".join(f"quote({name})" for name in names)
     sql, *values = step.statement
     places = [int(place) for place in re.findall(r"\?(\d+)", sql)]
     seen = ";".join(",".join(map(_quoted, row)) for row in result.rows())
     condition = (
-        f"(WITH found ({', '.join(names)}) AS ({sql})"
-        f" SELECT coalesce(group_concat({text}, ';'), '') FROM found) <> ?"
+        f"(WITH current_rows ({', '.join(names)}) AS ({sql})"
+        f" SELECT coalesce(group_concat({text}, ';'), '') FROM current_rows) <> ?"
     )
-    condition += str(max(places) + 1) if places else ""
+    if places:  # the query numbers its parameters, so the last `?` gets the next number
+        condition += str(max(places) + 1)
     return [statement(GUARD + condition, [*values, seen])]
 
 
@@ -245,7 +251,7 @@ class Replay:
         recording = Recording()
         with translated(self._client.where):
             for tried in range(TRIES):
-                await self._client.clock.sleep(min(tried, 20) / 1000)
+                await self._client.clock.sleep(min(tried / 1000, PAUSE_MAX_S))
                 answer = await self._replay(operation, recording, level)
                 if self._counts and level != "strong" and not recording.has_writes():
                     # No guard would notice that old data made the change seem unnecessary.
@@ -297,5 +303,7 @@ class Replay:
         error = results[-1].error
         if not error or SENT_BEFORE in error:
             return True
-        recording.fail(parts[len(results) - 2][1], error)
+        # The results end with the statement that failed, and begin with that of NEW_BATCH.
+        _, failed_step = parts[len(results) - 2]
+        recording.fail(failed_step, error)
         return False

@@ -17,8 +17,9 @@ from everbell.domain.database.upgrade import (
     unannounced,
 )
 from everbell.domain.errors import ConfigError, DatabaseMissing, StoreCorrupt
-from everbell.stores.rqlite.client import Client, Statement
+from everbell.stores.rqlite.client import Client
 from everbell.stores.rqlite.replay import GUARD
+from everbell.stores.rqlite.statements import Statement
 from everbell.stores.sqlite import moved
 from everbell.stores.sqlite.connection import APPLICATION_ID, LIVE_NODES, migrations
 
@@ -35,13 +36,14 @@ CREATE TABLE IF NOT EXISTS batches
 CREATE TRIGGER IF NOT EXISTS forget_batches AFTER INSERT ON batches
     BEGIN DELETE FROM batches WHERE number <= new.number - {BATCHES_KEPT}; END;
 """
-_STATE = (
-    "SELECT (SELECT user_version FROM pragma_user_version),"
-    " (SELECT application_id FROM pragma_application_id),"
-    " (SELECT foreign_keys FROM pragma_foreign_keys),"
-    " (SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite_%'"
-    f" AND name NOT IN {OWN_TABLES})"
-)
+_STATE = f"""
+    SELECT
+        (SELECT user_version FROM pragma_user_version),
+        (SELECT application_id FROM pragma_application_id),
+        (SELECT foreign_keys FROM pragma_foreign_keys),
+        (SELECT count(*) FROM sqlite_schema
+            WHERE type = 'table' AND name NOT LIKE 'sqlite_%' AND name NOT IN {OWN_TABLES})
+"""
 
 
 async def prepare(client: Client, *, create: bool, upgrade: Announce | None = unannounced) -> None:
@@ -92,6 +94,7 @@ def _migration_guard(number: int) -> str:
 async def _execute(client: Client, statements: list[Statement]) -> None:
     results = await client.execute(statements)
     error = results[-1].error
-    if error and not (len(results) == 1 and "guard" in error):
+    is_applied_already = len(results) == 1 and "guard" in error  # see `_migration_guard`
+    if error and not is_applied_already:
         message = f"a migration failed in rqlite ({client.where}): {error}"
         raise StoreCorrupt(message, hint="restore a backup, or use the previous version")

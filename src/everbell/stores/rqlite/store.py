@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
 
 import apsw
 
@@ -26,12 +25,14 @@ from everbell.ports.store import (
     RunFilter,
 )
 from everbell.stores.cluster import dead_node_name, prune_nodes
-from everbell.stores.rqlite import batches
+from everbell.stores.rqlite import heartbeats, queued
+from everbell.stores.rqlite import ledger as batched_ledger
 from everbell.stores.rqlite.batches import Changed
 from everbell.stores.rqlite.client import CHANGES, Client
+from everbell.stores.rqlite.decisions import decide
 from everbell.stores.rqlite.replay import TRIES, Replay
 from everbell.stores.rqlite.schema import prepare
-from everbell.stores.sqlite import cluster, history, ledger, output, queue
+from everbell.stores.sqlite import active_runs, cluster, history, ledger, output, queue
 from everbell.stores.sqlite.errors import translated
 from everbell.stores.sqlite.shared import run_shared
 from everbell.stores.sqlite.sql_store import SqlStore
@@ -41,7 +42,7 @@ class RqliteStore(SqlStore):
     """Implements ``everbell.ports.store.Store``.
 
     Any number of processes on any machines may use a cluster, through any of its nodes. Frequent
-    operations are one request each; the others run as on SQLite (``replay``).
+    operations are one request each (``batches``); the others run as on SQLite (``replay``).
 
     Ordinary writes increase ``change_counter``, which wakes the nodes. Writes through
     ``_uncounted`` don't. Reads through ``_strong`` never miss a change (``Client.query``).
@@ -56,7 +57,7 @@ class RqliteStore(SqlStore):
         self._has_members = has_members
         self._uncounted = Replay(client)
         self._strong = Replay(client, level="strong")
-        self._queue_parts: dict[int, queue.Position] = {}
+        self._queue_positions: dict[int, queue.Position] = {}
 
     @classmethod
     async def open(
@@ -96,7 +97,7 @@ class RqliteStore(SqlStore):
     async def decide(self, node: str, decisions: Sequence[Decision], now_us: int) -> list[Decided]:
         """See RunStore."""
         with translated(self._client.where):
-            return await batches.decide(self._client, node, decisions, now_us)
+            return await decide(self._client, node, decisions, now_us)
 
     async def take_queued(
         self,
@@ -110,18 +111,19 @@ class RqliteStore(SqlStore):
     ) -> list[Run]:
         """See RunStore."""
 
-        def choose(sql: apsw.Cursor) -> tuple[list[tuple[int, int, str]], dict[int, Any]]:
-            parts = dict(self._queue_parts)
-            return queue.RunSelector(sql, now_us, room, parts, labels).startable(limit, keys), parts
+        def choose(sql: apsw.Cursor) -> tuple[list[queue.Key], dict[int, queue.Position]]:
+            positions = dict(self._queue_positions)  # a copy, because `choose` is replayed
+            selector = queue.RunSelector(sql, now_us, room, positions, labels)
+            return selector.startable(limit, keys), positions
 
         for _ in range(TRIES):
-            chosen, parts = await self._reader.call(choose)
+            chosen, positions = await self._reader.call(choose)
             try:
                 with translated(self._client.where):
-                    runs = await batches.take_queued(self._client, node, now_us, chosen, labels)
+                    runs = await queued.take_queued(self._client, node, now_us, chosen, labels)
             except Changed:
                 continue  # other nodes were faster
-            self._queue_parts = parts
+            self._queue_positions = positions
             return runs
         message = f"other nodes kept claiming the same runs ({self._client.where})"
         raise StoreUnavailable(message, hint="try again")
@@ -135,17 +137,20 @@ class RqliteStore(SqlStore):
     ) -> list[Marked]:
         """See RunStore."""
         with translated(self._client.where):
-            return await batches.mark_running(self._client, runs, begins=begins)
+            return await batched_ledger.mark_running(self._client, runs, begins=begins)
 
     async def finish(self, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
         """See RunStore."""
         answers: list[Finished] = []
-        for batch in batches.independent(finishes):
+        for batch in batched_ledger.independent(finishes):
             with translated(self._client.where):
-                stored = await batches.finish(self._client, batch, now_us)
+                stored = await batched_ledger.finish(self._client, batch, now_us)
             for end, answer in zip(batch, stored, strict=True):
-                # SQLite's operation handles runs that were cancelled, deleted or ended before.
-                answers += [answer] if answer else await self._finish_one(end, now_us)
+                if answer is None:
+                    # SQLite's operation handles runs that were cancelled, deleted or ended before.
+                    answers += await self._finish_one(end, now_us)
+                else:
+                    answers.append(answer)
         return answers
 
     async def _finish_one(self, end: Finish, now_us: int) -> list[Finished]:
@@ -156,11 +161,11 @@ class RqliteStore(SqlStore):
 
     async def still_claimed(self, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
         """See RunStore."""
-        return await self._strong.call(lambda sql: ledger.still_claimed(sql, claims))
+        return await self._strong.call(lambda sql: active_runs.still_claimed(sql, claims))
 
     async def orphans(self, now_us: int, limit: int) -> list[Run]:
         """See RunStore."""
-        return await self._strong.call(lambda sql: ledger.orphans(sql, now_us, limit))
+        return await self._strong.call(lambda sql: active_runs.orphans(sql, now_us, limit))
 
     async def list_runs(
         self, where: RunFilter, limit: int, before: RunKey | None = None
@@ -178,7 +183,7 @@ class RqliteStore(SqlStore):
     async def heartbeat(self, node: Node) -> HeartbeatReply:
         """See ClusterStore."""
         with translated(self._client.where):
-            return await batches.heartbeat(self._client, node)
+            return await heartbeats.heartbeat(self._client, node)
 
     async def replication(self) -> Replication | None:
         """See ClusterStore."""
@@ -201,7 +206,8 @@ class RqliteStore(SqlStore):
             name = await self._strong.call(
                 lambda sql: run_shared(sql, dead_node_name, node_id, now_us)
             )
-            if [node.id for node in await self.list_nodes() if node.name == name] == [node_id]:
+            ids_with_name = [node.id for node in await self.list_nodes() if node.name == name]
+            if ids_with_name == [node_id]:
                 await self._client.remove_member(name)
         await super().remove_node(node_id, now_us)
 
@@ -221,4 +227,5 @@ class RqliteStore(SqlStore):
     async def change_counter(self) -> int:
         """See ClusterStore."""
         [result] = await self._client.query([CHANGES])
-        return int(result.rows()[0][0])
+        [(counter,)] = result.rows()
+        return int(counter)

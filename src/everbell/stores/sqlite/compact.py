@@ -16,15 +16,17 @@ from everbell.stores.sqlite.errors import translated
 
 BATCH = 5000
 SAMPLE = 200
-_JOBS = (
-    "SELECT id, d.definition, v.definition FROM jobs JOIN definitions d ON d.job_id = id"
-    " JOIN job_versions v ON v.job_id = id AND v.version = jobs.version"
-    " WHERE id > ? ORDER BY id LIMIT ?"
-)
-_CURRENT_VERSION = (
-    "UPDATE job_versions SET definition = ?2"
-    " WHERE job_id = ?1 AND version = (SELECT version FROM jobs WHERE id = ?1)"
-)
+_JOBS = """
+    SELECT id, d.definition, v.definition FROM jobs
+    JOIN definitions d ON d.job_id = id
+    JOIN job_versions v ON v.job_id = id AND v.version = jobs.version
+    WHERE id > ? ORDER BY id LIMIT ?
+"""
+_SET_DEFINITION = "UPDATE definitions SET definition = :definition WHERE job_id = :job"
+_SET_CURRENT_VERSION = """
+    UPDATE job_versions SET definition = :definition
+    WHERE job_id = :job AND version = (SELECT version FROM jobs WHERE id = :job)
+"""
 
 
 def _jobs_after(db: apsw.Connection, job_id: int, limit: int) -> list[Any]:
@@ -61,13 +63,20 @@ def compact(path: Path, report: Callable[[int], None]) -> None:
         except apsw.BusyError:
             message = f"{path} is in use: a node runs, or another program has it open"
             raise ConflictError(message, hint="stop every node with `everbell stop`") from None
-        done = last_id = 0
+        done = 0
+        last_id = 0
         while job_rows := _jobs_after(db, last_id, BATCH):
-            shorter = [(job_id, short) for job_id, text, _ in job_rows if (short := _short(text))]
             with db:
-                db.executemany("UPDATE definitions SET definition = ?2 WHERE job_id = ?1", shorter)
-                db.executemany(_CURRENT_VERSION, [(job_id, CURRENT) for job_id, _ in shorter])
-            done = done + len(job_rows)
-            last_id = job_rows[-1][0]
+                for job_id, text, _ in job_rows:
+                    _shorten(db, job_id, text)
+                    last_id = job_id
+            done += len(job_rows)
             report(done)
         db.execute("VACUUM")
+
+
+def _shorten(db: apsw.Connection, job_id: int, text: str) -> None:
+    short = _short(text)
+    if short:
+        db.execute(_SET_DEFINITION, {"job": job_id, "definition": short})
+        db.execute(_SET_CURRENT_VERSION, {"job": job_id, "definition": CURRENT})

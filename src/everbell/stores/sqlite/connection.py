@@ -240,11 +240,11 @@ def _prepare(
 
 def _use_log(db: apsw.Connection, busy_timeout_s: float) -> None:
     """Enable the write-ahead log. SQLite doesn't wait for other processes that do the same."""
-    for left in range(int(busy_timeout_s / LOG_PAUSE_S), -1, -1):
+    for tries_left in range(int(busy_timeout_s / LOG_PAUSE_S), -1, -1):
         try:
             db.execute("PRAGMA journal_mode = WAL").fetchall()
         except apsw.BusyError:
-            if not left:
+            if not tries_left:
                 raise
             apsw.sleep(int(LOG_PAUSE_S * 1000))
         else:
@@ -289,8 +289,13 @@ def migrate(db: apsw.Connection, upto: int | None = None) -> None:
     Several processes may do this at once, so the version is read again within the transaction.
     """
     version = db.pragma("user_version")
-    missing = [(n, sql) for n, sql in migrations() if n > version and (upto is None or n <= upto)]
-    for steps in [[step] for step in missing] if version else [missing]:
+    missing = [
+        (number, sql)
+        for number, sql in migrations()
+        if number > version and (upto is None or number <= upto)
+    ]
+    transactions = [[step] for step in missing] if version else [missing]
+    for steps in transactions:
         db.execute("BEGIN IMMEDIATE")
         try:
             for number, sql in steps:

@@ -11,7 +11,7 @@ from everbell.domain.runs.lanes import Lane
 from everbell.stores import rows
 
 # For a JSON list of (job id, line, lane hash): those items that differ from what is stored.
-_WRONG = """
+_CHANGED = """
     SELECT id, value ->> 1, value ->> 2
     FROM (SELECT value FROM json_each(?)) CROSS JOIN jobs ON id = value ->> 0
     WHERE line <> value ->> 1 OR lane_hash <> value ->> 2
@@ -26,11 +26,11 @@ _SET_WAITED_FOR = f"""
 def set_lanes(sql: apsw.Cursor, lanes: Mapping[int, Lane]) -> None:
     """See WaitingStore.set_lanes."""
     wanted = rows.json_list((job_id, lane.line, lane.lane_hash) for job_id, lane in lanes.items())
-    for values in sql.execute(_WRONG, (wanted,)).fetchall():
-        sql.execute("UPDATE jobs SET line = ?2, lane_hash = ?3 WHERE id = ?1", values)
+    for job_id, line, lane_hash in sql.execute(_CHANGED, (wanted,)).fetchall():
+        values = (line, lane_hash, job_id)
+        sql.execute("UPDATE jobs SET line = ?, lane_hash = ? WHERE id = ?", values)
         sql.execute(
-            "UPDATE runs SET line = ?2, lane_hash = ?3 WHERE job_id = ?1 AND state = 'queued'",
-            values,
+            "UPDATE runs SET line = ?, lane_hash = ? WHERE job_id = ? AND state = 'queued'", values
         )
 
 

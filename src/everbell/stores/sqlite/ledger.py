@@ -1,7 +1,10 @@
-"""Changes runs after their claim: start, end, cancel, recover.
+"""Stores the starts and ends of attempts; ``active_runs`` has cancelling and recovery.
 
 A run's *fence* is its key, its attempt and the token of its claim. Each write names the fence that
 the node knows, so a write for an attempt that was taken over matches no row, and is *stale*.
+
+An end is *plain* if its attempt has started and wasn't cancelled. That is the common case, and
+nothing has to be read back from its row.
 """
 
 from __future__ import annotations
@@ -13,37 +16,57 @@ import apsw
 from msgspec.structs import replace
 
 from everbell.domain.run import FINAL, Run, RunKey
-from everbell.domain.runs.run_rules import after_end, cancel_reason, may_cancel
-from everbell.ports.store import Finish, Finished, Marked, Verdict
+from everbell.domain.runs.run_rules import after_end
+from everbell.ports.store import Finish, Finished, Marked
 from everbell.stores import conditions, rows
-from everbell.stores.history import get_run
 from everbell.stores.rows import ended, key_of
-from everbell.stores.sqlite import marks
 from everbell.stores.sqlite.claims import Tokens, follow
 from everbell.stores.sqlite.failures import list_failures
-from everbell.stores.sqlite.shared import run_shared
 
-_KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
-_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
-_FENCE = f"{_KEY} AND attempt = ? AND token = ?"
-# A claim that was returned to the queue but ran anyway keeps its token, so it counts too.
-_END = (
-    "UPDATE runs SET state = ?, started_us = coalesce(?, started_us), finished_us = ?, code = ?,"
-    " error = ?, reason = CASE ? WHEN '' THEN reason ELSE ? END, output_bytes = ?, truncated = ?,"
-    " cpu_ms = ?, memory_bytes = ?, node = ?, claimed_us = ?"
-    f" WHERE {_FENCE} AND token > 0 AND state IN {rows.UNFINISHED_STATES}"
-)
-# The common case: started and not cancelled, so nothing has to be read back.
-_END_IF = (
-    "UPDATE runs SET state = ?, started_us = ?, finished_us = ?, code = ?, error = ?, reason = ?,"
-    " output_bytes = ?, truncated = ?, cpu_ms = ?, memory_bytes = ?"
-    f" WHERE {_FENCE} AND token > 0 AND {_ACTIVE} AND cancel_requested = 0"
-)
-_REQUEUE = (
-    "UPDATE runs SET state = 'queued', node = '', claimed_us = NULL, started_us = NULL,"
-    " (line, lane_hash) = (SELECT line, lane_hash FROM jobs WHERE id = job_id), reason = ?"
-)
-_MAY_START = f" AND EXISTS (SELECT 1 FROM jobs WHERE id = job_id AND {conditions.TAKEABLE})"
+HAS_KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
+HAS_FENCE = f"{HAS_KEY} AND attempt = ? AND token = ?"
+IS_ACTIVE = f"state IN {rows.ACTIVE_STATES}"
+
+_START = f"UPDATE runs SET state = 'running', started_us = ? WHERE {HAS_FENCE} AND {IS_ACTIVE}"
+_START_IF_JOB_ALLOWS = f"""
+    {_START}
+    AND EXISTS (SELECT 1 FROM jobs WHERE id = job_id AND {conditions.TAKEABLE})
+"""
+_END_PLAIN = f"""
+    UPDATE runs SET
+        state = ?, started_us = ?, finished_us = ?, code = ?, error = ?, reason = ?,
+        output_bytes = ?, truncated = ?, cpu_ms = ?, memory_bytes = ?
+    WHERE {HAS_FENCE} AND token > 0
+    AND {IS_ACTIVE}
+    AND cancel_requested = 0
+"""
+_END = f"""
+    UPDATE runs SET
+        state = ?,
+        started_us = coalesce(?, started_us),
+        finished_us = ?, code = ?, error = ?,
+        reason = coalesce(nullif(?, ''), reason),
+        output_bytes = ?, truncated = ?, cpu_ms = ?, memory_bytes = ?,
+        node = ?, claimed_us = ?
+    WHERE {HAS_FENCE} AND token > 0
+    -- A claim that was returned to the queue but ran anyway keeps its token, so it counts too.
+    AND state IN {rows.UNFINISHED_STATES}
+"""
+_CLAIM_RETRY = f"""
+    UPDATE runs SET
+        state = 'claimed', attempt = attempt + 1, token = ?, due_us = ?, claimed_us = ?,
+        started_us = NULL, finished_us = NULL, code = NULL, error = '',
+        output_bytes = 0, truncated = 0
+    WHERE {HAS_KEY}
+    RETURNING {rows.RUN}
+"""
+_KEEP_ATTEMPT = """
+    REPLACE INTO attempts (
+        slot_us, job_id, trigger_id, attempt, token, node,
+        state, started_us, finished_us, code, error
+    )
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""
 STALE = Finished(outcome="stale")
 
 
@@ -54,22 +77,19 @@ def mark_running(
     *,
     begins: bool = False,
 ) -> list[Marked]:
-    """See RunStore.mark_running."""
+    """See RunStore.mark_running. With ``begins``, the job must still let the run start."""
+    start = _START_IF_JOB_ALLOWS if begins else _START
     answers: list[Marked] = []
     changes = sql.connection.changes
     for run, started_us in runs:
-        sql.execute(
-            f"UPDATE runs SET state = 'running', started_us = ? WHERE {_FENCE} AND {_ACTIVE}"
-            + (_MAY_START if begins else ""),
-            (started_us, *key_of(run), run.attempt, run.token),
-        )
+        sql.execute(start, (started_us, *key_of(run), run.attempt, run.token))
         answers.append("stored" if changes() else "stale")
     return answers
 
 
 def finish(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
     """See RunStore.finish."""
-    return _finish_fast(sql, finishes) or finish_singly(sql, finishes, now_us)
+    return _finish_plain(sql, finishes) or finish_singly(sql, finishes, now_us)
 
 
 def finish_singly(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> list[Finished]:
@@ -79,10 +99,11 @@ def finish_singly(sql: apsw.Cursor, finishes: Sequence[Finish], now_us: int) -> 
     return answers
 
 
-def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished] | None:
-    """End attempts that end their run, with one prepared statement.
+def _finish_plain(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished] | None:
+    """Store plain ends with one prepared statement.
 
-    Return None, and do nothing, if some need the full path; these must be stored one by one.
+    Return None, and store nothing, if an end is not plain, is stale, or leads to a retry or to
+    other runs. The caller must then store the ends one by one.
     """
     if any(end.next_due_us is not None or end.started_us is None or end.then for end in finishes):
         return None
@@ -90,11 +111,10 @@ def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished]
         ended(end, end.started_us, end.reason or end.run.reason, end.error and clean(end.error))
         for end in finishes
     ]
-    count = sql.connection.total_changes
-    before = count()
+    changes_before = sql.connection.total_changes()
     sql.execute("SAVEPOINT plain")
     sql.executemany(
-        _END_IF,
+        _END_PLAIN,
         [
             (
                 run.state,
@@ -116,16 +136,17 @@ def _finish_fast(sql: apsw.Cursor, finishes: Sequence[Finish]) -> list[Finished]
             for run in runs
         ],
     )
-    if count() - before != len(runs):
+    if sql.connection.total_changes() - changes_before != len(runs):
         sql.execute("ROLLBACK TO plain")
         sql.execute("RELEASE plain")
         return None
     sql.execute("RELEASE plain")
-    failing = sql.execute("SELECT 1 FROM jobs WHERE failures > 0 LIMIT 1").get is not None
+    # While no job has failures, a success has no count to reset, and needn't read its job.
+    any_job_fails = sql.execute("SELECT 1 FROM jobs WHERE failures > 0 LIMIT 1").get is not None
     for end in finishes:
-        if end.failures == "count" or (failing and end.failures == "reset"):
-            failing = True
-            _count(sql, end, end.run.key.job_id)
+        if end.failures == "count" or (any_job_fails and end.failures == "reset"):
+            any_job_fails = True
+            _count_failures(sql, end, end.run.key.job_id)
     list_failures(sql, finishes)
     return [Finished(outcome="stored", run=run) for run in runs]
 
@@ -138,13 +159,14 @@ def _finish(sql: apsw.Cursor, end: Finish, now_us: int) -> Finished:
     if run is None:
         return _repeated_finish(sql, end)
     if end.failures != "keep":
-        _count(sql, end, run.key.job_id)
+        _count_failures(sql, end, run.key.job_id)
     if end.then:
         follow(sql, end.then, now_us)
     return Finished(outcome="stored", run=run)
 
 
 def _end(sql: apsw.Cursor, end: Finish) -> Run | None:
+    """Store the end of a run; None = no unfinished run has the fence."""
     run = end.run
     sql.execute(
         _END,
@@ -154,7 +176,6 @@ def _end(sql: apsw.Cursor, end: Finish) -> Run | None:
             end.finished_us,
             end.code,
             clean(end.error),
-            end.reason,
             end.reason,
             end.output_bytes,
             end.truncated,
@@ -170,9 +191,10 @@ def _end(sql: apsw.Cursor, end: Finish) -> Run | None:
     if not sql.connection.changes():
         return None
     row: Any = sql.execute(
-        f"SELECT started_us, reason, cancel_requested FROM runs WHERE {_KEY}", key_of(run)
+        f"SELECT started_us, reason, cancel_requested FROM runs WHERE {HAS_KEY}", key_of(run)
     ).fetchone()
-    return ended(end, row[0], row[1], clean(end.error), cancel_requested=row[2] == 1)
+    started_us, reason, cancel_requested = row
+    return ended(end, started_us, reason, clean(end.error), cancel_requested=cancel_requested == 1)
 
 
 def clean(text: str) -> str:
@@ -183,13 +205,14 @@ def clean(text: str) -> str:
 def _end_without_row(sql: apsw.Cursor, end: Finish) -> Run | None:
     """Record the end of a claim that the database has lost, as in a failover."""
     run = end.run
-    if run.attempt != 1 or run.key.trigger_id or not run.token:
+    is_first_claim_of_slot = run.attempt == 1 and not run.key.trigger_id and run.token != 0
+    if not is_first_claim_of_slot:
         return None
     if get(sql, run.key) is not None:
         return None
     if sql.execute("SELECT 1 FROM jobs WHERE id = ?", (run.key.job_id,)).get is None:
         return None
-    ended = replace(
+    ended_run = replace(
         run,
         state=end.state if end.state in FINAL else "failed",
         started_us=end.started_us if end.started_us is not None else run.started_us,
@@ -202,79 +225,79 @@ def _end_without_row(sql: apsw.Cursor, end: Finish) -> Run | None:
         cpu_ms=end.cpu_ms,
         memory_bytes=end.memory_bytes,
     )
+    values = rows.run_values(ended_run)
     sql.execute(
-        f"INSERT INTO runs ({rows.RUN}) VALUES ({rows.question_marks(27)})", rows.run_values(ended)
+        f"INSERT INTO runs ({rows.RUN}) VALUES ({rows.question_marks(len(values))})", values
     )
-    return ended
+    return ended_run
 
 
 def _retry(sql: apsw.Cursor, end: Finish, now_us: int) -> Run | None:
     """Store the attempt and claim the run again for the same node."""
     run = end.run
     row = sql.execute(
-        f"SELECT {rows.RUN} FROM runs WHERE {_FENCE} AND {_ACTIVE}",
+        f"SELECT {rows.RUN} FROM runs WHERE {HAS_FENCE} AND {IS_ACTIVE}",
         (*key_of(run), run.attempt, run.token),
     ).fetchone()
     if row is None:
         return None
     stored_run = rows.run(row)
     started_us = end.started_us if end.started_us is not None else stored_run.started_us
-    _keep_attempt(
-        sql, stored_run, (end.state, started_us, end.finished_us, end.code, clean(end.error))
+    attempt = replace(
+        stored_run,
+        state=end.state,
+        started_us=started_us,
+        finished_us=end.finished_us,
+        code=end.code,
+        error=clean(end.error),
     )
+    keep_attempt(sql, attempt)
     # Read only here: on rqlite, a claim of any node makes an operation that read it start again.
     tokens = Tokens(sql)
-    row = sql.execute(
-        "UPDATE runs SET state = 'claimed', attempt = attempt + 1, token = ?, due_us = ?,"
-        " claimed_us = ?, started_us = NULL, finished_us = NULL, code = NULL, error = '',"
-        f" output_bytes = 0, truncated = 0 WHERE {_KEY} RETURNING {rows.RUN}",
-        (tokens.next(), end.next_due_us, now_us, *key_of(run)),
-    ).fetchone()
+    values = (tokens.next(), end.next_due_us, now_us, *key_of(run))
+    row = sql.execute(_CLAIM_RETRY, values).fetchone()
     tokens.store()
     return rows.run(row)
 
 
-def _keep_attempt(sql: apsw.Cursor, run: Run, end: tuple[Any, ...]) -> None:
-    sql.execute(
-        f"REPLACE INTO attempts (slot_us, job_id, trigger_id, attempt, token, node, state,"
-        f" started_us, finished_us, code, error) VALUES ({rows.question_marks(11)})",
-        (*key_of(run), run.attempt, run.token, run.node, *end),
-    )
+def keep_attempt(sql: apsw.Cursor, run: Run) -> None:
+    """Store an attempt that has ended, because the next attempt reuses the row of the run."""
+    result = (run.state, run.started_us, run.finished_us, run.code, run.error)
+    sql.execute(_KEEP_ATTEMPT, (*key_of(run), run.attempt, run.token, run.node, *result))
 
 
 def _repeated_finish(sql: apsw.Cursor, end: Finish) -> Finished:
     """Answer a finish that changed nothing: it was repeated (its reply was lost) or superseded."""
     run = end.run
-    now = get(sql, run.key)
-    if now is None:
+    current = get(sql, run.key)
+    if current is None:
         return STALE
     if end.next_due_us is None:
-        same = (now.attempt, now.token, now.state, now.finished_us) == (
-            run.attempt,
-            run.token,
-            end.state,
-            end.finished_us,
-        )
+        expected_attempt = run.attempt
+        stored: Any = (current.token, current.state, current.finished_us)
     else:
-        row = sql.execute(
-            f"SELECT token, state, finished_us FROM attempts WHERE {_KEY} AND attempt = ?",
+        expected_attempt = run.attempt + 1
+        stored = sql.execute(
+            f"SELECT token, state, finished_us FROM attempts WHERE {HAS_KEY} AND attempt = ?",
             (*key_of(run), run.attempt),
         ).fetchone()
-        same = row == (run.token, end.state, end.finished_us) and now.attempt == run.attempt + 1
-    return Finished(outcome="stored", run=now) if same else STALE
+    if current.attempt == expected_attempt and stored == (run.token, end.state, end.finished_us):
+        return Finished(outcome="stored", run=current)
+    return STALE
 
 
-def _count(sql: apsw.Cursor, end: Finish, job_id: int) -> None:
+def _count_failures(sql: apsw.Cursor, end: Finish, job_id: int) -> None:
     """Count a failure of the job or reset the count; park the job after too many failures."""
     job_row: Any = sql.execute(
         "SELECT failures, parked FROM jobs WHERE id = ?", (job_id,)
     ).fetchone()
     if job_row is None:
         return
-    failures, parked = after_end(job_row[0], job_row[1], end.failures, end.park_after)
-    if failures != job_row[0]:
+    old_failures, old_parked = job_row
+    failures, parked = after_end(old_failures, old_parked, end.failures, end.park_after)
+    if failures != old_failures:
         sql.execute("UPDATE jobs SET failures = ? WHERE id = ?", (failures, job_id))
-    if parked != job_row[1]:
+    if parked != old_parked:
         sql.execute(
             "UPDATE jobs SET parked = ?, updated_us = ? WHERE id = ?",
             (parked, end.finished_us, job_id),
@@ -284,107 +307,6 @@ def _count(sql: apsw.Cursor, end: Finish, job_id: int) -> None:
 def get(sql: apsw.Cursor, key: RunKey) -> Run | None:
     """Return a run, or None."""
     row = sql.execute(
-        f"SELECT {rows.RUN} FROM runs WHERE {_KEY}", (key.slot_us, key.job_id, key.trigger_id)
+        f"SELECT {rows.RUN} FROM runs WHERE {HAS_KEY}", (key.slot_us, key.job_id, key.trigger_id)
     ).fetchone()
     return None if row is None else rows.run(row)
-
-
-def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int) -> Run:
-    """See RunStore.request_cancel."""
-    run = run_shared(sql, get_run, key)
-    values = key_of(run)
-    if may_cancel(run):
-        sql.execute(
-            "UPDATE runs SET state = 'cancelled', cancel_requested = 1, finished_us = ?,"
-            f" reason = ? WHERE {_KEY}",
-            (now_us, cancel_reason(run), *values),
-        )
-    elif run.state not in FINAL:
-        sql.execute(f"UPDATE runs SET cancel_requested = 1 WHERE {_KEY}", values)
-    return run_shared(sql, get_run, key)
-
-
-def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey]:
-    """See RunStore.hand_back."""
-    for run in runs:
-        sql.execute(
-            f"{_REQUEUE} WHERE {_FENCE} AND {_ACTIVE}",
-            (run.reason, *key_of(run), run.attempt, run.token),
-        )
-    for job_id in {run.key.job_id for run in runs}:
-        marks.skip_of_disabled(sql, job_id, now_us)
-    return []
-
-
-def orphans(sql: apsw.Cursor, now_us: int, limit: int) -> list[Run]:
-    """See RunStore.orphans."""
-    run_rows = sql.execute(
-        f"SELECT {rows.RUN} FROM runs INDEXED BY runs_active WHERE {_ACTIVE} AND node NOT IN"
-        f" (SELECT id FROM nodes WHERE lease_until_us >= ? AND {conditions.IS_LIVING})"
-        " ORDER BY slot_us, job_id, trigger_id LIMIT ?",
-        (now_us, limit),
-    ).fetchall()
-    return [rows.run(row) for row in run_rows]
-
-
-def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
-    """See RunStore.recover."""
-    active = sql.execute(
-        f"SELECT {rows.RUN} FROM runs WHERE ({rows.KEY}) IN"
-        f" (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?)) AND {_ACTIVE}",
-        (rows.json_list(key_of(verdict.run) for verdict in verdicts),),
-    )
-    current = {run.key: run for run in map(rows.run, active)}
-    count = 0
-    for verdict in verdicts:
-        run = verdict.run
-        reason = verdict.reason
-        stored_run = current.pop(verdict.run.key, None)
-        guard = (run.attempt, run.token, run.state)
-        if stored_run is None or (stored_run.attempt, stored_run.token, stored_run.state) != guard:
-            continue
-        count += 1
-        if verdict.state == "lost":
-            sql.execute(
-                f"UPDATE runs SET state = 'lost', reason = ?, finished_us = ? WHERE {_KEY}",
-                (reason, now_us, *key_of(run)),
-            )
-            follow(sql, verdict.then, now_us)
-            continue
-        requeue = f"{_REQUEUE}, waited_for = NULL"  # from now on, it waits for another node
-        if verdict.has_only_waited:
-            sql.execute(f"{requeue} WHERE {_KEY}", (reason, *key_of(run)))
-            marks.skip_of_disabled(sql, run.key.job_id, now_us)
-            continue
-        _keep_attempt(sql, stored_run, ("lost", stored_run.started_us, now_us, None, reason))
-        sql.execute(
-            f"{requeue}, attempt = attempt + 1, crashes = crashes + 1 WHERE {_KEY}",
-            (reason, *key_of(run)),
-        )
-    list_failures(sql, verdicts)
-    return count
-
-
-def still_claimed(sql: apsw.Cursor, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
-    """See RunStore.still_claimed."""
-    place_rows: list[Any] = sql.execute(
-        "SELECT place FROM (SELECT key AS place, value AS claim FROM json_each(?)) CROSS JOIN runs"
-        " ON slot_us = claim ->> 0 AND job_id = claim ->> 1 AND trigger_id = claim ->> 2"
-        f" AND token = claim ->> 3 WHERE {_ACTIVE}",
-        (
-            rows.json_list(
-                (key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims
-            ),
-        ),
-    ).fetchall()
-    return [claims[place][0] for (place,) in place_rows]
-
-
-def cancel_flags(sql: apsw.Cursor, node: str) -> list[RunKey]:
-    """See RunStore.cancel_flags."""
-    key_rows = sql.execute(
-        "SELECT slot_us, job_id, trigger_id FROM runs WHERE cancel_requested = 1 AND node = ?"
-        f" AND {_ACTIVE} ORDER BY slot_us, job_id, trigger_id",
-        (node,),
-    ).fetchall()
-    return [rows.key(row) for row in key_rows]

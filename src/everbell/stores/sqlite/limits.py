@@ -10,14 +10,14 @@ import apsw
 from everbell.stores import rows
 from everbell.stores.limits import IN_USE, MAXIMUM
 
-_NAMED = (
-    "SELECT job_id, project_id, name FROM job_limits"
-    " WHERE job_id IN (SELECT value FROM json_each(?))"
-)
-_REMAINING = (
-    f"SELECT project_id, name, {MAXIMUM} - {IN_USE} FROM"
-    " (SELECT value ->> 0 AS project_id, value ->> 1 AS name FROM json_each(?)) l"
-)
+_NAMED = """
+    SELECT job_id, project_id, name FROM job_limits
+    WHERE job_id IN (SELECT value FROM json_each(?))
+"""
+_REMAINING = f"""
+    SELECT project_id, name, {MAXIMUM} - {IN_USE}
+    FROM (SELECT value ->> 0 AS project_id, value ->> 1 AS name FROM json_each(?)) l
+"""
 
 
 class SharedLimits:

@@ -11,26 +11,42 @@ from typing import NamedTuple
 import apsw
 
 from everbell.domain.ledger.decision import ReplacementRun, SlotDecision
+from everbell.stores.sql import named
+from everbell.stores.sqlite.shared import execute
 
-_MARK = (
-    "INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,"
-    " due_us, finished_us, until_us, slots, waited_for)"
-    " VALUES (?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING"
-)
-_INSIDE = (
-    "SELECT 1 FROM runs WHERE job_id = ? AND slot_us BETWEEN ? AND ? AND trigger_id = '' LIMIT 1"
-)
-_QUEUE = (
-    "INSERT INTO runs (slot_us, job_id, trigger_id, project_id, version, state, cause, reason,"
-    " due_us) VALUES (?1, ?2, ?3, ?4, ?5, 'queued', 'manual', ?6, ?1) ON CONFLICT DO NOTHING"
-)
-_RANGED = "UPDATE jobs SET ranged_until_us = max(ranged_until_us, ?) WHERE id = ?"
-# Format it with the current time, and with a list of job ids.
-SKIP_OF_DISABLED = (
-    "UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = {}"
-    " WHERE job_id IN (SELECT id FROM jobs WHERE id IN {} AND enabled = 0)"
-    " AND state = 'queued' AND attempt = 1 AND cause <> 'manual'"
-)
+_MARK = """
+    INSERT INTO runs (
+        slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
+        due_us, finished_us, until_us, slots, waited_for
+    )
+    VALUES (?, ?, '', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+    ON CONFLICT DO NOTHING
+"""
+_HAS_ROW_IN_RANGE = """
+    SELECT 1 FROM runs WHERE job_id = ? AND slot_us BETWEEN ? AND ? AND trigger_id = '' LIMIT 1
+"""
+_QUEUE = """
+    INSERT INTO runs (
+        slot_us, job_id, trigger_id, project_id, version, state, cause, reason, due_us
+    )
+    VALUES (:at, :job, :trigger, :project, :version, 'queued', 'manual', :reason, :at)
+    ON CONFLICT DO NOTHING
+"""
+_EXTEND_RANGED = "UPDATE jobs SET ranged_until_us = max(ranged_until_us, ?) WHERE id = ?"
+
+
+def skip_statement(job_ids: str, now: str = ":now") -> str:
+    """Return the statement of ``skip_of_disabled``; both arguments are SQL expressions."""
+    return f"""
+        UPDATE runs SET state = 'skipped', reason = 'disabled', finished_us = {now}
+        WHERE job_id IN (SELECT id FROM jobs WHERE id IN ({job_ids}) AND enabled = 0)
+        AND state = 'queued'
+        -- Later attempts and manual runs stay queued.
+        AND attempt = 1 AND cause <> 'manual'
+    """
+
+
+_SKIP_OF_DISABLED = skip_statement(job_ids="?2", now="?1")
 
 
 class JobOfSlot(NamedTuple):
@@ -61,22 +77,31 @@ def store(sql: apsw.Cursor, job: JobOfSlot, mark: SlotDecision, now_us: int) -> 
         ),
     )
     if mark.until_us is not None:
-        sql.execute(_RANGED, (mark.until_us, job.id))
+        sql.execute(_EXTEND_RANGED, (mark.until_us, job.id))
 
 
 def queue(sql: apsw.Cursor, job: JobOfSlot, run: ReplacementRun) -> None:
     """Queue the run that replaces a slot, unless it exists."""
-    sql.execute(
-        _QUEUE, (run.at_us, job.id, run.trigger_id, job.project_id, job.version, run.reason)
+    insert = named(
+        _QUEUE,
+        at=run.at_us,
+        job=job.id,
+        trigger=run.trigger_id,
+        project=job.project_id,
+        version=job.version,
+        reason=run.reason,
     )
+    execute(sql, *insert)
 
 
 def overlap(sql: apsw.Cursor, job_id: int, marks: Iterable[SlotDecision]) -> bool:
     """Return whether the job has rows within one of the ranges."""
     ranges = (mark for mark in marks if mark.until_us is not None)
-    return any(sql.execute(_INSIDE, (job_id, mark.slot_us, mark.until_us)).get for mark in ranges)
+    return any(
+        sql.execute(_HAS_ROW_IN_RANGE, (job_id, mark.slot_us, mark.until_us)).get for mark in ranges
+    )
 
 
 def skip_of_disabled(sql: apsw.Cursor, job_id: int, now_us: int) -> None:
     """End queued first attempts of a disabled job, which will never start."""
-    sql.execute(SKIP_OF_DISABLED.format("?1", "(?2)"), (now_us, job_id))
+    sql.execute(_SKIP_OF_DISABLED, (now_us, job_id))

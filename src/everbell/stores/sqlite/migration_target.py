@@ -54,8 +54,8 @@ class SqliteMigrationTarget:
         progress: Progress,  # noqa: ARG002  (SQLite copies it in one step)
     ) -> Copied:
         """See MigrationTarget."""
-        there = (await self.state(move.at_us)).move
-        if there is not None and (there.id, there.state) == (move.id, "copied"):
+        state = await self.state(move.at_us)
+        if state.move is not None and (state.move.id, state.move.state) == (move.id, "copied"):
             remove_database(self._path)
         remove_database(self._staged)
         snapshot.save(self._staged)

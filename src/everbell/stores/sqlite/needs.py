@@ -10,47 +10,65 @@ from everbell.domain.job import Job
 from everbell.domain.run import Run, RunKey
 from everbell.ports.needs import MovedWait
 from everbell.stores import needs, rows
+from everbell.stores.sql import named
+from everbell.stores.sqlite.shared import execute
 
 # A + in front of a column makes SQLite find each run by its key, instead of by another index.
-_ADVANCE = (
-    f"UPDATE runs SET due_us = max(?2, slot_us) WHERE ({rows.KEY}) IN"
-    " (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?1))"
-    f" AND +state = 'queued' AND +due_us > max(?2, slot_us) AND {needs.WAITS}"
-)
+_ADVANCE = f"""
+    UPDATE runs SET due_us = max(:now, slot_us)
+    WHERE ({rows.KEY}) IN (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(:keys))
+    AND +state = 'queued'
+    AND +due_us > max(:now, slot_us)
+    AND {needs.WAITS}
+"""
 # Each item of the JSON list has the `needs.move_values`.
-_MOVE = (
-    "UPDATE runs SET due_us = moved ->> 5, version = moved ->> 6"
-    " FROM (SELECT value AS moved FROM json_each(?))"
-    f" WHERE ({rows.KEY}) = (moved ->> 0, moved ->> 1, moved ->> 2) AND +state = 'queued'"
-    f" AND +due_us = moved ->> 3 AND version = moved ->> 4 AND {needs.WAITS}"
-)
-# For a JSON list of (project id, name): these jobs, and their copies on machines.
-_NAMED = (
-    "WITH named AS MATERIALIZED (SELECT id AS job FROM (SELECT value AS pair FROM json_each(?))"
-    " CROSS JOIN jobs ON project_id = pair ->> 0 AND name = pair ->> 1)"
-    f" SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id WHERE id IN"
-    " (SELECT job FROM named UNION ALL SELECT id FROM named CROSS JOIN jobs"
-    " ON copy_of = job AND copy_of <> 0) ORDER BY id"
-)
-_NEEDING = (
-    f"SELECT {rows.JOB} FROM definitions INDEXED BY definitions_needs"
-    f" CROSS JOIN jobs ON id = job_id WHERE instr(definition, {needs.FIELD}) > 0"
-    " AND instr(definition, ?2) > 0 AND project_id = coalesce(?1, project_id)"
-    " ORDER BY job_id LIMIT ?3"
-)
+_MOVE = f"""
+    UPDATE runs SET due_us = moved ->> 5, version = moved ->> 6
+    FROM (SELECT value AS moved FROM json_each(?))
+    WHERE ({rows.KEY}) = (moved ->> 0, moved ->> 1, moved ->> 2)
+    AND +state = 'queued'
+    -- The run is still as the caller read it.
+    AND +due_us = moved ->> 3 AND version = moved ->> 4
+    AND {needs.WAITS}
+"""
+# For a JSON list of (project id, name).
+_NAMED = f"""
+    WITH named AS MATERIALIZED (
+        SELECT id AS job FROM (SELECT value AS pair FROM json_each(?))
+        CROSS JOIN jobs ON project_id = pair ->> 0 AND name = pair ->> 1
+    )
+    SELECT {rows.JOB} FROM jobs JOIN definitions ON job_id = id
+    WHERE id IN (
+        SELECT job FROM named
+        UNION ALL
+        -- Their copies on machines.
+        SELECT id FROM named CROSS JOIN jobs ON copy_of = job AND copy_of <> 0
+    )
+    ORDER BY id
+"""
+_NEEDING = f"""
+    SELECT {rows.JOB} FROM definitions INDEXED BY definitions_needs
+    CROSS JOIN jobs ON id = job_id
+    -- The condition of the index.
+    WHERE instr(definition, {needs.FIELD}) > 0
+    -- The name may also be in another field, so the caller checks each job.
+    AND instr(definition, :name) > 0
+    AND project_id = coalesce(:project, project_id)
+    ORDER BY job_id LIMIT :limit
+"""
+_LATEST_DECIDED, _LATEST_WITH_BACKFILLS = needs.latest_slots("runs INDEXED BY runs_of_job")
 # For a JSON list of (job id, time): the position of each item, with each of its runs.
-_SLOT_RUNS = (
-    f"SELECT place, {rows.RUN} FROM"
-    " (SELECT key AS place, value ->> 0 AS job, value ->> 1 AS at_us FROM json_each(?))"
-    " CROSS JOIN runs ON job_id = job"
-    f" AND slot_us IN ({', '.join(needs.latest_slots('runs INDEXED BY runs_of_job'))})"
-)
+_SLOT_RUNS = f"""
+    SELECT place, {rows.RUN}
+    FROM (SELECT key AS place, value ->> 0 AS job, value ->> 1 AS at_us FROM json_each(?))
+    CROSS JOIN runs ON job_id = job AND slot_us IN ({_LATEST_DECIDED}, {_LATEST_WITH_BACKFILLS})
+"""
 
 
 def advance(sql: apsw.Cursor, keys: Sequence[RunKey], now_us: int) -> int:
     """See NeedsStore.advance."""
     wanted = rows.json_list((key.slot_us, key.job_id, key.trigger_id) for key in keys)
-    sql.execute(_ADVANCE, (wanted, now_us))
+    execute(sql, *named(_ADVANCE, keys=wanted, now=now_us))
     return sql.connection.changes()
 
 
@@ -69,8 +87,10 @@ def needing_jobs(
     sql: apsw.Cursor, project_id: int | None, name: str | None, limit: int
 ) -> list[Job]:
     """See NeedsStore.needing_jobs."""
-    values = (project_id, needs.stored_name(name), limit + needs.SIMILAR_MAX)
-    return needs.needing(sql.execute(_NEEDING, values).fetchall(), name, limit)
+    query = named(
+        _NEEDING, project=project_id, name=needs.stored_name(name), limit=limit + needs.SIMILAR_MAX
+    )
+    return needs.needing(execute(sql, *query).fetchall(), name, limit)
 
 
 def slot_runs(sql: apsw.Cursor, wanted: Sequence[tuple[int, int]]) -> list[list[Run]]:

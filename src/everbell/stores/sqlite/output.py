@@ -18,11 +18,12 @@ from everbell.stores.sqlite.connection import insert_rows
 
 _KEY = "slot_us = ? AND job_id = ? AND trigger_id = ?"
 # `column2` is SQLite's name for the second of the values: the job, which may have been deleted.
-_APPEND = (
-    "INSERT INTO output (slot_us, job_id, trigger_id, attempt, start, stream, at_us, data)"
-    " SELECT * FROM (VALUES {}) WHERE EXISTS (SELECT 1 FROM jobs WHERE id = column2)"
-    " ON CONFLICT DO NOTHING"
-)
+_APPEND = """
+    INSERT INTO output (slot_us, job_id, trigger_id, attempt, start, stream, at_us, data)
+    SELECT * FROM (VALUES {})
+    WHERE EXISTS (SELECT 1 FROM jobs WHERE id = column2)
+    ON CONFLICT DO NOTHING
+"""
 
 
 def append_output(sql: apsw.Cursor, chunks: Sequence[OutputChunk]) -> None:
@@ -38,22 +39,23 @@ def read_output(
     sql: apsw.Cursor, key: RunKey, attempt: int, offset: int, limit_bytes: int
 ) -> list[OutputChunk]:
     """See OutputStore.read_output."""
-    which = (key.slot_us, key.job_id, key.trigger_id, attempt)
-    if offset < 0:
+    attempt_key = (key.slot_us, key.job_id, key.trigger_id, attempt)
+    if offset < 0:  # counted from the end
         end = sql.execute(
             f"SELECT start + length(data) FROM output WHERE {_KEY} AND attempt = ?"
             " ORDER BY start DESC LIMIT 1",
-            which,
+            attempt_key,
         ).get
         offset = max((end or 0) + offset, 0)
+    # The offset may be within a chunk, so reading begins at the start of that chunk.
     first = sql.execute(
         f"SELECT max(start) FROM output WHERE {_KEY} AND attempt = ? AND start <= ?",
-        (*which, offset),
+        (*attempt_key, offset),
     ).get
     chunk_rows = sql.execute(
         f"SELECT start, stream, at_us, data FROM output WHERE {_KEY} AND attempt = ?"
         " AND start >= ? ORDER BY start",
-        (*which, offset if first is None else first),
+        (*attempt_key, offset if first is None else first),
     )
     chunks = (
         OutputChunk(

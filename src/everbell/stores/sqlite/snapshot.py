@@ -58,15 +58,11 @@ class SqliteSnapshot:
         """See Snapshot."""
         with translated(self._path):
             tables = self._db.execute(TABLES).fetchall()
-            return {
-                str(table): [
-                    str(name)
-                    for (name,) in self._db.execute(
-                        "SELECT name FROM pragma_table_info(?)", (table,)
-                    )
-                ]
-                for (table,) in tables
-            }
+            return {str(table): self._column_names(str(table)) for (table,) in tables}
+
+    def _column_names(self, table: str) -> list[str]:
+        name_rows = self._db.execute("SELECT name FROM pragma_table_info(?)", (table,))
+        return [str(name) for (name,) in name_rows]
 
     def count(self, shape: Shape) -> int:
         """See Snapshot."""

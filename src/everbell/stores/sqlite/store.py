@@ -19,6 +19,7 @@ from everbell.domain.records import Node
 from everbell.domain.run import Run, RunKey
 from everbell.ports.cluster import NO_END_US, HeartbeatReply
 from everbell.stores.sqlite import (
+    active_runs,
     claims,
     cluster,
     history,
@@ -73,10 +74,11 @@ class SqliteStore(SqlStore):
         self._readers = [reader]
         self._new_reader = new_reader
         # For each project whose queue is too long for one `take_queued`: where to continue reading.
-        self._queue_parts: dict[int, queue.Position] = {}
+        self._queue_positions: dict[int, queue.Position] = {}
         self._presence = presence
         self._watch: WriteWatch | None = None
-        self._beat_changes = 0
+        # The rows that this node's heartbeats have changed. `watch_writes` ignores them.
+        self._heartbeat_changes = 0
 
     @property
     def sees_deaths(self) -> bool:
@@ -112,25 +114,25 @@ class SqliteStore(SqlStore):
             create=create,
             upgrade=upgrade,
         )
-        run = asyncio.get_running_loop().run_in_executor
+        in_thread = partial(asyncio.get_running_loop().run_in_executor, None)
         try:
-            db = opener() if inline else await run(None, opener)
+            db = opener() if inline else await in_thread(opener)
         except DatabaseOutdated as outdated:
             from everbell.stores.sqlite.older_copy import OlderCopy
 
-            older = OlderCopy(lambda: run(None, open_read_only_file, name), name, outdated)
+            older = OlderCopy(lambda: in_thread(open_read_only_file, name), name, outdated)
             return cls(older, older)
         if inline:
-            only = Inline(Transaction(db, name, write=True))
-            return cls(only, only)
+            worker = Inline(Transaction(db, name, write=True))
+            return cls(writer=worker, reader=worker)
 
         def new_reader() -> Worker:
-            only_reads = open_reader(name, busy_timeout_s=busy_timeout_s)
-            transaction = Transaction(only_reads, name, write=False)
+            connection = open_reader(name, busy_timeout_s=busy_timeout_s)
+            transaction = Transaction(connection, name, write=False)
             return Worker(transaction, "everbell-sqlite-reader", group=False)
 
         try:
-            reader = await run(None, new_reader)
+            reader = await in_thread(new_reader)
         except BaseException:
             db.close()
             raise
@@ -140,16 +142,16 @@ class SqliteStore(SqlStore):
     @classmethod
     def in_memory(cls) -> SqliteStore:
         """Return an empty store that only exists in this process."""
-        only = Inline(Transaction(open_memory(), ":memory:", write=True))
-        return cls(only, only)
+        worker = Inline(Transaction(open_memory(), ":memory:", write=True))
+        return cls(writer=worker, reader=worker)
 
     @classmethod
     async def open_read_only_file(cls, path: str | Path) -> SqliteStore:
         """Open a backup or another file read-only. Raises the same errors as ``open``."""
         name = str(path)
         db = await asyncio.get_running_loop().run_in_executor(None, open_read_only_file, name)
-        only = Inline(Transaction(db, name, write=False))
-        return cls(only, only)
+        worker = Inline(Transaction(db, name, write=False))
+        return cls(writer=worker, reader=worker)
 
     last_seen_us = reads(history.last_seen_us)
 
@@ -179,14 +181,15 @@ class SqliteStore(SqlStore):
             return None
         database = str(self._presence.database)
 
-        def mark(sql: apsw.Cursor) -> Hashable:
-            own = sql.connection.total_changes() - self._beat_changes
-            return cluster.change_counter(sql), own, file_identity(database)
+        def fingerprint(sql: apsw.Cursor) -> Hashable:
+            """Return a value that changes with each write, except this node's heartbeats."""
+            own_changes = sql.connection.total_changes() - self._heartbeat_changes
+            return cluster.change_counter(sql), own_changes, file_identity(database)
 
         with contextlib.suppress(ImportError, OSError):
             from everbell.stores.sqlite.write_watch import WriteWatch
 
-            self._watch = WriteWatch(database, lambda: self._writer.call(mark))
+            self._watch = WriteWatch(database, lambda: self._writer.call(fingerprint))
         return self._watch
 
     # --- runs ---
@@ -194,8 +197,8 @@ class SqliteStore(SqlStore):
     decide = writes(claims.decide)
     mark_running = writes(ledger.mark_running)
     finish = writes(ledger.finish)
-    orphans = reads(ledger.orphans)
-    still_claimed = reads(ledger.still_claimed)
+    orphans = reads(active_runs.orphans)
+    still_claimed = reads(active_runs.still_claimed)
     list_runs = reads(history.list_runs)
     append_output = writes(output.append_output)
     report_loads = writes(cluster.report_loads)
@@ -213,8 +216,8 @@ class SqliteStore(SqlStore):
         """See RunStore."""
 
         def take(sql: apsw.Cursor) -> list[Run]:
-            choice = queue.RunSelector(sql, now_us, room, self._queue_parts, labels)
-            return claims.take_queued(sql, node, now_us, choice.startable(limit, keys))
+            selector = queue.RunSelector(sql, now_us, room, self._queue_positions, labels)
+            return claims.take_queued(sql, node, now_us, selector.startable(limit, keys))
 
         return await self._writer.call(take)
 
@@ -228,7 +231,8 @@ class SqliteStore(SqlStore):
         def beat(sql: apsw.Cursor) -> HeartbeatReply:
             before = sql.connection.total_changes()
             reply = cluster.heartbeat(sql, node)
-            self._beat_changes += 0 if node.is_agent else sql.connection.total_changes() - before
+            if not node.is_agent:
+                self._heartbeat_changes += sql.connection.total_changes() - before
             return reply
 
         if isinstance(self._writer, Worker) and not node.is_agent:
@@ -263,12 +267,15 @@ class SqliteStore(SqlStore):
         presence = self._presence
         if presence is None:
             return await self._writer.call(lambda sql: cluster.declare_dead(sql, now_us, ()))
-        is_any_over, ended = await self._reader.call(
+        # Read first, so that the usual check, which finds no dead node, needs no write.
+        liveness = await self._reader.call(
             lambda sql: cluster.check_liveness(sql, now_us, presence)
         )
-        if not is_any_over and not ended:
+        if not liveness.has_expired_lease and not liveness.ended:
             return []
-        dead = await self._writer.call(lambda sql: cluster.declare_dead(sql, now_us, ended))
+        dead = await self._writer.call(
+            lambda sql: cluster.declare_dead(sql, now_us, liveness.ended)
+        )
         presence.forget(dead)
         return dead
 

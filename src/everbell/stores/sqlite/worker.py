@@ -1,4 +1,9 @@
-"""Runs operations in transactions, in the thread of the connection or in the caller's."""
+"""Runs operations in transactions, in the thread of the connection or in the caller's.
+
+A *batch* is the calls that the thread takes from its queue at once. The *log* is SQLite's
+write-ahead log. A worker *has traces* while the log may still contain deleted data, such as a
+password.
+"""
 
 from __future__ import annotations
 
@@ -135,11 +140,12 @@ class Transaction:
         """
         self.db.set_busy_timeout(wait_ms)
         try:
-            return self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0] == 0
+            [(is_blocked, _, _)] = self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         except apsw.Error:
             return False
         finally:
             self.db.set_busy_handler(self.waiting)
+        return is_blocked == 0
 
 
 class _Call(NamedTuple):
@@ -209,9 +215,9 @@ class Worker:
                 self._thread.join()
 
     def _serve(self) -> None:
-        open_ = True
-        while open_:
-            batch, open_ = self._take()
+        is_open = True
+        while is_open:
+            batch, is_open = self._take()
             if batch:
                 self._answer(batch)
         if self.has_traces:
@@ -232,6 +238,7 @@ class Worker:
         return self._calls.get()
 
     def _take(self) -> tuple[list[_Call], bool]:
+        """Wait for a batch; return it, and False if ``close`` was called after its calls."""
         batch: list[_Call] = []
         call = self._next()
         while call is not None:

@@ -10,7 +10,7 @@ import pytest
 
 from everbell.ports.store import RunFilter
 from everbell.stores import holds
-from everbell.stores.sqlite import history, ledger
+from everbell.stores.sqlite import active_runs, history
 from everbell.stores.sqlite.connection import open_read_only_file, open_reader, open_writer
 from everbell.stores.sqlite.shared import run_shared
 from support.contracts.making import NOW, hold
@@ -61,7 +61,7 @@ def test_unfinished_runs_are_found_without_reading_the_ledger(
     counted: tuple[apsw.Cursor, list[int]],
 ) -> None:
     sql, steps = counted
-    assert len(ledger.orphans(sql, NOW, 100)) == RUNS // 1000
+    assert len(active_runs.orphans(sql, NOW, 100)) == RUNS // 1000
     for where in (
         RunFilter(states=("claimed", "running"), nodes=("n1",)),
         RunFilter(states=("queued",)),

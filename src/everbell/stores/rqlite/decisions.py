@@ -1,0 +1,281 @@
+"""Stores a batch of decisions (``batches``) with one request.
+
+``stores.sqlite.claims`` defines decisions, claims and cursors, and ``stores.sqlite.marks`` defines
+marks and ranges.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from everbell.domain.ledger.decision import Decision, claimed
+from everbell.ports.store import Decided
+from everbell.stores import rows
+from everbell.stores.failed_work import failures_json, listed_marks
+from everbell.stores.rqlite import batches
+from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_PLACES, USE_TOKENS, Item
+from everbell.stores.rqlite.client import Client
+from everbell.stores.sqlite.claims import BLOCKED, DONE, OVERLAPS, STALE
+from everbell.stores.sqlite.failures import listing_statement
+
+
+class _Decision(Item, frozen=True, kw_only=True):
+    """A ``Decision``, without its claims and marks."""
+
+    place: int
+    job: int
+    version: int
+    cursor: int | None
+    new_cursor: int | None
+    quarantine: str
+    ranged_until: int
+    """The end of the last range among the marks; 0 = there is no range."""
+
+
+class _Claim(Item, frozen=True, kw_only=True):
+    """A claim of the decision that has the place ``decision``."""
+
+    place: int
+    decision: int
+    job: int
+    slot: int
+    cause: str
+    due: int
+    max_active: int | None
+    is_new: bool
+    """False if a mark or an earlier claim of the same decision has the slot."""
+    project: int
+    version: int
+
+
+class _Mark(Item, frozen=True, kw_only=True):
+    """A mark of the decision that has the place ``decision``."""
+
+    decision: int
+    job: int
+    slot: int
+    state: str
+    cause: str
+    reason: str
+    finished: int | None
+    until: int | None
+    slots: int
+    project: int
+    version: int
+    due: int
+    waited_for: str | None
+
+
+_DECISIONS = _Decision.table("decisions")
+_CLAIMS = _Claim.table("claims")
+_MARKS = _Mark.table("marks")
+
+_JUDGE = f"""
+    UPDATE batches SET refused = (
+        -- The decisions that would give their job more active runs than it may have.
+        WITH blocked AS (
+            SELECT decision FROM (
+                SELECT *, row_number() OVER (PARTITION BY decision ORDER BY place) AS number
+                FROM {_CLAIMS} c
+                -- A claim only adds a run if its slot has no row.
+                WHERE is_new
+                AND NOT EXISTS (
+                    SELECT 1 FROM runs r
+                    WHERE r.slot_us = c.slot AND r.job_id = c.job AND r.trigger_id = ''
+                )
+            ) c
+            WHERE c.max_active < number + (
+                SELECT count(*) FROM runs r
+                WHERE r.job_id = c.job AND r.state IN {rows.ACTIVE_STATES}
+            )
+        ),
+        -- The decisions with a range that contains a row.
+        overlapping AS (
+            SELECT decision FROM {_MARKS} m
+            WHERE until IS NOT NULL
+            AND EXISTS (
+                SELECT 1 FROM runs r
+                WHERE r.job_id = m.job AND r.slot_us BETWEEN m.slot AND m.until
+                AND r.trigger_id = ''
+            )
+        ),
+        -- Without MATERIALIZED, SQLite would check a refused decision twice.
+        judged AS MATERIALIZED (
+            SELECT place, CASE
+                WHEN EXISTS (SELECT 1 FROM holds WHERE scope = 'all') OR NOT EXISTS (
+                    SELECT 1 FROM jobs j WHERE j.id = d.job
+                    -- The job is as the node read it.
+                    AND j.version = d.version AND j.next_slot_us = d.cursor
+                    -- Nothing has stopped the job.
+                    AND j.enabled = 1 AND j.parked = '' AND j.quarantined = '' AND j.held = 0
+                ) THEN 'stale'
+                -- A quarantine counts as refused, so that it stores no slots and moves no cursor.
+                WHEN quarantine <> '' THEN 'done'
+                WHEN place IN (SELECT decision FROM blocked) THEN 'blocked'
+                WHEN place IN (SELECT decision FROM overlapping) THEN 'overlaps'
+            END AS outcome
+            FROM {_DECISIONS} d
+        )
+        SELECT json_group_object(place, outcome) FROM judged WHERE outcome IS NOT NULL
+    )
+    WHERE id = :batch
+"""
+_QUARANTINE = f"""
+    UPDATE jobs SET quarantined = d.quarantine, updated_us = :now
+    FROM {_DECISIONS} d
+    WHERE jobs.id = d.job
+    AND d.quarantine <> ''
+    -- The decision was not stale.
+    AND d.place IN (
+        SELECT CAST(key AS INTEGER) FROM batches CROSS JOIN json_each(refused)
+        WHERE batches.id = :batch AND value = 'done'
+    )
+"""
+_INSERT_MARKS = f"""
+    INSERT INTO runs (
+        slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
+        due_us, finished_us, until_us, slots, waited_for
+    )
+    SELECT slot, job, '', project, version, state, cause, reason,
+        due, finished, until, slots, waited_for
+    FROM {_MARKS}
+    WHERE decision NOT IN {REFUSED_PLACES}
+    ON CONFLICT DO NOTHING
+"""
+_INSERT_CLAIMS = f"""
+    INSERT INTO runs (
+        slot_us, job_id, trigger_id, project_id, version, state, cause,
+        token, node, due_us, claimed_us
+    )
+    SELECT slot, job, '', project, version, 'claimed', cause,
+        {FIRST_TOKEN} + place, :node, due, :now
+    FROM {_CLAIMS}
+    WHERE decision NOT IN {REFUSED_PLACES}
+    ON CONFLICT DO NOTHING
+"""
+_RECORD_LOST_CLAIMS = f"""
+    UPDATE batches SET lost = (
+        SELECT json_group_array(place) FROM {_CLAIMS} c
+        LEFT JOIN runs r ON r.slot_us = c.slot AND r.job_id = c.job AND r.trigger_id = ''
+        -- Only a row that this claim inserted has its token.
+        WHERE r.token IS NOT {FIRST_TOKEN} + c.place
+    )
+    WHERE id = :batch
+"""
+_MOVE_CURSORS = f"""
+    UPDATE jobs
+    SET next_slot_us = d.new_cursor, ranged_until_us = max(ranged_until_us, d.ranged_until)
+    FROM {_DECISIONS} d
+    WHERE jobs.id = d.job AND d.place NOT IN {REFUSED_PLACES}
+"""
+_LIST_FAILED_WORK = listing_statement(":listed", renews=False)
+_BY_OUTCOME = {"stale": STALE, "blocked": BLOCKED, "overlaps": OVERLAPS, "done": DONE}
+
+
+async def decide(
+    client: Client, node: str, decisions: Sequence[Decision], now_us: int
+) -> list[Decided]:
+    """See RunStore.decide."""
+    claims = _claim_items(decisions)
+    marks = _mark_items(decisions, now_us)
+    values = {
+        "decisions": rows.json_list(_decision_items(decisions)),
+        "claims": rows.json_list(claims),
+        "marks": rows.json_list(marks),
+        "node": node,
+        "now": now_us,
+        "count": len(claims),
+    }
+    statements = [_JUDGE]
+    if any(decision.quarantine for decision in decisions):
+        statements.append(_QUARANTINE)
+    if marks:
+        statements.append(_INSERT_MARKS)
+    if claims:
+        statements += [_INSERT_CLAIMS, USE_TOKENS, _RECORD_LOST_CLAIMS]
+    statements.append(_MOVE_CURSORS)
+    listed = listed_marks(decisions)
+    if listed:
+        statements.append(_LIST_FAILED_WORK)
+        values["listed"] = failures_json(listed)
+    answer = await batches.store_judged(client, statements, values)
+    return _outcomes(decisions, answer, node, now_us)
+
+
+def _decision_items(decisions: Sequence[Decision]) -> list[_Decision]:
+    return [
+        _Decision(
+            place=place,
+            job=decision.job_id,
+            version=decision.version,
+            cursor=decision.cursor_us,
+            new_cursor=decision.next_slot_us,
+            quarantine=decision.quarantine,
+            ranged_until=max((mark.until_us or 0 for mark in decision.marks), default=0),
+        )
+        for place, decision in enumerate(decisions)
+    ]
+
+
+def _claim_items(decisions: Sequence[Decision]) -> list[_Claim]:
+    items: list[_Claim] = []
+    for decision_place, decision in enumerate(decisions):
+        taken_slots = {mark.slot_us for mark in decision.marks}
+        for claim in decision.claims:
+            item = _Claim(
+                place=len(items),
+                decision=decision_place,
+                job=decision.job_id,
+                slot=claim.slot_us,
+                cause=claim.trigger,
+                due=claim.due_us,
+                max_active=claim.max_active,
+                is_new=claim.slot_us not in taken_slots,
+                project=decision.project_id,
+                version=decision.version,
+            )
+            items.append(item)
+            taken_slots.add(claim.slot_us)
+    return items
+
+
+def _mark_items(decisions: Sequence[Decision], now_us: int) -> list[_Mark]:
+    return [
+        _Mark(
+            decision=decision_place,
+            job=decision.job_id,
+            slot=mark.slot_us,
+            state=mark.state,
+            cause=mark.trigger,
+            reason=mark.reason,
+            finished=None if mark.state == "queued" else now_us,
+            until=mark.until_us,
+            slots=mark.count,
+            project=decision.project_id,
+            version=decision.version,
+            due=mark.due_us or mark.slot_us,
+            waited_for=mark.waited_for,
+        )
+        for decision_place, decision in enumerate(decisions)
+        for mark in decision.marks
+    ]
+
+
+def _outcomes(
+    decisions: Sequence[Decision], answer: batches.Answer, node: str, now_us: int
+) -> list[Decided]:
+    """Return the outcome of each decision, with the runs that it has claimed."""
+    outcomes: list[Decided] = []
+    claim_place = 0
+    for place, decision in enumerate(decisions):
+        runs = []
+        for claim in decision.claims:
+            if claim_place not in answer.lost:
+                token = answer.first_token + claim_place
+                runs.append(claimed(decision, claim, node, now_us, token))
+            claim_place += 1
+        if place in answer.refused:
+            outcomes.append(_BY_OUTCOME[answer.refused[place]])
+        else:
+            outcomes.append(Decided(outcome="done", runs=tuple(runs)))
+    return outcomes

@@ -1,0 +1,328 @@
+"""Stores a batch of starts or ends of attempts (``batches``) with one request.
+
+``stores.sqlite.ledger`` defines the fence of a run, plain ends, and stale writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from everbell.domain.run import Run, RunKey
+from everbell.ports.store import Finish, Finished, Marked
+from everbell.stores import conditions, rows
+from everbell.stores.failed_work import failures_json, failures_of
+from everbell.stores.rqlite import batches
+from everbell.stores.rqlite.batches import FIRST_TOKEN, REFUSED_PLACES, USE_TOKENS, Item
+from everbell.stores.rqlite.client import Client
+from everbell.stores.sqlite import marks
+from everbell.stores.sqlite.failures import listing_statement
+from everbell.stores.sqlite.ledger import clean
+
+
+class _Attempt(Item, frozen=True, kw_only=True):
+    """The fence of an attempt, and when it started."""
+
+    place: int
+    slot: int
+    job: int
+    trigger: str
+    attempt_number: int
+    claim_token: int
+    started: int | None
+
+
+_HAS_FENCE = f"""
+    runs.slot_us = a.slot AND runs.job_id = a.job AND runs.trigger_id = a.trigger
+    AND runs.attempt = a.attempt_number
+    AND runs.token = a.claim_token AND runs.token > 0
+    AND runs.state IN {rows.ACTIVE_STATES}
+"""
+"""Whether the ``_Attempt`` with the alias ``a`` is still the active attempt of a run."""
+
+
+def _judge(attempts: str, condition: str) -> str:
+    """Return the statement that refuses attempts unless their run is theirs and meets a test."""
+    return f"""
+        UPDATE batches SET refused = (
+            SELECT json_group_object(a.place, 'stale') FROM {attempts} a
+            WHERE NOT EXISTS (SELECT 1 FROM runs WHERE {_HAS_FENCE} AND {condition})
+        )
+        WHERE id = :batch
+    """
+
+
+# --- starts ---
+
+_STARTS = _Attempt.table("starts")
+_JUDGE_STARTS = _judge(_STARTS, "true")
+_JUDGE_STARTS_AND_JOBS = _judge(
+    _STARTS, f"EXISTS (SELECT 1 FROM jobs WHERE id = runs.job_id AND {conditions.TAKEABLE})"
+)
+_START = f"""
+    UPDATE runs SET state = 'running', started_us = a.started
+    FROM {_STARTS} a
+    WHERE {_HAS_FENCE} AND a.place NOT IN {REFUSED_PLACES}
+"""
+
+
+async def mark_running(
+    client: Client, runs: Sequence[tuple[Run, int]], *, begins: bool
+) -> list[Marked]:
+    """See RunStore.mark_running. With ``begins``, the job must still let the run start."""
+    starts = [
+        _Attempt(
+            place=place,
+            slot=run.key.slot_us,
+            job=run.key.job_id,
+            trigger=run.key.trigger_id,
+            attempt_number=run.attempt,
+            claim_token=run.token,
+            started=started_us,
+        )
+        for place, (run, started_us) in enumerate(runs)
+    ]
+    judge = _JUDGE_STARTS_AND_JOBS if begins else _JUDGE_STARTS
+    answer = await batches.store_judged(client, (judge, _START), {"starts": rows.json_list(starts)})
+    return ["stale" if place in answer.refused else "stored" for place in range(len(runs))]
+
+
+# --- ends ---
+
+
+class _End(_Attempt, frozen=True, kw_only=True):
+    """A ``Finish``, without the runs that follow it."""
+
+    state: str
+    finished: int
+    code: int | None
+    error: str
+    reason: str
+    output_size: int
+    truncated: bool
+    failures: str
+    park_after: int
+    next_due: int | None
+    """When the next attempt is due; None = the run has ended."""
+    node: str
+    cpu: int | None
+    memory: int | None
+
+
+class _Follower(Item, frozen=True, kw_only=True):
+    """A run to queue after the end that has the place ``end_place``."""
+
+    end_place: int
+    slot: int
+    job: int
+    trigger: str
+    project: int
+    version: int
+    cause: str
+    reason: str
+    due: int
+    parent: str
+    input: str
+
+
+_ENDS = _End.table("ends")
+_FOLLOWERS = _Follower.table("followers")
+_JUDGE_ENDS = _judge(_ENDS, "a.started IS NOT NULL AND runs.cancel_requested = 0")
+_RESET_FAILURES = f"""
+    UPDATE jobs SET failures = 0
+    WHERE failures > 0
+    AND id IN (
+        SELECT a.job FROM {_ENDS} a
+        WHERE a.place NOT IN {REFUSED_PLACES} AND a.failures = 'reset'
+    )
+"""
+# These two are the rule of `run_rules.after_end`.
+_PARKS = "jobs.parked = '' AND a.park_after > 0 AND jobs.failures + 1 >= a.park_after"
+_COUNT_FAILURES = f"""
+    UPDATE jobs SET
+        failures = jobs.failures + 1,
+        parked = CASE WHEN {_PARKS}
+            THEN (jobs.failures + 1) || ' failed runs in a row' ELSE jobs.parked END,
+        updated_us = CASE WHEN {_PARKS} THEN a.finished ELSE jobs.updated_us END
+    FROM {_ENDS} a
+    WHERE a.place NOT IN {REFUSED_PLACES}
+    AND jobs.id = a.job
+    AND a.failures = 'count'
+"""
+_QUEUE_FOLLOWERS = f"""
+    INSERT INTO runs (
+        slot_us, job_id, trigger_id, project_id, version, state, cause, reason,
+        due_us, parent, input
+    )
+    SELECT slot, job, trigger, project, version, 'queued', cause, reason,
+        due, parent, nullif(input, '')
+    FROM {_FOLLOWERS}
+    WHERE end_place NOT IN {REFUSED_PLACES}
+    -- The job may have been deleted meanwhile.
+    AND EXISTS (SELECT 1 FROM jobs WHERE id = job)
+    ON CONFLICT DO NOTHING
+"""
+_SKIP_DISABLED_FOLLOWERS = marks.skip_statement(f"SELECT job FROM {_FOLLOWERS}")
+_KEEP_ATTEMPTS = f"""
+    REPLACE INTO attempts (
+        slot_us, job_id, trigger_id, attempt, token, node,
+        state, started_us, finished_us, code, error
+    )
+    SELECT a.slot, a.job, a.trigger, a.attempt_number, a.claim_token, a.node,
+        a.state, a.started, a.finished, a.code, a.error
+    FROM {_ENDS} a
+    WHERE a.place NOT IN {REFUSED_PLACES}
+    AND a.next_due IS NOT NULL
+"""
+_CLAIM_RETRIES = f"""
+    UPDATE runs SET
+        state = 'claimed', attempt = attempt + 1, due_us = a.next_due,
+        token = {FIRST_TOKEN} + a.place, claimed_us = :now,
+        started_us = NULL, finished_us = NULL, code = NULL, error = '',
+        output_bytes = 0, truncated = 0
+    FROM {_ENDS} a
+    WHERE a.place NOT IN {REFUSED_PLACES}
+    AND a.next_due IS NOT NULL
+    AND {_HAS_FENCE}
+"""
+_END_RUNS = f"""
+    UPDATE runs SET
+        state = a.state, started_us = a.started, finished_us = a.finished,
+        code = a.code, error = a.error, reason = a.reason,
+        output_bytes = a.output_size, truncated = a.truncated,
+        cpu_ms = a.cpu, memory_bytes = a.memory
+    FROM {_ENDS} a
+    WHERE a.place NOT IN {REFUSED_PLACES}
+    AND a.next_due IS NULL
+    AND {_HAS_FENCE}
+"""
+_LIST_FAILED_WORK = listing_statement(":failures", renews=True)
+
+
+def independent(finishes: Sequence[Finish]) -> Iterator[list[Finish]]:
+    """Split the ends of attempts into batches whose items don't depend on each other.
+
+    In one batch, each run and the failure count of each job change only once. Otherwise a token,
+    or the number of failures in a row, would depend on the order in the batch.
+    """
+    batch: list[Finish] = []
+    keys: set[RunKey] = set()
+    has_failure: dict[int, bool] = {}  # for each job in the batch
+    for end in finishes:
+        job_id = end.run.key.job_id
+        is_failure = end.failures == "count"
+        order_matters = job_id in has_failure and (is_failure or has_failure[job_id])
+        if end.run.key in keys or order_matters:
+            yield batch
+            batch = []
+            keys = set()
+            has_failure = {}
+        batch.append(end)
+        keys.add(end.run.key)
+        has_failure[job_id] = is_failure
+    if batch:
+        yield batch
+
+
+async def finish(client: Client, finishes: Sequence[Finish], now_us: int) -> list[Finished | None]:
+    """Store the ends of attempts that started and weren't cancelled; return None for others.
+
+    ``finishes`` must be one of the batches that ``independent`` yields.
+    """
+    followers = _follower_items(finishes)
+    values = {
+        "ends": rows.json_list(_end_items(finishes)),
+        "followers": rows.json_list(followers),
+        "now": now_us,
+        "count": len(finishes),
+    }
+    statements = [_JUDGE_ENDS]
+    if any(end.failures == "reset" for end in finishes):
+        statements.append(_RESET_FAILURES)
+    if any(end.failures == "count" for end in finishes):
+        statements.append(_COUNT_FAILURES)
+    if followers:
+        statements += [_QUEUE_FOLLOWERS, _SKIP_DISABLED_FOLLOWERS]
+    if any(end.next_due_us is not None for end in finishes):
+        statements += [_KEEP_ATTEMPTS, _CLAIM_RETRIES, USE_TOKENS]
+    statements.append(_END_RUNS)
+    failures = failures_of(finishes)
+    if failures:
+        statements.append(_LIST_FAILED_WORK)
+        values["failures"] = failures_json(failures)
+    answer = await batches.store_judged(client, statements, values)
+    return [
+        None if place in answer.refused else _finished(end, now_us, answer.first_token + place)
+        for place, end in enumerate(finishes)
+    ]
+
+
+def _end_items(finishes: Sequence[Finish]) -> list[_End]:
+    return [
+        _End(
+            place=place,
+            slot=end.run.key.slot_us,
+            job=end.run.key.job_id,
+            trigger=end.run.key.trigger_id,
+            attempt_number=end.run.attempt,
+            claim_token=end.run.token,
+            started=end.started_us,
+            state=end.state,
+            finished=end.finished_us,
+            code=end.code,
+            error=clean(end.error),
+            reason=end.reason or end.run.reason,
+            output_size=end.output_bytes,
+            truncated=end.truncated,
+            failures=end.failures,
+            park_after=end.park_after,
+            next_due=end.next_due_us,
+            node=end.run.node,
+            cpu=end.cpu_ms,
+            memory=end.memory_bytes,
+        )
+        for place, end in enumerate(finishes)
+    ]
+
+
+def _follower_items(finishes: Sequence[Finish]) -> list[_Follower]:
+    return [
+        _Follower(
+            end_place=place,
+            slot=new.key.slot_us,
+            job=new.key.job_id,
+            trigger=new.key.trigger_id,
+            project=new.project_id,
+            version=new.version,
+            cause=new.trigger,
+            reason=new.reason,
+            due=new.due_us,
+            parent=new.parent,
+            input=new.input,
+        )
+        for place, end in enumerate(finishes)
+        for new in end.then
+    ]
+
+
+def _finished(end: Finish, now_us: int, retry_token: int) -> Finished:
+    """Return the run as ``_END_RUNS`` or ``_CLAIM_RETRIES`` has stored it, without a read."""
+    if end.next_due_us is None:
+        run = rows.ended(end, end.started_us, end.reason or end.run.reason, clean(end.error))
+        return Finished(outcome="stored", run=run)
+    run = replace(
+        end.run,
+        state="claimed",
+        attempt=end.run.attempt + 1,
+        token=retry_token,
+        due_us=end.next_due_us,
+        claimed_us=now_us,
+        started_us=None,
+        finished_us=None,
+        code=None,
+        error="",
+        output_bytes=0,
+        truncated=False,
+    )
+    return Finished(outcome="stored", run=run)

@@ -1,0 +1,101 @@
+"""Claims a batch of queued runs (``batches``) with one request.
+
+The runs were selected by earlier reads (``stores.sqlite.queue``), and other nodes may have claimed
+runs since. So the batch claims them first, and then guards check that this was allowed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from everbell.domain.run import Run
+from everbell.stores import conditions, limits, rows
+from everbell.stores.rqlite import batches
+from everbell.stores.rqlite.batches import FIRST_TOKEN, USE_TOKENS, Item
+from everbell.stores.rqlite.client import Client
+from everbell.stores.rqlite.replay import GUARD
+from everbell.stores.sqlite.due_jobs import MATCHES_LABELS, optional_json
+from everbell.stores.sqlite.queue import Key
+
+
+class _Chosen(Item, frozen=True, kw_only=True):
+    """The key of a run to claim."""
+
+    place: int
+    slot: int
+    job: int
+    trigger: str
+
+
+_CHOSEN = _Chosen.table("chosen")
+_CLAIM = f"""
+    UPDATE runs SET
+        state = 'claimed', node = :node, claimed_us = :now,
+        token = {FIRST_TOKEN} + c.place,
+        version = (SELECT version FROM jobs WHERE id = job_id)
+    FROM {_CHOSEN} c
+    WHERE slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger
+    AND state = 'queued'
+    AND EXISTS (
+        SELECT 1 FROM jobs WHERE id = job_id AND {conditions.TAKEABLE} AND {MATCHES_LABELS}
+    )
+"""
+_FAIL_UNLESS_ALL_CLAIMED = f"{GUARD} changes() <> :count"
+_FAIL_ABOVE_JOB_LIMIT = f"""
+    {GUARD} EXISTS (
+        SELECT 1 FROM {_CHOSEN} c CROSS JOIN jobs j ON j.id = c.job
+        WHERE j.max_active < (
+            SELECT count(*) FROM runs r
+            WHERE r.job_id = j.id
+            AND r.state IN {rows.ACTIVE_STATES}
+            AND NOT {conditions.IS_TEST.format(job="j")}
+        )
+    )
+"""
+_FAIL_ABOVE_SHARED_LIMIT = f"""
+    {GUARD} EXISTS (
+        SELECT 1 FROM {_CHOSEN} c CROSS JOIN job_limits l ON l.job_id = c.job
+        WHERE {limits.MAXIMUM} < {limits.IN_USE}
+    )
+"""
+_CLAIMED_RUNS = f"""
+    SELECT {rows.RUN} FROM {_CHOSEN} c
+    CROSS JOIN runs ON slot_us = c.slot AND job_id = c.job AND trigger_id = c.trigger
+    WHERE token = {FIRST_TOKEN} + c.place
+    ORDER BY c.place
+"""
+
+
+async def take_queued(
+    client: Client,
+    node: str,
+    now_us: int,
+    chosen: Sequence[Key],
+    labels: Collection[str] | None,
+) -> list[Run]:
+    """Claim queued runs, given by key, all or none.
+
+    Raises Changed if other nodes have claimed some, or used the limits meanwhile.
+    """
+    if not chosen:
+        return []
+    items = [
+        _Chosen(place=place, slot=slot_us, job=job_id, trigger=trigger_id)
+        for place, (slot_us, job_id, trigger_id) in enumerate(chosen)
+    ]
+    values = {
+        "chosen": rows.json_list(items),
+        "node": node,
+        "now": now_us,
+        "count": len(chosen),
+        "labels": optional_json(labels),
+    }
+    statements = (
+        _CLAIM,
+        _FAIL_UNLESS_ALL_CLAIMED,
+        _FAIL_ABOVE_JOB_LIMIT,
+        _FAIL_ABOVE_SHARED_LIMIT,
+        USE_TOKENS,
+    )
+    run_rows = await batches.store(client, statements, values, _CLAIMED_RUNS)
+    return [rows.run(row) for row in run_rows]

@@ -1,0 +1,143 @@
+"""Cancels runs, returns claims to the queue, and recovers the runs of dead nodes.
+
+An *orphan* is an active run whose node has no valid lease. ``ledger`` defines the fence of a run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import apsw
+from msgspec.structs import replace
+
+from everbell.domain.run import FINAL, Run, RunKey
+from everbell.domain.runs.run_rules import cancel_reason, may_cancel
+from everbell.ports.store import Verdict
+from everbell.stores import conditions, rows
+from everbell.stores.history import get_run
+from everbell.stores.rows import key_of
+from everbell.stores.sqlite import marks
+from everbell.stores.sqlite.claims import follow
+from everbell.stores.sqlite.failures import list_failures
+from everbell.stores.sqlite.ledger import HAS_FENCE, HAS_KEY, IS_ACTIVE, keep_attempt
+from everbell.stores.sqlite.shared import run_shared
+
+_CANCEL = f"""
+    UPDATE runs SET state = 'cancelled', cancel_requested = 1, finished_us = ?, reason = ?
+    WHERE {HAS_KEY}
+"""
+_QUEUED_AGAIN = """
+    state = 'queued', node = '', claimed_us = NULL, started_us = NULL,
+    -- A queued run is in the current lane of its job.
+    (line, lane_hash) = (SELECT line, lane_hash FROM jobs WHERE id = job_id)
+"""
+_HAND_BACK = f"UPDATE runs SET {_QUEUED_AGAIN}, reason = ? WHERE {HAS_FENCE} AND {IS_ACTIVE}"
+# These two clear `waited_for`, because the run now waits for another node.
+_QUEUE_SAME_ATTEMPT = f"""
+    UPDATE runs SET {_QUEUED_AGAIN}, reason = ?, waited_for = NULL WHERE {HAS_KEY}
+"""
+_QUEUE_NEXT_ATTEMPT = f"""
+    UPDATE runs SET {_QUEUED_AGAIN}, reason = ?, waited_for = NULL,
+        attempt = attempt + 1, crashes = crashes + 1
+    WHERE {HAS_KEY}
+"""
+_GIVE_UP = f"UPDATE runs SET state = 'lost', reason = ?, finished_us = ? WHERE {HAS_KEY}"
+_ORPHANS = f"""
+    SELECT {rows.RUN} FROM runs INDEXED BY runs_active
+    WHERE {IS_ACTIVE}
+    AND node NOT IN (SELECT id FROM nodes WHERE lease_until_us >= ? AND {conditions.IS_LIVING})
+    ORDER BY {rows.KEY} LIMIT ?
+"""
+_ACTIVE_BY_KEYS = f"""
+    SELECT {rows.RUN} FROM runs
+    WHERE ({rows.KEY}) IN (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?))
+    AND {IS_ACTIVE}
+"""
+# For a JSON list of (slot, job, trigger, token): the positions of those that are still active.
+_STILL_CLAIMED = f"""
+    SELECT place FROM (SELECT key AS place, value AS claim FROM json_each(?))
+    CROSS JOIN runs ON slot_us = claim ->> 0 AND job_id = claim ->> 1 AND trigger_id = claim ->> 2
+        AND token = claim ->> 3
+    WHERE {IS_ACTIVE}
+"""
+_TO_CANCEL = f"""
+    SELECT {rows.KEY} FROM runs
+    WHERE cancel_requested = 1 AND node = ? AND {IS_ACTIVE}
+    ORDER BY {rows.KEY}
+"""
+
+
+def request_cancel(sql: apsw.Cursor, key: RunKey, now_us: int) -> Run:
+    """See RunStore.request_cancel."""
+    run = run_shared(sql, get_run, key)
+    if may_cancel(run):
+        sql.execute(_CANCEL, (now_us, cancel_reason(run), *key_of(run)))
+    elif run.state not in FINAL:
+        sql.execute(f"UPDATE runs SET cancel_requested = 1 WHERE {HAS_KEY}", key_of(run))
+    return run_shared(sql, get_run, key)
+
+
+def cancel_flags(sql: apsw.Cursor, node: str) -> list[RunKey]:
+    """See RunStore.cancel_flags."""
+    return [rows.key(row) for row in sql.execute(_TO_CANCEL, (node,)).fetchall()]
+
+
+def hand_back(sql: apsw.Cursor, runs: Sequence[Run], now_us: int) -> list[RunKey]:
+    """See RunStore.hand_back. SQLite locks no rows, so there is never a run to try again."""
+    for run in runs:
+        sql.execute(_HAND_BACK, (run.reason, *key_of(run), run.attempt, run.token))
+    for job_id in {run.key.job_id for run in runs}:
+        marks.skip_of_disabled(sql, job_id, now_us)
+    return []
+
+
+def still_claimed(sql: apsw.Cursor, claims: Sequence[tuple[RunKey, int]]) -> list[RunKey]:
+    """See RunStore.still_claimed."""
+    claims_json = rows.json_list(
+        (key.slot_us, key.job_id, key.trigger_id, token) for key, token in claims
+    )
+    place_rows: list[Any] = sql.execute(_STILL_CLAIMED, (claims_json,)).fetchall()
+    keys = [key for key, _ in claims]
+    return [keys[place] for (place,) in place_rows]
+
+
+def orphans(sql: apsw.Cursor, now_us: int, limit: int) -> list[Run]:
+    """See RunStore.orphans."""
+    return [rows.run(row) for row in sql.execute(_ORPHANS, (now_us, limit)).fetchall()]
+
+
+def recover(sql: apsw.Cursor, verdicts: Sequence[Verdict], now_us: int) -> int:
+    """See RunStore.recover."""
+    keys = rows.json_list(key_of(verdict.run) for verdict in verdicts)
+    active = {run.key: run for run in map(rows.run, sql.execute(_ACTIVE_BY_KEYS, (keys,)))}
+    count = 0
+    for verdict in verdicts:
+        stored_run = active.pop(verdict.run.key, None)
+        if stored_run is not None and _is_unchanged(stored_run, verdict.run):
+            _store_verdict(sql, verdict, stored_run, now_us)
+            count += 1
+    list_failures(sql, verdicts)
+    return count
+
+
+def _is_unchanged(stored: Run, judged: Run) -> bool:
+    return (
+        stored.attempt == judged.attempt
+        and stored.token == judged.token
+        and stored.state == judged.state
+    )
+
+
+def _store_verdict(sql: apsw.Cursor, verdict: Verdict, run: Run, now_us: int) -> None:
+    """Give up an orphan, or queue it again."""
+    reason = verdict.reason
+    if verdict.state == "lost":
+        sql.execute(_GIVE_UP, (reason, now_us, *key_of(run)))
+        follow(sql, verdict.then, now_us)
+    elif verdict.has_only_waited:
+        sql.execute(_QUEUE_SAME_ATTEMPT, (reason, *key_of(run)))
+        marks.skip_of_disabled(sql, run.key.job_id, now_us)
+    else:
+        keep_attempt(sql, replace(run, state="lost", finished_us=now_us, code=None, error=reason))
+        sql.execute(_QUEUE_NEXT_ATTEMPT, (reason, *key_of(run)))
