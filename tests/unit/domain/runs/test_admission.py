@@ -2,13 +2,14 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from everbell.domain.job import CommandAction, HttpAction, Job, PythonAction, QueueAction
-from everbell.domain.projects.sharing import ANSWERED_S, CALLED_S, Capacity
+from everbell.domain.projects.sharing import ANSWERED_S, CALLED_S, DESTINATIONS_MAX, Capacity
 from everbell.domain.run import Outcome, RunKey
-from everbell.domain.runs.admission import Admission, Limits, steps_of
+from everbell.domain.runs.admission import SOON_S, Admission, Limits, Refusal, steps_of
 from everbell.domain.runs.lanes import callback_lane, lane_of
 from everbell.domain.runs.waiting import Wait
 from support.contracts.making import definition
@@ -140,3 +141,89 @@ def test_a_check_waits_while_its_action_could_not_start():
     admission = Admission(Capacity(9, 9), Limits(threads=1, rate=1, burst=1))
     fill(admission, to("a"))
     assert admission.refusal(steps(ACTIONS[0], check=ACTIONS[4]), 0.0).wait is Wait.RATE
+
+
+def limited(**limits):
+    """Return an admission with only these limits, and the changes of breakers that it reports."""
+    changes = []
+    admission = Admission(
+        Capacity(100, 100),
+        Limits(**{"threads": 1} | limits),
+        on_breaker_changed=lambda changed: changes.append((changed.name, changed.state)),
+    )
+    return admission, changes
+
+
+def send(admission, permit, now_s, *, has_failed):
+    permit.ticket.on_sent(now_s)
+    permit.ticket.on_result(now_s, has_failed=has_failed)
+    admission.release(permit)
+
+
+def test_a_failing_destination_is_paused_and_then_tested_by_one_run():
+    admission, changes = limited(breaker_failures=2, breaker_open_s=10, batch_max=5)
+    batched = steps(HttpAction(url="http://a/", batch=True))
+    assert admission.startable_soon(batched, 0.0) is None
+    for number in range(2):
+        send(admission, admission.admit(RunKey(number, 1), batched[0], 0.0), 0.0, has_failed=True)
+    assert admission.refusal(batched, 4.0) == Refusal(wait=Wait.BREAKER, ask_again_s=6.0)
+    assert admission.refusal(to("b"), 4.0) is None
+    assert [admission.startable_soon(batched, now_s) for now_s in (9.4, 9.5)] == [0, 1]
+
+    [given_up] = fill(admission, batched, 10.0)
+    admission.release(given_up)
+    [probe] = fill(admission, batched, 10.0)
+    send(admission, probe, 10.0, has_failed=False)
+    assert changes == [("http://a:80", state) for state in ("open", "half_open", "closed")]
+
+
+def test_a_token_is_reserved_until_its_request_is_sent_or_given_up():
+    admission, _ = limited(rate=2, burst=3)
+    assert admission.startable_soon(to("a"), 0.0) == 3 + 2 * SOON_S
+    sent, unused, waiting = fill(admission, to("a"))
+    assert admission.refusal(to("a"), 0.0) == Refusal(wait=Wait.RATE, ask_again_s=0.5)
+    assert admission.startable_soon(to("a"), 0.0) == 2 * SOON_S
+    assert admission.refusal(steps(CommandAction(argv=("true",))), 0.0) is None
+
+    send(admission, sent, 0.0, has_failed=False)
+    assert admission.refusal(to("a"), 0.25) == Refusal(wait=Wait.RATE, ask_again_s=0.25)
+    admission.release(unused)
+    assert len(fill(admission, to("a"), 0.25)) == 1
+    assert waiting.ticket.absent == {waiting.key}
+
+
+def test_runs_share_a_ticket_only_with_their_own_batch_until_it_is_full_or_sent():
+    admission, _ = limited(rate=2, burst=2, batch_max=3)
+    batched = steps(HttpAction(url="http://a/", batch=True))
+    assert admission.startable_soon(batched, 0.0) == 3 * (2 + 2 * SOON_S)
+    tickets = Counter(permit.ticket for permit in fill(admission, batched))
+    assert list(tickets.values()) == [3, 3]
+
+    admission, _ = limited(rate=1, burst=1, batch_max=3)
+    first = admission.admit(RunKey(0, 1), batched[0], 0.0)
+    assert admission.refusal(batched, 0.0) is None
+    for other in ({"url": "http://a/other"}, {"url": "http://a/", "success": ("204",)}):
+        assert admission.refusal(steps(HttpAction(**other, batch=True)), 0.0).wait is Wait.RATE
+    first.ticket.on_sent(0.0)
+    assert admission.refusal(batched, 0.0).wait is Wait.RATE
+
+
+@pytest.mark.parametrize(("stuck", "free"), [(0, 4), (4, 4), (5, 3), (8, 0)])
+def test_stuck_threads_are_replaced_up_to_twice_the_limit(stuck, free):
+    admission = Admission(Capacity(100, 100), Limits(threads=4), stuck_threads=lambda: stuck)
+    function = steps(PythonAction(function="m:f"))
+    assert admission.startable_soon(function, 0.0) == (free + 2 if free else 0)
+    for _ in range(2):
+        permits = fill(admission, function)
+        assert (len(permits), admission.refusal(function, 0.0).wait) == (free, Wait.THREADS)
+        for permit in permits:
+            admission.release(permit)
+
+
+def test_the_destination_that_was_used_longest_ago_is_forgotten():
+    admission, _ = limited(rate=1)
+    for number in (*range(DESTINATIONS_MAX), 0, DESTINATIONS_MAX):
+        admission.refusal(to(f"host{number}"), 0.0)
+    assert len(admission.destinations) == DESTINATIONS_MAX
+    assert "http://host0:80" in admission.destinations
+    assert "http://host1:80" not in admission.destinations
